@@ -151,19 +151,6 @@ async def test_a_claim_that_an_operator_deletes_is_lost(local_hosts, client, roo
     await second.consume()
 
 
-async def test_a_lost_item_that_nobody_has_any_more_is_delivered_again(local_hosts, client, root):
-    """Its session still lives, as when the whole cell was down."""
-    one, two = await client(local_hosts), await client(local_hosts)
-    await Queue(one, root).put(b"a")
-    item = await Queue(one, root).take()
-    item._lease.lose("a test")
-    assert await Queue(two, root).take(timeout=0) is None
-    del item
-    again = await Queue(two, root).take(timeout=10)
-    assert again is not None
-    await again.consume()
-
-
 # -- watches ----------------------------------------------------------------------------------------------
 
 

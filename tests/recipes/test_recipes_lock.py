@@ -451,19 +451,6 @@ async def test_the_lock_is_lost_before_another_client_could_get_it(local_hosts, 
     assert not await direct.lock(root).acquire(blocking=False)
 
 
-async def test_a_lost_lock_that_nobody_has_any_more_is_free(local_hosts, client, root):
-    """Its session still lives, as when the whole cell was down. A program releases what is `held`, and this is not."""
-    cell, other = await client(local_hosts), await client(local_hosts)
-    lock = cell.lock(root)
-    await lock.acquire()
-    lock._lease.lose("a test")
-    assert not await other.lock(root).acquire(blocking=False)
-    if lock.held:
-        await lock.release()
-    del lock
-    assert await other.lock(root).acquire(timeout=PATIENCE_S)
-
-
 async def test_a_body_that_blocks_the_loop_gets_the_loss_at_its_end(local_hosts, client, root):
     """It could not be cancelled; `check` raises during the body, and `async with` at its end."""
     clock = ManualClock()

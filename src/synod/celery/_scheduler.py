@@ -106,9 +106,8 @@ class Scheduler(beat.Scheduler):
 
     def _stand_down(self, election: BlockingElection) -> None:
         self._sent = None
-        if election.held:
-            with contextlib.suppress(SynodError):
-                election.release()
+        with contextlib.suppress(SynodError):
+            election.release()
 
     def close(self) -> None:
         """Let another beat lead at once; Celery calls this at the end, also from a signal handler."""

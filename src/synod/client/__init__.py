@@ -53,6 +53,7 @@ from ._given import GivenCell
 from ._hosts import PORT_DEFAULT, Address, Hosts, parse_hosts
 from ._job_path import job_path
 from ._lease import Lease
+from ._leftover import Leftover
 from ._limit import BlockingLimit, Limit
 from ._lock import Election, Lock
 from ._pending import Answer, Changed, Event, Fired, Lapsed, Pending, State
@@ -112,6 +113,7 @@ __all__ = [
     "JobRecord",
     "Lapsed",
     "Lease",
+    "Leftover",
     "Limit",
     "Listener",
     "Lock",

@@ -452,7 +452,7 @@ class BlockingLock(WithBlock):
     def acquire(self, *, timeout: float | None = None, blocking: bool = True) -> bool:
         """See `Lock.acquire`."""
         was_held = self._lock.held
-        if self._lock.lost.is_set() and self._is_of_another_threads_block():
+        if not was_held and self._is_of_another_threads_block():
             raise LocalProtocolError(
                 f"the lock {self._lock.path} was lost, and the `with` of this object that held it has not ended: wait for "
                 f"its end, or use another lock object"

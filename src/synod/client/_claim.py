@@ -22,6 +22,7 @@ import os
 import socket
 from dataclasses import replace
 from datetime import UTC, datetime
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Literal, NamedTuple, Self
 
@@ -41,7 +42,9 @@ from synod.wire import CREATE_EPHEMERAL, Change, Create, Delete, SetData, Stat, 
 
 from . import _arguments as arguments
 from ._clock import clock_here, is_simulated
+from ._ephemerals import delete_made
 from ._errors import Unavailable
+from ._leftover import Leftover
 from ._record import JobRecord
 from ._waiting import PASSING, ask_again, child_of, watch_over
 
@@ -293,6 +296,7 @@ class Claim:
         self._ending: asyncio.Task[None] | None = None
         self._limit: asyncio.Timeout | None = None
         self._lease = cell.lease(f"the run of the job {path}", session_id=session_id)
+        self._leftover = Leftover(cell, self._lease, partial(_delete_run_soon, cell, path, token))
         self._watching = asyncio.get_running_loop().create_task(
             watch_over(cell, child_of(path, RUN), token, self._lease)
         )
@@ -310,11 +314,15 @@ class Claim:
     @property
     def is_valid(self) -> bool:
         """Whether no other client can run this job at this moment."""
-        return self._ending is None and self._lease.left > 0
+        if self._ending is None and self._lease.left > 0:
+            return True
+        self._leftover.noticed()
+        return False
 
     @property
     def lost(self) -> asyncio.Event:
         """Set when the claim was lost, before another client could run the job."""
+        self._leftover.noticed()
         return self._lease.lost
 
     def check(self) -> None:
@@ -326,7 +334,8 @@ class Claim:
         """
         if self._ending is not None:
             raise self._has_ended()
-        self._lease.check()
+        if not self.is_valid:
+            self._lease.check()
 
     def _has_ended(self) -> LocalProtocolError:
         return LocalProtocolError(f"this run of the job {self.path} has ended already: claim its next tick")
@@ -367,7 +376,14 @@ class Claim:
         self._ending = self._cell.run_in_background(self._write(record))
         self._ending.add_done_callback(_was_heard)
         self._watching.cancel()
+        self._leftover.released()
         self._lease.let_go()
+
+    def __del__(self) -> None:
+        """Let other clients run the job if the claim was lost, and the program has dropped it without an end."""
+        leftover = getattr(self, "_leftover", None)  # None if `__init__` has raised
+        if leftover is not None:
+            leftover.dropped()
 
     async def _wait_ended(self) -> None:
         assert self._ending is not None
@@ -489,6 +505,11 @@ class Claim:
         if self._ending is None:
             self._begin_to_end("interrupted", by_stop=by_stop)
             await self._wait_ended()
+
+
+def _delete_run_soon(cell: Cell, path: str, token: int) -> None:
+    """Delete the znode of a run in the background, as the end of its session would: the run counts as interrupted."""
+    cell.run_in_background(delete_made(cell, [child_of(path, RUN)], token))
 
 
 def error_text(error: BaseException | None) -> str:

@@ -35,7 +35,7 @@ class Lease:
         self.lost = asyncio.Event()
         self.session_id = session_id
         self.reason = ""
-        self._what = what
+        self.what = what
         self._cell = cell
         self._callbacks: list[Callable[[], object]] = []
         self._watched = True
@@ -75,7 +75,7 @@ class Lease:
     def error(self) -> LockLost:
         """Return the error that says why the lease was lost."""
         return LockLost(
-            f"{self._what} was lost: {self.reason}; the work that it protects may be done in part, and another client "
+            f"{self.what} was lost: {self.reason}; the work that it protects may be done in part, and another client "
             "may hold it now: compare fencing tokens where it matters, and acquire it again"
         )
 

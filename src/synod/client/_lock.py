@@ -31,6 +31,7 @@ from . import _threads as threads
 from ._contender import Contender, queue_of
 from ._directory import number_of
 from ._lease import Lease
+from ._leftover import Leftover
 from ._naming import telling_name
 from ._waiting import FIRST_ANSWER_S, child_of, parent_of, wait_changed, watch_over
 
@@ -114,6 +115,10 @@ class Lock:
         path: the lock's directory.
         identifier: a text about this contender that others can read.
         timeout: seconds that `async with` waits; None waits without limit.
+
+    Attributes:
+        is_always_released: set it if the program releases after every loss, however late. Then the contender keeps its
+            place until that release, or the end of the session.
     """
 
     MARK: ClassVar[str] = "__lock__"
@@ -126,14 +131,17 @@ class Lock:
         validate_path(path)
         self.path = path
         self.timeout = arguments.seconds_or_none(timeout)
+        self.is_always_released = False
         self._cell = arguments.asyncio_client(cell, type(self).__name__, self.FOR_THREADS)
         self._data = arguments.text(identifier, "an identifier").encode(errors="surrogatepass")
         self._contender: Contender | None = None
         self._lease: Lease | None = None
+        self._leftover: Leftover | None = None
         self._acquiring = False
         self._among: WeakValueDictionary[str, Lease] | None = None  # the entry of `_held_by` that has this lock
         self._blocking = _marks(self.BLOCKING_MARKS)
         self._lost_next = asyncio.Event()  # for callers that ask for `lost` before the lock is acquired
+        self._is_next_followed = False  # a caller has asked for `_lost_next`
         self._never_in_jeopardy = asyncio.Event()
         self._watching: asyncio.Task[None] | None = None
         self._body: _Body | None = None
@@ -161,17 +169,25 @@ class Lock:
     @property
     def held(self) -> bool:
         """Whether this contender got the lock, and has neither released nor lost it."""
+        return self._answer(self._is_held)
+
+    @property
+    def _is_held(self) -> bool:
         return self._lease is not None and not self._lease.lost.is_set()
 
     @property
     def is_valid(self) -> bool:
         """Whether no other client can hold the lock at this moment."""
-        return self._lease is not None and self._lease.left > 0
+        return self._answer(self._lease is not None and self._lease.left > 0)
 
     @property
     def lost(self) -> asyncio.Event:
         """Set when the lock was lost, before another client could get it."""
-        return self._lost_next if self._lease is None else self._lease.lost
+        if self._lease is None:
+            self._is_next_followed = True
+            return self._lost_next
+        self._notice()
+        return self._lease.lost
 
     @property
     def jeopardy(self) -> asyncio.Event:
@@ -195,7 +211,19 @@ class Lock:
         """
         if self._lease is None:
             raise LocalProtocolError(f"the {self._what} is not held: acquire it first")
-        self._lease.check()
+        if not self.is_valid:
+            self._lease.check()
+
+    def _answer(self, is_held: bool) -> bool:
+        """Return the answer to the program's question whether it still holds the lock, and remember a No."""
+        if not is_held:
+            self._notice()
+        return is_held
+
+    def _notice(self) -> None:
+        leftover = self._leftover
+        if leftover is not None and not self.is_always_released:
+            leftover.noticed()
 
     async def contenders(self) -> list[str]:
         """Return the identifiers of all contenders, the holder's first."""
@@ -234,7 +262,7 @@ class Lock:
                 time, as another task may release the lock, or the writer give up.
             NotApplied: the cell refused, such as for an ACL; nothing is held.
         """
-        if self._acquiring or self.held:
+        if self._acquiring or self._is_held:
             raise LocalProtocolError(
                 f"this object holds or awaits the {self._what} already; it is not re-entrant: use another Lock object"
             )
@@ -335,7 +363,10 @@ class Lock:
             await contender.leave()
             return
         self._lease = lease
+        self._leftover = Leftover(self._cell, lease, contender.leave_soon)
         lease.on_lost(self._lost_next.set)
+        if self._is_next_followed:
+            self._notice()
         if hook.sink is not None:
             self._held_since = asyncio.get_running_loop().time()
             lease.on_lost(lambda: measure("lock.lost", namespace=parent_of(self.path)))
@@ -418,18 +449,19 @@ class Lock:
     async def release(self) -> None:
         """Release the lock, whichever task has acquired it with this object; do nothing when it is not held.
 
-        Call this after a loss as well: the session may still live, and then others wait until the lock is released.
+        Call this after a loss as well: the session may still live, and then others wait until the lock is released, or
+        for one session timeout after the program has learned of the loss from `held`, `is_valid`, `lost` or `check`.
         While the cell cannot be reached, this goes on in the background, until the lock is released or the session
         ends.
 
         Raises:
             UserError: the call comes from another event loop than the client's; the lock is still held.
         """
-        if self.held:
+        if self._is_held:
             self._cell.check_owner()
         if self._acquiring:
             raise LocalProtocolError(f"the {self._what} is being acquired: cancel that instead of releasing it")
-        if self.held and self._body is not None and self._is_of_others_body():
+        if self._is_held and self._body is not None and self._is_of_others_body():
             self._body.lease = None  # a helper of the body releases it, perhaps for a while
         await self._withdraw()
 
@@ -438,7 +470,7 @@ class Lock:
         self._cell.run_in_background(self.release())
 
     async def _withdraw(self, *, patience: float | None = None) -> None:
-        contender, lost = self._contender, self.lost.is_set()
+        contender, lost = self._contender, self._lease is not None and self._lease.lost.is_set()
         self._forget()
         if contender is None:
             return
@@ -454,6 +486,9 @@ class Lock:
         if self._watching is not None:
             self._watching.cancel()
             self._watching = None
+        if self._leftover is not None:
+            self._leftover.released()
+            self._leftover = None
         if self._lease is not None:
             self._lease.let_go()
             self._lease = None
@@ -461,16 +496,13 @@ class Lock:
                 held = asyncio.get_running_loop().time() - self._held_since
                 hook.sink.measure("lock.hold", held, {"namespace": parent_of(self.path)})
         if self._lost_next.is_set():
-            self._lost_next = asyncio.Event()
+            self._lost_next, self._is_next_followed = asyncio.Event(), False
 
     def __del__(self) -> None:
-        """Give up the place of a lock that was lost, and that the program has dropped without a release.
-
-        The session may outlive the lease, as when the whole cell was down. Then the znode would keep all other clients out.
-        """
-        lease = getattr(self, "_lease", None)  # None also if `__init__` has raised
-        if lease is not None and lease.lost.is_set() and self._contender is not None:
-            self._cell.call_soon(self._contender.leave_soon)
+        """Give up the place of a lock that was lost, and that the program has dropped without a release."""
+        leftover = getattr(self, "_leftover", None)  # None also if `__init__` has raised
+        if leftover is not None:
+            leftover.dropped()
 
     # -- async with -----------------------------------------------------------------------------------
 

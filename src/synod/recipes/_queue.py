@@ -32,7 +32,7 @@ from synod.base import (
     SessionExpired,
     SynodError,
 )
-from synod.client import Delete, Stat, Unavailable, Watcher, arguments, directories, validate_path, waiting
+from synod.client import Delete, Leftover, Stat, Unavailable, Watcher, arguments, directories, validate_path, waiting
 
 if TYPE_CHECKING:
     from synod.client import Cell, Lease
@@ -483,6 +483,7 @@ class QueueItem:
         self._over = False  # a caller has got the result of the ending
         self._trouble = ""
         self._lease: Lease = cell.lease(f"the item {name} of the queue {queue.path}", session_id=self._session_id)
+        self._leftover = Leftover(cell, self._lease, partial(_give_back_soon, cell, claim))
         self._watching = asyncio.get_running_loop().create_task(
             waiting.watch_over(cell, claim.path, self.fencing_token, self._lease)
         )
@@ -490,11 +491,15 @@ class QueueItem:
     @property
     def is_valid(self) -> bool:
         """Whether no other client can work on the item at this moment."""
-        return self._ending is None and self._lease.left > 0
+        if self._ending is None and self._lease.left > 0:
+            return True
+        self._leftover.noticed()
+        return False
 
     @property
     def lost(self) -> asyncio.Event:
         """Set when the claim was lost, before another client could get the item."""
+        self._leftover.noticed()
         return self._lease.lost
 
     def check(self) -> None:
@@ -506,7 +511,8 @@ class QueueItem:
         """
         if self._ending is not None:
             raise self._ended()
-        self._lease.check()
+        if not self.is_valid:
+            self._lease.check()
 
     def _ended(self) -> LocalProtocolError:
         return LocalProtocolError(f"the item {self.name} was {self._ending_as} already, or that is under way")
@@ -603,6 +609,7 @@ class QueueItem:
             self._ending = self._cell.run_in_background(self._finish(work))
             self._ending.add_done_callback(_was_heard)
             self._watching.cancel()
+            self._leftover.released()
             self._lease.let_go()
         done, _ = await asyncio.wait({self._ending}, timeout=self._cell.timeout)
         if not done or self._ending.cancelled():
@@ -616,9 +623,9 @@ class QueueItem:
 
     def __del__(self) -> None:
         """Give back an item whose claim was lost, and that the program has dropped: the session may still live."""
-        lease = getattr(self, "_lease", None)  # None if `__init__` has raised
-        if lease is not None and lease.lost.is_set() and self._ending is None:
-            self._cell.call_soon(partial(_give_back_soon, self._cell, self._claim))
+        leftover = getattr(self, "_leftover", None)  # None if `__init__` has raised
+        if leftover is not None:
+            leftover.dropped()
 
     async def _finish(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         await work()

@@ -186,7 +186,7 @@ class KeyLock(WithBlock):
     @property
     def is_held(self) -> bool:
         """Whether the lock was neither released nor reported as lost."""
-        return self._home.is_here and self._lock.held and not self._lock.lost.is_set()
+        return self._home.is_here and self._lock.held
 
     @property
     def is_valid(self) -> bool:

@@ -165,6 +165,7 @@ class Shard:
         said = ""
         while self._wanted and self._cell.state != "closed":
             lock = Lock(self._cell, self._lock_path, identifier=self._instance)
+            lock.is_always_released = True  # by `_give_back`, when the runs have ended or have their entries
             failure: SynodError | None = None
             try:
                 if await self._take(lock):

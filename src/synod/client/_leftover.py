@@ -1,0 +1,76 @@
+"""The znode of a lock, queue item or run that was lost while its session lives on.
+
+A lease ends when the cell does not answer in time. If the whole cell was down, the session survives that, and the znode
+still keeps all other clients out. Whether that is right depends on what the program knows:
+
+| the program | its znode |
+|---|---|
+| releases | is deleted, as always |
+| has not asked whether it still holds | stays: the program may still work, and will release at its end |
+| has been told of the loss | is deleted one session timeout later, as if the session had expired |
+| has dropped the object | is deleted at once |
+
+Read `Leftover.noticed`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from ._cell import Cell
+    from ._lease import Lease
+
+_log = logging.getLogger(__name__)
+
+
+class Leftover:
+    """Deletes the znode of a lost lease if the program will probably never release it.
+
+    Args:
+        cell: the client that has the session.
+        lease: of what the znode stands for.
+        delete: begins to delete the znode in the background. It must not refer to the object that the program holds,
+            and a later release by the program must do no harm.
+    """
+
+    def __init__(self, cell: Cell, lease: Lease, delete: Callable[[], object]) -> None:
+        self._cell = cell
+        self._lease = lease
+        self._delete: Callable[[], object] | None = delete
+        self._is_noticed = False
+        self._timer: asyncio.TimerHandle | None = None
+
+    def noticed(self) -> None:
+        """Note that the program knows of the loss, or will as soon as it happens. Any thread may call this."""
+        if not self._is_noticed:
+            self._is_noticed = True
+            self._cell.call_soon(lambda: self._lease.on_lost(self._begin_grace))
+
+    def dropped(self) -> None:
+        """Note that the program has dropped its object. Any thread may call this."""
+        if self._lease.lost.is_set():
+            self._cell.call_soon(self._give_up)
+
+    def released(self) -> None:
+        """Note that the program's own release deletes the znode."""
+        self._delete = None
+        if self._timer is not None:
+            self._timer.cancel()
+
+    def _begin_grace(self) -> None:
+        if self._delete is not None:
+            self._timer = asyncio.get_running_loop().call_later(self._cell.session_timeout_ms / 1_000, self._give_up)
+
+    def _give_up(self) -> None:
+        delete = self._delete
+        self.released()
+        if delete is None or self._cell.is_closed or self._cell.session_id != self._lease.session_id:
+            return  # the end of the session has deleted the znode
+        _log.warning(
+            "%s was lost and not released: it is given up, so that other clients can have it", self._lease.what
+        )
+        delete()
