@@ -437,11 +437,15 @@ class Machine(FaultyDisk):
 
     def retry(self) -> None:
         """Try again to write what had no room."""
+        if self.world.healed:
+            self.make_room()  # its own log has grown meanwhile, as when it catches up
         if self.disk_thread is not None:
             self.disk_thread.retry()
 
     def look_for_room(self) -> None:
         """See whether a disk that was full has room again."""
+        if self.world.healed:
+            self.make_room()
         if self.store is not None and self.disk_thread is not None:
             self.disk_thread.look_for_room()
 
