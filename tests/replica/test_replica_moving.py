@@ -126,10 +126,13 @@ def change(driven: Driven, paths: tuple[str, ...]) -> None:
 def test_a_change_during_a_move_is_heard_though_the_next_connection_breaks(
     at_once: int, *, logs_in: bool, java: bool
 ) -> None:
-    """It may break behind the answer to the credentials, or between the answers to two parts of the watches."""
+    """It may break behind the answer to the credentials, or between the answers to two parts of the watches.
+
+    The size of a part does not tell whether more follow: Java's client sends its smallest part first.
+    """
     for upto in range(10):
         mover = Mover(Driven(), java=java, logs_in=logs_in, at_once=at_once)
-        paths = begin(mover, 140_000 if at_once == 1 else 0)
+        paths = begin(mover)
         mover.cut()
         change(mover.driven, paths)
         mover.connect()

@@ -10,7 +10,7 @@ import pytest
 import synod
 from synod.base import MILLISECOND, SECOND
 from synod.replica import ReplicaOptions
-from synod.sim import Plan, Simulation, World
+from synod.sim import Plan, Simulation, World, _machine
 
 WRITERS = 12
 """At each site."""
@@ -61,3 +61,40 @@ def test_several_slots_in_flight_let_more_writes_through(monkeypatch):
     """At 40 ms, requests no longer wait for the slot before their own."""
     one, eight = (writes(monkeypatch, far) for far in (1, 8))
     assert eight > 1.4 * one, (one, eight)
+
+
+@pytest.mark.parametrize("level", [1, 2])
+def test_a_batch_that_outlasts_two_leaders_moves_no_cell_time(monkeypatch, level):
+    """It is chosen after the batches of a later leader, with a time that would make every session look silent for a minute."""
+    monkeypatch.setattr(_machine, "FEATURE_LEVEL", level)
+    world = World(1, replace(Plan.calm(replicas=3, clients=6), in_flight=8))
+    world.begin()
+
+    def run_until(happened):
+        until = world.now + 5 * SECOND
+        while not happened():
+            assert world.now < until
+            world.run(world.now + MILLISECOND)
+
+    run_until(lambda: all(client.session for client in world.clients.values()))
+    world.quiet = True
+    world.run(world.now + SECOND)
+    old, *rest = sorted(world.machines.values(), key=lambda machine: not machine.leads)
+    for client in world.clients.values():
+        client.move_to(old)
+    world.run(world.now + 60 * SECOND)
+    assert old.replica.tree.feature_level == level
+    for machine in rest:
+        world.network.cut[old.id, machine.id] = world.network.cut[machine.id, old.id] = None
+    for client in world.clients.values():
+        client.write_now()
+        world.run(world.now + 10 * MILLISECOND)
+    last_slot = old.replica.disk.slot
+    began_ms = old.replica.tree.cell_time_ms
+    run_until(lambda: any(machine.replica.tree.cell_time_ms > began_ms for machine in rest))
+    second, third = sorted(rest, key=lambda machine: not machine.leads)
+    assert second.replica.disk.slot < last_slot
+    second.kill(power_cut=False)
+    world.network.heal()
+    run_until(lambda: third.replica.tree.slot > last_slot)
+    assert third.replica.tree.cell_time_ms < began_ms + 10_000

@@ -227,10 +227,9 @@ def test_a_distant_learner_is_promoted_while_clients_write() -> None:
     world = busy()
     options = world.plan.options().paxos
     learner = join(world, 4)
-    distance = options.election_timeout // 6 // world.plan.delay
     for other in (1, 2, 3):
-        world.network.slow_ways[other, 4] = world.network.slow_ways[4, other] = distance
-    world.run(world.now + SECOND // 2)  # later it learns in bursts, and is too far behind between them
+        world.set_distance(other, 4, options.election_timeout // 2)
+    world.run(world.now + 2 * SECOND)
     promote(world, learner)
     assert 4 in world.members.voters
 
@@ -486,8 +485,9 @@ def test_a_member_moves_while_it_is_down_and_while_it_leads() -> None:
     end(world)
 
 
-def test_a_cell_that_may_have_an_older_member_moves_nobody() -> None:
+def test_a_cell_that_may_have_an_older_member_moves_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
     """The older version could not read the change, and would stop."""
+    monkeypatch.setattr("synod.sim._machine.FEATURE_LEVEL", 1)
     world = busy()
     with pytest.raises(ConfigError, match="runs at feature level 1, and members get other addresses from level 2 on"):
         ask(world, world.members.moved(2, "127.0.0.1:7102"), moves=True)

@@ -101,6 +101,12 @@ def a_second_leader(world: World) -> None:
     world.oracles.leads(9, leader.replica.paxos.ballot)
 
 
+def a_clock_that_leaps(world: World) -> None:
+    leader = next(machine for machine in world.machines.values() if machine.leads)
+    assert leader.replica is not None
+    leader.replica.clock._reading += SECOND // 10
+
+
 def a_slot_left_out(world: World) -> None:
     machine = follower(world)
     assert machine.replica is not None
@@ -319,6 +325,7 @@ PLANTS: list[tuple[Callable[[World], None], str]] = [
     (a_lasting_event_of_nothing, "writes there have no answer"),
     (an_event_behind_an_answer, "after an answer of zxid"),
     (time_that_runs_back, "has seen zxid"),
+    (a_clock_that_leaps, "moves cell time by"),
     (a_session_for_two, "was given to clients 1 and 2"),
     (a_session_after_its_end, "is served after its end"),
     (a_session_that_ends_early, "before its lease"),
@@ -363,7 +370,16 @@ def test_every_oracle_has_a_plant() -> None:
     for words in ("both lead", "applies slot", "one value", "states of", "given to clients", "after its end", "lease"):
         assert words in spoken
     methods = {name for name in vars(Oracles) if not name.startswith("_")}
-    assert methods == {"begins", "applies", "holds", "leads", "session_served", "session_ended"}
+    assert methods == {
+        "begins",
+        "applies",
+        "proposes",
+        "time_passed",
+        "holds",
+        "leads",
+        "session_served",
+        "session_ended",
+    }
 
 
 def test_equal_states_have_equal_digests_whatever_their_own_digest_says() -> None:

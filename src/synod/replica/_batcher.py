@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections import deque
 
-from synod.base import ReplicaId
-from synod.tree import encode_batch, group_header
+from synod.base import Ballot, ReplicaId
+from synod.tree import encode_batch, encode_proposer, group_header
 
 
 class Batcher:
@@ -84,8 +84,11 @@ class Batcher:
         self._urgent.append(command)
         self.bytes += len(command)
 
-    def take(self, *, feature_level: int, cell_time_ms: int, wall_ms: int) -> bytes:
-        """Close the next batch: at least one command, and no more than the bound beyond that."""
+    def take(self, *, feature_level: int, cell_time_ms: int, wall_ms: int, proposer: Ballot | None = None) -> bytes:
+        """Close the next batch: at least one command, and no more than the bound beyond that.
+
+        With a `proposer`, the batch is void if it is chosen after another leader has taken over.
+        """
         commands: list[bytes] = []
         size = 0
         urgent, waiting, before = self._urgent, self._waiting, self.items
@@ -101,4 +104,6 @@ class Batcher:
             self.items -= items
         self.items_taken = before - self.items
         self.bytes -= size
+        if proposer is not None:
+            commands.append(encode_proposer(proposer))
         return encode_batch(feature_level=feature_level, cell_time_ms=cell_time_ms, wall_ms=wall_ms, commands=commands)

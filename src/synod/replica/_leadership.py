@@ -14,6 +14,7 @@ from typing import Final
 from synod.base import MILLISECOND, Ballot, Micros, ReplicaId, Slot
 from synod.paxos import Paxos
 from synod.tree import (
+    PROPOSER_LEVEL,
     ZOOKEEPER_LEVEL,
     Addresses,
     Tree,
@@ -225,16 +226,27 @@ class Leadership:
         if delay.under_way and paxos.at_rest:
             delay.chosen(batcher.items, now)
         while paxos.can_propose and (batcher or self._time_is_due(tree, now)) and not self._waits(now):
-            batch = batcher.take(
-                feature_level=tree.feature_level,
-                cell_time_ms=self._clock.read(now) // MILLISECOND,
-                wall_ms=wall_ms,
-            )
-            slot = paxos.propose(batch, now)
+            slot = paxos.propose(self._next_batch(tree, now, wall_ms), now)
             self._clock.logged_at = now
             delay.proposed(batcher.items_taken, now)
             if deadlines is not None and not batcher.urgent:
                 self._settling.append((slot, deadlines.proposed()))
+
+    def _next_batch(self, tree: Tree, now: Micros, wall_ms: int) -> bytes:
+        """Close the next batch. If it may be chosen after batches of a later leader, it must not move cell time there.
+
+        So it names this ballot. At a feature level without that, only the slot right after the chosen ones has a new cell
+        time: no later leader begins before that slot.
+        """
+        cell_time_ms = self._clock.read(now) // MILLISECOND
+        proposer: Ballot | None = None
+        if tree.feature_level >= PROPOSER_LEVEL:
+            proposer = self.ballot
+        elif not self._paxos.at_rest:
+            cell_time_ms = tree.cell_time_ms
+        return self.batcher.take(
+            feature_level=tree.feature_level, cell_time_ms=cell_time_ms, wall_ms=wall_ms, proposer=proposer
+        )
 
     def _raise_level(self, tree: Tree, now: Micros) -> None:
         """Have the feature level raised once every member knows a higher one."""

@@ -273,8 +273,9 @@ class Client:
         if header.xid == XID_SET_WATCHES:
             self._sets_watches = False
             if header.err == 0:
-                self.lasting.stands(header.zxid)
+                self.lasting.are_set_again = True
             return
+        self.lasting.stands(header.zxid)
         if not self._waiting or self._waiting[0][0] != header.xid:
             self.world.violated(f"client {self.id} got an answer to request {header.xid} out of order")
             return

@@ -345,6 +345,8 @@ class LastingWatches:
         self._rng = client.world.stream(f"lasting watches {client.id}")
         self._wanted: dict[tuple[str, bool], Span | None] = {}
         self._heard = 0
+        self.are_set_again = False
+        """Whether a new connection has set them, and no message has shown yet since which zxid."""
 
     def begin(self) -> None:
         """Set one, or take one away."""
@@ -387,9 +389,13 @@ class LastingWatches:
                 span.until = max(until, span.since)
                 self._wanted[key] = None
         self._heard = 0
+        self.are_set_again = False
 
     def stands(self, zxid: int) -> None:
-        """A new connection has them all again, from here on."""
+        """If a new connection has just set them again, they report every change after this zxid."""
+        if not self.are_set_again or zxid <= 0:
+            return
+        self.are_set_again = False
         for path, recursive in self._wanted:
             self._wanted[path, recursive] = self._span(path, zxid, recursive=recursive)
 
@@ -400,6 +406,7 @@ class LastingWatches:
 
     def hear(self, event: WatcherEvent, zxid: int) -> bool:
         """Whether one of them is for this event."""
+        self.stands(zxid - 1)
         change = Event(zxid, event.type, event.path)
         mine = False
         for span in self._wanted.values():

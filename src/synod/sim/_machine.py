@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from synod.base import (
     BALLOT_ZERO,
+    MILLISECOND,
     Configuration,
     Corruption,
     DataDirError,
@@ -31,7 +32,7 @@ from synod.storage import (
     format_directory,
     mark_rolled_back,
 )
-from synod.tree import Tree
+from synod.tree import FEATURE_LEVEL, Tree
 
 from ._disk_thread import DiskThread
 from ._faulty_disk import DIRECTORY, FaultyDisk, PowerLost
@@ -88,7 +89,7 @@ class Machine(FaultyDisk):
         self.disk_thread: DiskThread | None = None  # of this life of the process
         self._tree: Tree | None = None
         # What its version of the software knows: see `_applies`.
-        self.level = world.stream(f"version/{id_}").choice((1, 1, 2)) if world.plan.versions else 1
+        self.level = world.stream(f"version/{id_}").choice((1, 1, 2)) if world.plan.versions else FEATURE_LEVEL
         self._format()
 
     def _format(self) -> None:
@@ -216,8 +217,8 @@ class Machine(FaultyDisk):
     def _applies(self, slot: Slot, batch: bytes) -> None:
         """Check a value that this replica is about to apply: each slot has one value, on every machine.
 
-        The rules of the new version are here, too: at level 2 every slot takes a zxid. A replica that follows them too
-        early, or goes on without knowing them, gets another digest.
+        In plans with versions, the new one has a further rule: at level 2 every slot takes a zxid. A replica that follows
+        it too early, or goes on without knowing it, gets another digest.
         """
         replica = self.replica
         first = slot not in self.world.oracles.values
@@ -226,8 +227,11 @@ class Machine(FaultyDisk):
                 self._tree = replica.tree
                 self.world.oracles.begins(self.id, replica.tree.slot)
             self.world.oracles.applies(self.id, slot, batch, replica.tree)
+            if first:
+                self.world.oracles.time_passed(slot - 1, replica.tree.cell_time_ms * MILLISECOND)
         self.world.value_applied(self.id, slot, batch, first=first)
-        if self.level >= LEVEL_NEW and replica is not None and replica.tree.feature_level >= LEVEL_NEW:
+        is_new = self.world.plan.versions and self.level >= LEVEL_NEW
+        if is_new and replica is not None and replica.tree.feature_level >= LEVEL_NEW:
             replica.tree.zxid += 1
 
     def _stopped(self, reason: str) -> None:
@@ -426,6 +430,9 @@ class Machine(FaultyDisk):
         replica = self.replica
         if replica is not None and replica.paxos.role == "leader":
             world.oracles.leads(self.id, replica.paxos.ballot)
+            for write in ready.writes if replica.paxos.serving else ():
+                for entry in write.entries:
+                    world.oracles.proposes(entry.value, self.at(replica.clock.logged_at))
             world.oracles.votes(self.id, self.incarnation, self.disk)  # a leader accepts as well, without a message
 
     # -- the disk ------------------------------------------------------------------------------------------

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from synod.base import Ballot, Slot
+from synod.base import MILLISECOND, Ballot, Micros, Slot
 from synod.tree import Tree
 
 from ._votes import VoteOracles
@@ -20,6 +20,12 @@ DIGEST_EVERY: Final = 8
 
 LARGE: Final = 100
 """Number of znodes from which on only every `DIGEST_EVERY`th of these slots is hashed, since each hash takes longer."""
+
+ROUNDING: Final[Micros] = 2 * MILLISECOND
+"""By how much cell time may seem to run ahead, since it is logged in milliseconds."""
+
+DRIFT_MAX: Final = 500
+"""Two clocks differ by at most one part in this many: twice the largest drift of a plan."""
 
 
 class Oracles(VoteOracles):
@@ -36,6 +42,8 @@ class Oracles(VoteOracles):
         self._states: dict[Slot, tuple[int, int]] = {}
         self._sessions: dict[int, int] = {}
         self._ended: dict[int, None] = {}
+        self._proposed_at: dict[bytes, Micros] = {}
+        self._cell_time: tuple[Micros, Micros] | None = None  # the latest one in the log, and when it was proposed
 
     def begins(self, machine: int, slot: Slot) -> None:
         """A replica holds the state at a slot: it has started, or taken over a snapshot."""
@@ -54,6 +62,25 @@ class Oracles(VoteOracles):
             self._violated(f"slot {slot} has one value on replica {machine} and another elsewhere")
         if slot % DIGEST_EVERY == 0 and (slot % DIGEST_EVERY**2 == 0 or len(before.nodes) < LARGE):
             self.holds(machine, slot - 1, before)
+
+    def proposes(self, batch: bytes, at: Micros) -> None:
+        """A leader has read its clock for a batch at this time."""
+        self._proposed_at.setdefault(batch, at)
+
+    def time_passed(self, slot: Slot, cell_time: Micros) -> None:
+        """A slot has brought the state to this cell time: it never runs ahead of real time, or sessions would end early."""
+        at = self._proposed_at.get(self.values.get(slot, b""))
+        before, before_at = self._cell_time or (-1, 0)
+        if at is None or cell_time <= before:
+            return
+        if (
+            self._cell_time is not None
+            and cell_time - before > (at - before_at) * (DRIFT_MAX + 1) // DRIFT_MAX + ROUNDING
+        ):
+            self._violated(
+                f"slot {slot} moves cell time by {cell_time - before} microseconds, and {at - before_at} have passed"
+            )
+        self._cell_time = (cell_time, at)
 
     def holds(self, machine: int, slot: Slot, tree: Tree) -> None:
         """A replica's state at a slot: equal at equal slots."""

@@ -54,6 +54,8 @@ class Stories:
             told = [self._lost_write, self._lost_write, self._late_snapshot, self._overtaken_read]
             if world.plan.members:
                 told.append(self._last_voter)
+            if world.plan.in_flight > 2:
+                told += [self._late_write] * 2
             self._steps = rng.choice(told)()
             world.count("story")
         wait = next(self._steps, None)
@@ -339,6 +341,40 @@ class Stories:
         if machine.store is None or other.replica is None:
             return True
         return machine.store.snapshot_slot > other.replica.paxos.chosen_mark
+
+    def _late_write(self) -> Steps:
+        """A leader is cut off after a quiet time, and fills several slots. The next leader fills fewer, and is killed.
+
+        So values of the first one are chosen after values of the second one.
+        """
+        world, rng = self._world, self._rng
+        yield from self._whole_cell()
+        voters = self._voters()
+        if len(voters) < 3 or not self._serves(voters[0]):
+            return
+        old, *rest = voters
+        self._silence()
+        for client in world.clients.values():
+            client.move_to(old)
+        yield rng.randrange(SECOND // 2, 4 * SECOND)
+        self._split([old])
+        for client in world.clients.values():
+            client.write_now()
+            yield 2 * STEP
+        yield from self._until(lambda: any(self._serves(machine) for machine in rest))
+        leaders = [machine for machine in rest if self._serves(machine)]
+        if not leaders:
+            return
+        slot = max(world.oracles.values)
+        self._write_at(leaders[0])
+        yield from self._until(lambda: max(world.oracles.values) > slot)
+        self._join()
+        yield from self._some_time(100_000)
+        if leaders[0].replica is not None:
+            leaders[0].kill(power_cut=False)
+        yield from self._until(lambda: any(self._serves(machine) for machine in voters))
+        self._speak()
+        yield 300 * MILLISECOND
 
     def _last_voter(self) -> Steps:
         """Voters are removed one by one, and the power of the leader fails around the moment in which one goes."""

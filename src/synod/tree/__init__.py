@@ -14,6 +14,7 @@ from synod.wire import VALUE_BYTES_MAX
 from ._acl import SUPER, X509, X509_LEVEL, permits_read
 from ._batch import (
     FEATURE_LEVEL,
+    PROPOSER_LEVEL,
     UnknownCommand,
     encode_addresses,
     encode_attach,
@@ -25,6 +26,7 @@ from ._batch import (
     encode_expire,
     encode_group,
     encode_opening,
+    encode_proposer,
     encode_raise,
     encode_silent,
     encode_slice,
@@ -48,6 +50,7 @@ from ._znode import Znode, ttl_of
 __all__ = [
     "FEATURE_LEVEL",
     "NO_ZXID",
+    "PROPOSER_LEVEL",
     "READ_BYTES",
     "SUPER",
     "VALUE_BYTES_MAX",
@@ -72,6 +75,7 @@ __all__ = [
     "encode_expire",
     "encode_group",
     "encode_opening",
+    "encode_proposer",
     "encode_raise",
     "encode_silent",
     "encode_slice",

@@ -3,7 +3,8 @@
     value    := batch | a change of the members, whose first byte is the version of no batch (`synod.base.Change`)
     batch    := version u8, feature level u16, cell time i64 ms, wall stamp i64 ms, count u32,
                 (length u32, command)*
-    command  := GROUP | OPENING | EXPIRE | SILENT | AWAKE | DIGEST_NOW | RAISE | ADDRESSES     (first byte: its kind)
+    command  := GROUP | OPENING | EXPIRE | SILENT | AWAKE | DIGEST_NOW | RAISE | ADDRESSES | PROPOSER
+                                                                            (first byte: its kind)
     group    := kind, origin u16, boot u64, seq u64, count u32, item*
     item     := kind u8, length u32 of what follows, body
     slice    := session i64, attach epoch u32, count u32, frame*            (frames as the client sent them)
@@ -56,6 +57,11 @@ COMMAND_DIGEST_NOW: Final = 6
 COMMAND_RAISE: Final = 7
 COMMAND_ADDRESSES: Final = 8
 """Proposed from feature level 2 on."""
+COMMAND_PROPOSER: Final = 9
+"""Proposed from `PROPOSER_LEVEL` on."""
+
+PROPOSER_LEVEL: Final = 2
+"""The feature level from which a batch may name the ballot of its leader: see `encode_proposer`."""
 
 ITEM_SLICE: Final = 1
 ITEM_CREATE_SESSION: Final = 2
@@ -173,6 +179,16 @@ def encode_auth(session: int, attach_epoch: int, xid: int, scheme: bytes, identi
 def encode_opening(ballot: Ballot) -> bytes:
     """Encode a command: the leader of this ballot takes over, and expiries by earlier leaders are void."""
     return _OPENING.pack(COMMAND_OPENING, ballot[0], ballot[1])
+
+
+def encode_proposer(ballot: Ballot) -> bytes:
+    """Encode a command: the whole batch is void unless the leader of this ballot has taken over last.
+
+    A batch that is proposed while earlier slots are open may outlast its leader in one acceptor. The next leader does not
+    hear of it and fills the slots before it, and the leader after that has it chosen. Then its cell time is that of a clock
+    which the log has left, and would count as silence of every session.
+    """
+    return _OPENING.pack(COMMAND_PROPOSER, ballot[0], ballot[1])
 
 
 def encode_expire(session: int, attach_epoch: int, ballot: Ballot) -> bytes:
@@ -337,11 +353,12 @@ Command = Group | Opening | Liveness | DigestNow | Raise | AddressesOf
 
 
 class Batch:
-    """A parsed batch. The frames of its slices stay in the original bytes."""
+    """A parsed batch. The frames of its slices stay in the original bytes. `proposer` is None if it names none."""
 
-    __slots__ = ("cell_time_ms", "commands", "wall_ms")
+    __slots__ = ("cell_time_ms", "commands", "proposer", "wall_ms")
 
-    def __init__(self, cell_time_ms: int, wall_ms: int, commands: list[Command]) -> None:
+    def __init__(self, cell_time_ms: int, wall_ms: int, commands: list[Command], proposer: Ballot | None) -> None:
+        self.proposer = proposer
         self.cell_time_ms = cell_time_ms
         self.wall_ms = wall_ms
         self.commands = commands
@@ -370,6 +387,7 @@ def parse_batch(data: bytes, supported_level: int = FEATURE_LEVEL) -> Batch:
         raise UnknownCommand(f"the batch has layout version {version}; this replica knows {BATCH_VERSION}")
     check_level(level, supported_level)
     commands: list[Command] = []
+    proposer: Ballot | None = None
     at: i64 = _BATCH_BYTES
     size: i64 = len(data)
     for _ in range(count):
@@ -379,14 +397,17 @@ def parse_batch(data: bytes, supported_level: int = FEATURE_LEVEL) -> Batch:
         at += _LENGTH_BYTES
         if not 1 <= length <= size - at:
             raise UnknownCommand(f"a command of {length} bytes does not fit into its batch")
-        command = _parse_command(data, at, at + length)
-        if isinstance(command, Raise):
-            check_level(command.level, supported_level)
-        commands.append(command)
+        if data[at] == COMMAND_PROPOSER:
+            proposer = _parse_ballot(data, at, at + length)
+        else:
+            command = _parse_command(data, at, at + length)
+            if isinstance(command, Raise):
+                check_level(command.level, supported_level)
+            commands.append(command)
         at += length
     if at != size:
         raise UnknownCommand("bytes follow the last command of a batch")
-    return Batch(cell_time_ms, wall_ms, commands)
+    return Batch(cell_time_ms, wall_ms, commands, proposer)
 
 
 def check_level(level: int, supported_level: int) -> None:
@@ -407,9 +428,7 @@ def _parse_command(data: bytes, at: i64, end: i64) -> Command:
     if kind == COMMAND_GROUP:
         return _parse_group(data, at, end)
     if kind == COMMAND_OPENING:
-        _demand(end - at == _OPENING.size, "opening")
-        _, round_, replica = _OPENING.unpack_from(data, at)
-        return Opening(Ballot(round_, replica))
+        return Opening(_parse_ballot(data, at, end))
     if kind in (COMMAND_EXPIRE, COMMAND_AWAKE):
         _demand(end - at == _EXPIRE.size, "expiry")
         _, session, attach_epoch, round_, replica = _EXPIRE.unpack_from(data, at)
@@ -427,6 +446,12 @@ def _parse_command(data: bytes, at: i64, end: i64) -> Command:
     if kind == COMMAND_ADDRESSES:
         return _parse_addresses(data, at, end)
     raise UnknownCommand(f"the batch has a command of the unknown kind {kind}")
+
+
+def _parse_ballot(data: bytes, at: i64, end: i64) -> Ballot:
+    _demand(end - at == _OPENING.size, "ballot")
+    _, round_, replica = _OPENING.unpack_from(data, at)
+    return Ballot(round_, replica)
 
 
 def _parse_addresses(data: bytes, at: i64, end: i64) -> AddressesOf:

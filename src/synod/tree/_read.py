@@ -74,9 +74,6 @@ READ_BYTES: Final = 1_600
 MASKED_BYTES: Final = 25
 """Effort of masking one byte of an ACL."""
 
-SEVERAL_BYTES: Final = 128 * 1024
-"""A client splits its setWatches requests at this size."""
-
 _ONE_READ: Final = struct.Struct(">i5xi")  # in a multi-read: the operation, and the length of its path
 _READS_OF_MULTI: Final = (OP_GET_DATA, OP_GET_CHILDREN)
 _NOT_THERE: Final = HEADER.pack(OP_ERROR, False, ERR_NO_NODE) + INT.pack(ERR_NO_NODE)
@@ -109,8 +106,9 @@ class Reader:
         for part in self._state.rest:
             size += len(part)
         zxid = self._state.zxid
-        if op in (OP_SET_WATCHES, OP_SET_WATCHES2) and len(frame) > SEVERAL_BYTES:
-            zxid = int64_at(frame, 12)  # more may follow, and only the last may say that nothing was missed
+        if op in (OP_SET_WATCHES, OP_SET_WATCHES2):
+            # Clients split their watches into several requests, in any order, and take a zxid for all that they have seen.
+            zxid = int64_at(frame, 12)
         return REPLY.pack(size, xid, zxid, OK) + body
 
     def _body(self, op: int, scanner: Scanner, session: int, conn: int, sink: Outputs) -> bytes | int:

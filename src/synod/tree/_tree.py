@@ -253,6 +253,8 @@ class PlainTree(State):
             left: _Place | None = None
             if place is not None:
                 done, zxid_before, ballot_before = place.command, place.zxid, place.ballot
+            elif parsed.proposer is not None and parsed.proposer != self.opening_ballot:
+                parsed.commands = []  # its origins have sent their groups to a later leader
             else:
                 self._pass_time(parsed, sink)
                 if self._writer.untold:
