@@ -334,6 +334,8 @@ def test_values_of_every_kind(run, root, tmp_path):
     (tmp_path / "value").write_bytes(b"from a file\n")
     assert run("set", path, "--file", str(tmp_path / "value")).code == 0
     assert run("get", path).out == b"from a file\n"
+    assert run("set", path, os.fsdecode(b"caf\xe9")).code == 0
+    assert run("get", path).out == b"caf\xe9\n"
     assert run("set", path, "00ff", "--hex").code == 0
     assert run("get", path, "--hex").out == b"00ff\n"
     assert run("set", path, "").code == 0

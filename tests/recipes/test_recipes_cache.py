@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import itertools
 
 import pytest
@@ -258,3 +259,19 @@ async def test_a_directory_with_more_znodes_than_can_be_watched_is_refused(local
     monkeypatch.setattr(_cache, "_ZNODES_MAX", 50)
     with pytest.raises(QuotaExceeded):
         await Cache(cell, root).start()
+
+
+async def test_a_wait_that_times_out_leaves_nothing(local_hosts, client, root):
+    """A long poll on a view that never changes would fill the memory."""
+
+    def futures():
+        gc.collect()
+        return sum(isinstance(one, asyncio.Future) for one in gc.get_objects())
+
+    async with Cache(await client(local_hosts), root) as cache:
+        before = futures()
+        for _ in range(200):
+            with pytest.raises(TimeoutError):
+                async with asyncio.timeout(0):
+                    await cache.wait_until(lambda _: False)
+        assert futures() < before + 100

@@ -12,7 +12,7 @@ import pytest
 
 from recipes.recipes_world import in_calm_world
 from synod.base import LockLost
-from synod.client import connect
+from synod.client import Cell, connect
 from synod.recipes import Election, Lock, Queue, ReadLock, Semaphore, WriteLock
 
 SESSION_S = 4
@@ -173,3 +173,35 @@ def test_a_lock_that_is_acquired_again_is_not_given_up(caplog):
 
     with_two_clients(story)
     assert "not released" not in caplog.text
+
+
+@pytest.mark.parametrize("kind", ["queue item", "run"])
+@pytest.mark.parametrize("late_ms", [0, 0.1, 0.4, 1])
+def test_a_release_beside_the_clients_own_sends_no_second_delete(kind, late_ms, monkeypatch):
+    """The znode of the next holder has the same path, and may be created between two deletes."""
+    take, _ = KINDS[kind]
+    under_way = []
+
+    def alone(name):
+        send = getattr(Cell, name)
+
+        async def counted(*arguments, **options):
+            assert not under_way
+            under_way.append(name)
+            try:
+                return await send(*arguments, **options)
+            finally:
+                under_way.pop()
+
+        monkeypatch.setattr(Cell, name, counted)
+
+    async def story(world, one, other):
+        held = await take(one)
+        await outage(world, one, other)
+        assert not held.is_valid
+        for name in ("sync", "delete", "multi") if kind == "queue item" else ("exists", "delete", "multi"):
+            alone(name)
+        await asyncio.sleep(SESSION_S + late_ms / 1_000)
+        await held.release()
+
+    with_two_clients(story)

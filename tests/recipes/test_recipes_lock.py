@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import gc
+import weakref
 from functools import partial
 
 import pytest
@@ -29,6 +31,7 @@ from synod.client import (
     PERM_READ,
     BlockingCell,
     BlockingLock,
+    Create,
     _directory,
     connect,
 )
@@ -1014,3 +1017,36 @@ def test_a_lock_outlives_its_last_number():
     in_calm_world(work)
     assert names[0].endswith("__lock__0000000000")
     assert names[1] == b"mine"
+
+
+def test_a_generator_that_is_left_early_keeps_no_lock_object():
+    """Its block ends in the context of the finalizer, and not in that of the task that goes on."""
+    locks = weakref.WeakSet()
+
+    async def lines(cell):
+        async with cell.lock("/lock") as lock:
+            locks.add(lock)
+            yield
+
+    async def main(hosts, _world):
+        async with connect(hosts) as cell:
+            for _ in range(10):
+                generator = lines(cell)
+                await anext(generator)
+                await asyncio.create_task(generator.aclose())
+            await asyncio.sleep(100)  # until all timers have ended, which refer to contexts
+            gc.collect()
+            assert len(locks) <= 2
+
+    in_calm_world(main)
+
+
+async def test_iterators_are_read_once(local_hosts, client, root):
+    """Where a call reads its argument again, as after it has made a directory, nothing is dropped."""
+    cell = await client(local_hosts)
+    assert len(await Queue(cell, f"{root}/queue").put_all(iter([b"a", b"b"]))) == 2
+    assert await cell.multi(iter([Create(f"{root}/made", b"")])) == [f"{root}/made"]
+    await cell.create(f"{root}/a/b", acl=iter([ACL(PERM_ALL, "world", "anyone")]), makepath=True)
+    await cell.ensure_path(f"{root}/c/d", acl=iter([ACL(PERM_ALL, "world", "anyone")]))
+    with BlockingCell(local_hosts) as blocking:
+        assert await asyncio.to_thread(blocking.multi, iter([Create(f"{root}/too", b"")])) == [f"{root}/too"]

@@ -199,6 +199,14 @@ async def test_a_redirect_back_to_the_written_page_does_not_repeat_the_write(sta
         assert len(one.seen) == 1
 
 
+@pytest.mark.parametrize("status", [302, 303])
+async def test_a_redirect_without_a_target_may_come_after_the_work(status, cell):
+    """Its status alone says that the write may have been applied."""
+    async with instance_of(lambda *_: answer_of(status, b"")) as one, AsyncDistributedSystem([one.url], cell) as system:
+        with pytest.raises(NodeFailed):
+            await system.process_request(Request("write", "k"))
+
+
 @pytest.mark.parametrize("to", ["/items", "http://elsewhere.invalid/", "{path}?saved=1"])
 @pytest.mark.parametrize("method", ["PUT", "DELETE"])
 async def test_a_302_to_another_page_may_come_after_the_work(method, to, cell):

@@ -1066,3 +1066,28 @@ async def test_two_tasks_of_one_thread_are_two_callers_of_the_blocking_system(ho
         assert held
         assert await asyncio.create_task(another()) == (None, False)
         assert system.release_lock("k")
+
+
+@pytest.mark.parametrize("inner_nodes", ["unreachable", "none"])
+def test_a_write_is_not_repeated_because_its_own_request_reached_no_node(local_hosts, unique, inner_nodes):
+    """The function has changed the stock by then. A read may run again, and a function may ask for the next node itself."""
+    calls = Counter()
+    with socket.socket() as closed:
+        closed.bind(("127.0.0.1", 0))
+        nodes = [f"http://127.0.0.1:{closed.getsockname()[1]}"] if inner_nodes == "unreachable" else unique
+
+        def reserve(request):
+            calls[request.key] += 1
+            if request.key == "refuses":
+                raise NodeUnreachable("try another node")
+            mail.process_request(Request("write", "confirmation"))
+
+        with (
+            DistributedSystem(nodes, local_hosts, namespace=f"{unique}-mail") as mail,
+            DistributedSystem([reserve] * 3, local_hosts, namespace=unique) as system,
+        ):
+            with pytest.raises(NodeLost, match="the function has run"):
+                system.process_request(Request("write", "writes"))
+            with pytest.raises(NodeUnreachable):
+                system.process_request(Request("write", "refuses"))
+    assert calls == {"writes": 1, "refuses": 3}

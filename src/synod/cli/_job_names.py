@@ -50,7 +50,7 @@ def znode_of(name: str) -> str:
     """Return the name of a job's znode."""
     text = name.encode(errors="surrogateescape").decode(errors="backslashreplace")
     if len(text) > NAME_CHARS_MAX:
-        digest = hashlib.sha256(text.encode()).hexdigest()[:_HASH_CHARS]
+        digest = hashlib.sha256(text.encode(errors="surrogateescape")).hexdigest()[:_HASH_CHARS]
         text = f"{text[: NAME_CHARS_MAX - _HASH_CHARS - 1]}~{digest}"
     safe = "".join(c if c.isprintable() and c not in "/%" and c < "\ud800" else quote(c, safe="") for c in text)
     return f"%2E{safe[1:]}" if safe.startswith(".") else safe

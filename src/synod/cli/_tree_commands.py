@@ -87,7 +87,7 @@ def _read_value(value: str | None, file: str | None, *, hexadecimal: bool, missi
     elif value == "-":
         data = sys.stdin.buffer.read()
     else:
-        data = (value or "").encode()
+        data = (value or "").encode(errors="surrogateescape")  # other bytes stay as the shell has passed them
     if hexadecimal:
         try:
             data = bytes.fromhex(text_of(data))

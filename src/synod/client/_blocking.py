@@ -259,6 +259,7 @@ class BlockingCell:
 
     def multi(self, changes: Sequence[WireChange]) -> list[str | Stat | None]:
         """See `Cell.multi`."""
+        changes = tuple(changes)
 
         async def give_back(done: tuple[list[str | Stat | None], int]) -> None:
             await delete_made(self.cell, ephemerals_of(changes, done[0]), done[1])

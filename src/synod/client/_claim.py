@@ -296,7 +296,7 @@ class Claim:
         self._ending: asyncio.Task[None] | None = None
         self._limit: asyncio.Timeout | None = None
         self._lease = cell.lease(f"the run of the job {path}", session_id=session_id)
-        self._leftover = Leftover(cell, self._lease, partial(_delete_run_soon, cell, path, token))
+        self._leftover = Leftover(cell, self._lease, partial(delete_made, cell, [child_of(path, RUN)], token))
         self._watching = asyncio.get_running_loop().create_task(
             watch_over(cell, child_of(path, RUN), token, self._lease)
         )
@@ -397,6 +397,7 @@ class Claim:
 
     async def _write(self, record: JobRecord) -> None:
         """Write the outcome, unless another client has written the record since."""
+        await self._leftover.wait_deleted()
         version = self._known.version
         run: list[Change] = [Delete(child_of(self.path, RUN))]
         is_refused = False
@@ -505,11 +506,6 @@ class Claim:
         if self._ending is None:
             self._begin_to_end("interrupted", by_stop=by_stop)
             await self._wait_ended()
-
-
-def _delete_run_soon(cell: Cell, path: str, token: int) -> None:
-    """Delete the znode of a run in the background, as the end of its session would: the run counts as interrupted."""
-    cell.run_in_background(delete_made(cell, [child_of(path, RUN)], token))
 
 
 def error_text(error: BaseException | None) -> str:

@@ -7,7 +7,7 @@ still keeps all other clients out. Whether that is right depends on what the pro
 |---|---|
 | releases | is deleted, as always |
 | has not asked whether it still holds | stays: the program may still work, and will release at its end |
-| has been told of the loss | is deleted one session timeout later, as if the session had expired |
+| has been told of the loss, or has asked for the event `lost` | is deleted one session timeout later, as if the session had expired |
 | has dropped the object | is deleted at once |
 
 Read `Leftover.noticed`.
@@ -16,9 +16,12 @@ Read `Leftover.noticed`.
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import logging
-from collections.abc import Callable
-from typing import TYPE_CHECKING
+from collections.abc import Callable, Coroutine
+from typing import TYPE_CHECKING, Any
+
+from synod.base import SynodError
 
 if TYPE_CHECKING:
     from ._cell import Cell
@@ -33,14 +36,14 @@ class Leftover:
     Args:
         cell: the client that has the session.
         lease: of what the znode stands for.
-        delete: begins to delete the znode in the background. It must not refer to the object that the program holds,
-            and a later release by the program must do no harm.
+        delete: deletes the znode. It must not refer to the object that the program holds.
     """
 
-    def __init__(self, cell: Cell, lease: Lease, delete: Callable[[], object]) -> None:
+    def __init__(self, cell: Cell, lease: Lease, delete: Callable[[], Coroutine[Any, Any, None]]) -> None:
         self._cell = cell
         self._lease = lease
-        self._delete: Callable[[], object] | None = delete
+        self._delete: Callable[[], Coroutine[Any, Any, None]] | None = delete
+        self._deleting: asyncio.Task[None] | None = None
         self._is_noticed = False
         self._timer: asyncio.TimerHandle | None = None
 
@@ -61,6 +64,11 @@ class Leftover:
         if self._timer is not None:
             self._timer.cancel()
 
+    async def wait_deleted(self) -> None:
+        """Wait until a deletion by this object is over. A second one beside it could hit the znode of the next holder."""
+        if self._deleting is not None:
+            await asyncio.wait({self._deleting})
+
     def _begin_grace(self) -> None:
         if self._delete is not None:
             self._timer = asyncio.get_running_loop().call_later(self._cell.session_timeout_ms / 1_000, self._give_up)
@@ -73,4 +81,9 @@ class Leftover:
         _log.warning(
             "%s was lost and not released: it is given up, so that other clients can have it", self._lease.what
         )
-        delete()
+        self._deleting = self._cell.run_in_background(_quietly(delete))
+
+
+async def _quietly(delete: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    with contextlib.suppress(SynodError):  # the client is closed: the end of its session deletes the znode
+        await delete()

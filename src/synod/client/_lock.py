@@ -58,14 +58,17 @@ class _Body:
         lease: of the acquisition that the end of the body releases. None if another task has released the lock for
             the body: then the next acquisition is the body's.
         acquired_by: the task that has acquired it: a child in `wait_for`, if the body had released the lock before.
+        has_ended: whether its `async with` has ended. That of an async generator may end in another context, so that the
+            context in which it began still has it.
         cancelling: number of requests to cancel the task when the body began.
         cancelling_before: number of requests before the lock's own; None while the lock has sent none.
     """
 
-    __slots__ = ("acquired_by", "cancelling", "cancelling_before", "lease", "lock", "task")
+    __slots__ = ("acquired_by", "cancelling", "cancelling_before", "has_ended", "lease", "lock", "task")
 
     def __init__(self, lock: Lock, task: asyncio.Task[object]) -> None:
         self.lock = lock
+        self.has_ended = False
         self.lease: Lease | None = None
         self.task = self.acquired_by = task
         self.cancelling = task.cancelling()
@@ -117,6 +120,7 @@ class Lock:
         timeout: seconds that `async with` waits; None waits without limit.
 
     Attributes:
+        has_waited: whether the last `acquire` has waited for another contender.
         is_always_released: set it if the program releases after every loss, however late. Then the contender keeps its
             place until that release, or the end of the session.
     """
@@ -145,7 +149,7 @@ class Lock:
         self._never_in_jeopardy = asyncio.Event()
         self._watching: asyncio.Task[None] | None = None
         self._body: _Body | None = None
-        self._has_waited = False
+        self.has_waited = False
         self._held_since = 0.0  # as all times for the telemetry, only if there is one
 
     # -- state, for the holder ------------------------------------------------------------------------
@@ -274,7 +278,7 @@ class Lock:
         timeout = arguments.seconds_or_none(timeout)
         await self._withdraw()  # delete the znode of an earlier `acquire` whose lock was lost
         self._acquiring = True
-        self._has_waited = False
+        self.has_waited = False
         began = asyncio.get_running_loop().time()
         try:
             if not blocking or (timeout is not None and timeout <= 0):
@@ -325,7 +329,7 @@ class Lock:
                     self._check_caller(contender, names)
                 while (blocker := self._blocker_of(contender, names)) is not None:
                     limit.reschedule(until)
-                    self._has_waited = True
+                    self.has_waited = True
                     await self._wait_gone(blocker)
                     names = await contender.list()
             except SessionExpired:
@@ -363,7 +367,7 @@ class Lock:
             await contender.leave()
             return
         self._lease = lease
-        self._leftover = Leftover(self._cell, lease, contender.leave_soon)
+        self._leftover = Leftover(self._cell, lease, contender.leave)
         lease.on_lost(self._lost_next.set)
         if self._is_next_followed:
             self._notice()
@@ -384,7 +388,7 @@ class Lock:
         if self._lease is None:
             attributes["error.type"] = LockNotAcquired.__name__
         hook.sink.measure("lock.wait", seconds, attributes)
-        if self._has_waited:
+        if self.has_waited:
             hook.sink.waited("wait for lock", seconds, attributes)
 
     def _blocker_of(self, contender: Contender, names: list[str]) -> str | None:
@@ -457,7 +461,7 @@ class Lock:
         Raises:
             UserError: the call comes from another event loop than the client's; the lock is still held.
         """
-        if self._is_held:
+        if self._is_held or (self._lease is not None and not self._cell.is_closed):
             self._cell.check_owner()
         if self._acquiring:
             raise LocalProtocolError(f"the {self._what} is being acquired: cancel that instead of releasing it")
@@ -528,7 +532,7 @@ class Lock:
         if self._body is not None and self._is_of_others_body():
             self._body.lease = None  # `acquire` was for this body, and not for one whose lock a helper has released
         body = self._body = _Body(self, task)
-        _bodies.set((*_bodies.get(), body))
+        _bodies.set((*(other for other in _bodies.get() if not other.has_ended), body))
         body.hold(self._lease, task)
         return self
 
@@ -539,7 +543,7 @@ class Lock:
 
     def _body_here(self) -> _Body | None:
         """Return the innermost `async with` of this object around the present code."""
-        return next((body for body in reversed(_bodies.get()) if body.lock is self), None)
+        return next((body for body in reversed(_bodies.get()) if body.lock is self and not body.has_ended), None)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -558,6 +562,7 @@ class Lock:
         lease = self._lease if body is None or body.must_release(self._lease) else None
         if body is not None:
             body.lease = None  # nothing cancels a body that has ended
+            body.has_ended = True
         ours = False
         others: asyncio.CancelledError | None = None
         if body is not None and body.cancelling_before is not None:

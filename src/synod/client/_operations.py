@@ -243,7 +243,8 @@ class Operations(Requests):
         """
         validate_path(path, sequential=sequential)
         flags = _flags(ephemeral=ephemeral, sequential=sequential, container=container, ttl_ms=ttl_ms)
-        request = Create(path, data, tuple(acl), flags, with_stat=True, ttl_ms=ttl_ms)
+        acl = tuple(acl)
+        request = Create(path, data, acl, flags, with_stat=True, ttl_ms=ttl_ms)
         until = self._deadline(timeout)
         while True:
             try:
@@ -265,8 +266,9 @@ class Operations(Requests):
             return
         validate_path(path)
         until = self._deadline(timeout)
+        acl = tuple(acl)
         try:
-            await self._call(Create(path, b"", tuple(acl)), path, take_path, self._left(until))
+            await self._call(Create(path, b"", acl), path, take_path, self._left(until))
         except NodeExists:
             return
         except NoNode:
@@ -355,7 +357,7 @@ class Operations(Requests):
             NotApplied: a change was refused, so none was applied. The error has the type that belongs to that change.
             OutcomeUnknown: either all or none of the changes were applied.
         """
-        return (await self._multi(changes, timeout=timeout, give_back=give_back))[0]
+        return (await self._multi(tuple(changes), timeout=timeout, give_back=give_back))[0]
 
     async def _multi(
         self, changes: Sequence[WireChange], *, timeout: float | None = None, give_back: bool = True

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Iterator
-from typing import TYPE_CHECKING, Final
+from collections.abc import Coroutine, Iterator
+from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import (
     NoAuth,
@@ -90,6 +90,20 @@ def child_of(directory: str, name: str) -> str:
 def parent_of(path: str) -> str:
     """Return the path of the parent."""
     return path.rpartition("/")[0] or "/"
+
+
+_closing: Final[set[asyncio.Task[None]]] = set()
+
+
+async def to_its_end(closing: Coroutine[Any, Any, None]) -> None:
+    """Run the steps that close something. If the caller is cancelled, they go on in the background.
+
+    `finally` is not enough: anyio, and so Starlette and FastAPI, cancel every further `await` of a cancelled task.
+    """
+    task = asyncio.get_running_loop().create_task(closing)
+    _closing.add(task)
+    task.add_done_callback(_closing.discard)
+    await asyncio.shield(task)
 
 
 async def ask_again(cell: Cell, error: SynodError) -> None:

@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import Any, Final, Self
 
 from synod.base import BY_CLOCK, Configuration, Member, UserError, call_locked, refuse_without_checks
-from synod.client import BlockingCell, Cell, arguments, connect, threads
+from synod.client import BlockingCell, Cell, arguments, connect, threads, waiting
 from synod.server import Address, Config, Server, event_loop, free_ports
 from synod.storage import (
     FileSystem,
@@ -249,6 +249,9 @@ class LocalCell:
     async def __aexit__(
         self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
     ) -> None:
+        await waiting.to_its_end(self._close_both())
+
+    async def _close_both(self) -> None:
         try:
             if self._entered is not None:
                 await self._entered.close()  # kept, so that later calls report that it is closed

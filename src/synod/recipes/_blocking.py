@@ -168,6 +168,13 @@ class BlockingQueueItem(WithBlock):
     def is_valid(self) -> bool:
         return self._item.is_valid
 
+    def check(self) -> None:
+        if not self._item.is_valid:
+            self._cell.run(self._check())
+
+    async def _check(self) -> None:
+        self._item.check()
+
     def consume(self) -> None:
         self._cell.run(self._item.consume())
 

@@ -79,7 +79,7 @@ class Cache:
         self._begin()
         self._marked = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
-        self._waiters: list[asyncio.Future[None]] = []
+        self._waiters: dict[asyncio.Future[None], None] = {}
 
     def _begin(self) -> None:
         """Reset all that was read; the view stays until there is a new one."""
@@ -129,15 +129,18 @@ class Cache:
             if self._task is not None and self._task.done():
                 raise self._over()
             changed: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-            self._waiters.append(changed)
-            await changed
+            self._waiters[changed] = None
+            try:
+                await changed
+            finally:
+                self._waiters.pop(changed, None)
 
     def _over(self) -> Unavailable:
         return Unavailable(f"the view of {self._path} is not updated any more; it stays as it was: start it again")
 
     def _wake(self, error: SynodError | None = None) -> None:
         """Wake the callers of `wait_until`, to check the new view or to get this error."""
-        waiters, self._waiters = self._waiters, []
+        waiters, self._waiters = self._waiters, {}
         for waiter in waiters:
             if not waiter.done():
                 if error is None:
@@ -175,6 +178,8 @@ class Cache:
         """Clean up after the task has ended, for whatever reason."""
         self._fresh = False
         self._cell.remove_listener(self._heard)
+        for followed in self._known.values():
+            self._unwatch(followed)
         if not task.cancelled():
             task.exception()  # `start` has raised it
         self._wake(self._over())
@@ -186,8 +191,6 @@ class Cache:
             return
         task.cancel()
         await asyncio.wait({task})
-        for followed in self._known.values():
-            self._unwatch(followed)
 
     async def __aenter__(self) -> Self:
         """Start the updates."""

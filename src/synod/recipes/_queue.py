@@ -129,6 +129,7 @@ class Queue:
             QuotaExceeded: there are too many for one transaction (8,192, or a megabyte); none was added.
         """
         entry = self._entry(priority)
+        items = tuple(items)  # a retry reads them again
         is_renewed = False
         while True:
             transaction = self._cell.transaction()
@@ -454,12 +455,6 @@ async def _give_back(cell: Cell, claim: _Claim) -> None:
             return
 
 
-def _give_back_soon(cell: Cell, claim: _Claim) -> None:
-    """As `_give_back`, in the background."""
-    if cell.state != "closed":
-        cell.run_in_background(_give_back(cell, claim)).add_done_callback(_was_heard)
-
-
 class QueueItem:
     """An item that this client has claimed. No other client can claim it while `is_valid`. Created by `Queue.take`.
 
@@ -483,7 +478,7 @@ class QueueItem:
         self._over = False  # a caller has got the result of the ending
         self._trouble = ""
         self._lease: Lease = cell.lease(f"the item {name} of the queue {queue.path}", session_id=self._session_id)
-        self._leftover = Leftover(cell, self._lease, partial(_give_back_soon, cell, claim))
+        self._leftover = Leftover(cell, self._lease, partial(_give_back, cell, claim))
         self._watching = asyncio.get_running_loop().create_task(
             waiting.watch_over(cell, claim.path, self.fencing_token, self._lease)
         )
@@ -628,6 +623,7 @@ class QueueItem:
             leftover.dropped()
 
     async def _finish(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        await self._leftover.wait_deleted()
         await work()
         if self.name[-10:] >= str(directories.NUMBER_RENEW):  # both have ten digits
             await directories.renew_directory(self._cell, self._entry.rpartition("/")[0])

@@ -18,7 +18,7 @@ from types import TracebackType
 from typing import Final, Self
 
 from synod.balance import Endpoint, MemberStatistics, View
-from synod.client import Cell, Unavailable
+from synod.client import Cell, Unavailable, waiting
 from synod.recipes import Cache
 
 from ._entry import decode_entry, service_path
@@ -90,6 +90,9 @@ class Discovery:
 
     async def close(self) -> None:
         """Stop following the service."""
+        await waiting.to_its_end(self._close())
+
+    async def _close(self) -> None:
         if self._reports is not None:
             await self._reports.close()
         await self._cache.stop()

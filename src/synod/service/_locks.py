@@ -286,8 +286,9 @@ class Locks:
         deadline = loop.time() + seconds
         while True:
             lock = Lock(self._cell, path)
+            left = max(0.0, deadline - loop.time())
             try:
-                got = await acquire_in_time(lock, max(0.0, deadline - loop.time()))
+                got = await acquire_in_time(lock, left)
             except SessionExpired as over:
                 if loop.time() < deadline:
                     continue
@@ -298,7 +299,7 @@ class Locks:
                     raise
                 return f"the lock on the key could not be acquired: {failure}"
             if not got:
-                if self._cell.state != "connected":
+                if self._cell.state != "connected" or (left > 0 and not lock.has_waited):
                     return f"the lock on the key was not acquired within {round(seconds, 3):g} s: the cell could not be reached"
                 return f"the lock on the key was not acquired within {round(seconds, 3):g} s: another client holds it"
             held = KeyLock(key, lock, owner, locks=self, is_requests=is_requests)

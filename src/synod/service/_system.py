@@ -22,7 +22,7 @@ from typing import Any, Final, Self
 
 from synod.balance import Lease, NoEndpoint, Outcome
 from synod.base import NotApplied, OutcomeUnknown, SynodError, UserError
-from synod.client import BlockingCell, Cell, arguments, connect, find_credentials, threads
+from synod.client import BlockingCell, Cell, arguments, connect, find_credentials, threads, waiting
 from synod.shards import run_if_any
 
 from ._default import DefaultCell, default_cell, release_default_cell
@@ -205,6 +205,9 @@ class AsyncDistributedSystem:
             return
         discovery, self._discovery = self._discovery, None
         locks, self._locks = self._locks, None
+        await waiting.to_its_end(self._close(discovery, locks))
+
+    async def _close(self, discovery: Discovery | None, locks: Locks | None) -> None:
         try:
             if discovery is not None:
                 await discovery.close()
@@ -376,6 +379,16 @@ class Attempt:
         )
 
 
+_given_up: Final[weakref.WeakSet[Exception]] = weakref.WeakSet()
+"""The errors with which requests have ended because they reached no node."""
+
+
+def _give_up(error: Exception) -> Exception:
+    """Return the error, and note that no function has raised it to have its own request tried elsewhere."""
+    _given_up.add(error)
+    return error
+
+
 class Attempts:
     """The attempts of one request: picks the node, judges a failure, and decides whether to try again.
 
@@ -407,25 +420,26 @@ class Attempts:
             Exception: the node's own code raised it.
         """
         if self._deadline.left == 0:
-            raise self._failure or NodeUnreachable(
-                f"no node was tried within {self._deadline.seconds:g} s; the request was not applied", Outcome.UNRELATED
-            )
+            late = f"no node was tried within {self._deadline.seconds:g} s; the request was not applied"
+            raise _give_up(self._failure or NodeUnreachable(late, Outcome.UNRELATED))
         try:
             lease = self._nodes.pick(self._key, self._tried)
         except NoEndpoint as none:
-            raise self._failure or none from none
+            raise _give_up(self._failure or none) from none
         attempt = Attempt(
             lease, self._lock, self._deadline, is_write=self._is_write, has_failed=self._failure is not None
         )
         began = now_micros()
         judged = Outcome.CANCELLED
         try:
-            yield attempt
+            with self._own_errors():
+                yield attempt
             judged = Outcome.SUCCESS
             self._handled(attempt)
         except NodeUnreachable as unreachable:
             judged = unreachable.outcome
             if judged is Outcome.UNRELATED:  # the reason is on this machine, so other nodes cannot be reached either
+                _give_up(unreachable)
                 raise
             self._failure = unreachable
             if self._lock is not None and not self._lock.is_held:
@@ -445,6 +459,20 @@ class Attempts:
             raise
         finally:
             self._nodes.done(lease, judged, began, attempt.report)
+
+    @contextlib.contextmanager
+    def _own_errors(self) -> Iterator[None]:
+        """Keep the end of a function's own request from passing for the end of this write: the function has run."""
+        try:
+            yield
+        except (NodeUnreachable, NoEndpoint) as error:
+            if not self._is_write or error not in _given_up:
+                raise
+            raise NodeLost(
+                f"the function has run, and its own request reached no node ({error}); the write "
+                f"may have been applied in part",
+                Outcome.ERROR,
+            ) from error
 
     def _handled(self, attempt: Attempt) -> None:
         is_lost = self._lock is not None and not self._lock.is_held

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar
 
 from synod.balance import Balancer, Lease, NoEndpoint, Outcome
 from synod.base import Micros, SynodError, UserError, hook
-from synod.client import Cell
+from synod.client import Cell, waiting
 
 from ._asgi import SAFE_METHODS
 from ._fork import Home
@@ -73,8 +73,9 @@ class Transport(_Base):
     def __new__(cls, *_args: object, **_options: object) -> Self:
         """Make an instance of the libraries' own class too, as wrappers such as httpx-retries ask for it."""
         loaded = [library for name in LIBRARIES if (library := sys.modules.get(name)) is not None]
+        bases = dict.fromkeys(library.AsyncBaseTransport for library in loaded)  # one may be an alias of the other
         kind: Any = cls
-        made: Self = object.__new__(_kind(kind, *[library.AsyncBaseTransport for library in loaded]))
+        made: Self = object.__new__(_kind(kind, *bases))
         return made
 
     def __init__(
@@ -128,6 +129,9 @@ class Transport(_Base):
         """Close every connection, and stop following services. Does nothing in a forked child."""
         if self._home is not None and not self._home.is_here:
             return
+        await waiting.to_its_end(self._close())
+
+    async def _close(self) -> None:
         await self._router.close()
         await self._owned.close()
         await self._inner.aclose()

@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
 from synod.base import AuthFailed, LocalProtocolError, NoAuth, SynodError, UserError
-from synod.client import Cell, GivenCell, Unavailable, arguments, threads, validate_path
+from synod.client import Cell, GivenCell, Unavailable, arguments, threads, validate_path, waiting
 
 from ._document import Version
 from ._kept import Kept
@@ -237,6 +237,9 @@ class Settings(Generic[T]):
         tasks, self._tasks = self._tasks, []
         for task in tasks:
             task.cancel()
+        await waiting.to_its_end(self._close(tasks))
+
+    async def _close(self, tasks: list[asyncio.Task[None]]) -> None:
         if tasks:
             await asyncio.wait(tasks)
         client, self._client = self._client, None

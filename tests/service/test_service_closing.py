@@ -1,0 +1,94 @@
+"""Everything that `async with` opens is closed completely, also where every `await` of the task is cancelled.
+
+anyio cancels so, for example when the caller of a streamed response leaves.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+import gc
+import subprocess
+import sys
+import threading
+
+import anyio
+import httpx2
+import pytest
+
+import synod
+from client.client_systems import wait_until
+from synod.service import AsyncDistributedSystem, Discovery, Registration, Request, Transport
+
+NOWHERE = "http://127.0.0.1:1"
+"""The address of an instance that gets no request."""
+
+
+@dataclasses.dataclass
+class Shop:
+    discount: int = 0
+
+
+@contextlib.asynccontextmanager
+async def transport(cell, name):
+    made = Transport(cell)
+    async with httpx2.AsyncClient(mounts={"synod://": made}, trust_env=False):
+        await made.balancer(name)
+        yield
+
+
+@contextlib.asynccontextmanager
+async def system(cell, hosts, name):
+    async with AsyncDistributedSystem(name, hosts) as made, AsyncDistributedSystem([print], cell) as other:
+        await other.process_request(Request("write", name))
+        await made.get_lock(name)
+        yield
+
+
+KINDS = {
+    "client": lambda cell, hosts, name: synod.connect(hosts),
+    "local": lambda cell, hosts, name: synod.local(),
+    "lock": lambda cell, hosts, name: cell.lock(f"/{name}"),
+    "cache": lambda cell, hosts, name: synod.Cache(cell, f"/services/{name}"),
+    "double barrier": lambda cell, hosts, name: synod.DoubleBarrier(cell, f"/{name}", 1),
+    "registration": lambda cell, hosts, name: Registration(cell, f"{name}-other", NOWHERE),
+    "discovery": lambda cell, hosts, name: Discovery(cell, name, print),
+    "transport": lambda cell, hosts, name: transport(cell, name),
+    "system": system,
+    "settings": lambda cell, hosts, name: synod.Settings(Shop, f"/{name}", cell=hosts),
+}
+
+
+def what_lives():
+    """Count tasks, threads of cells, and objects that only the client's watches could keep."""
+    gc.collect()
+    caches = sum(type(one) is synod.Cache for one in gc.get_objects())
+    clients = sum(type(one) is synod.Cell and not one.is_closed for one in gc.get_objects())
+    threads = sum(thread.name.startswith("synod") for thread in threading.enumerate())
+    return {"tasks": len(asyncio.all_tasks()), "caches": caches, "clients": clients, "threads": threads}
+
+
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_cancelled_scope_leaves_nothing_open(cell, local_hosts, unique, kind):
+    """As much lives afterwards as after a block that has ended in order."""
+
+    async def use(*, is_cancelled):
+        with anyio.CancelScope() as scope:
+            async with KINDS[kind](cell, local_hosts, unique):
+                if is_cancelled:
+                    scope.cancel()
+                    await anyio.sleep_forever()
+
+    async with Registration(cell, unique, NOWHERE):
+        await use(is_cancelled=False)
+        before = what_lives()
+        for _ in range(3):
+            await asyncio.create_task(use(is_cancelled=True))
+        await wait_until(lambda: all(count <= before[what] for what, count in what_lives().items()), "the end")
+
+
+def test_a_transport_is_made_where_httpx_is_an_alias():
+    """`httpx2.alias_httpx()` makes both names one library."""
+    program = "import httpx2, synod, synod.service as s; httpx2.alias_httpx(); import httpx; s.Transport(synod.connect('unused:1'))"
+    subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
