@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from synod.base import Corruption, Micros, NoSpace, StorageError
+from synod.base import SECOND, Corruption, Micros, NoSpace, StorageError
 from synod.replica import (
     DiskWrite,
     LogRead,
@@ -27,6 +27,14 @@ Job = DiskWrite | LogRead | SnapshotWrite | SnapshotRead | TransferWrite | Snaps
 
 ROOM_PAUSE: Final[Micros] = 500_000
 """Time until the next look for room on a full disk."""
+
+
+def _bytes_written(job: Job) -> int:
+    if isinstance(job, DiskWrite):
+        return sum(len(entry.value) for entry in job.entries)
+    if isinstance(job, SnapshotWrite):
+        return len(job.chunk)
+    return len(job.data) if isinstance(job, TransferWrite) else 0
 
 
 class DiskThread:
@@ -56,8 +64,12 @@ class DiskThread:
         ):
             if jobs:
                 self._waiting.extend(jobs)
+        if ready.transfer_read is not None:
+            self._waiting.append(ready.transfer_read)
         if ready.snapshot_install is not None:
             self._waiting.append(ready.snapshot_install)
+        if any("is too slow: abstains" in note.text for note in ready.notes):
+            self._machine.world.count("disk falls behind")
         if self._waiting and not self._busy:
             self._begin()
         return self._machine.replica is not None
@@ -92,6 +104,9 @@ class DiskThread:
         if world.now < machine.slow_until:
             latency = machine.rng.randrange(1_000, 900_000)
             world.count("slow sync")
+        if world.plan.throttled and not world.healed:
+            latency += sum(map(_bytes_written, self._busy)) * SECOND // world.plan.throttled
+            world.count("sync throttled")
         if machine.doomed and any(isinstance(job, DiskWrite) for job in self._busy):
             machine.doomed = False
             world.after(machine.rng.randrange(latency), "crash", machine.id, machine.life)

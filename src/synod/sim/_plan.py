@@ -53,7 +53,9 @@ FAULTS: Final[dict[str, tuple[str, ...]]] = {
     "snapshots": ("snapshot",),
     "stories": ("story",),
     "suspends": ("suspend",),
+    "throttled": ("sync throttled",),
     "turns": ("turn of its own",),
+    "unwritten": ("disk falls behind",),
     "versions": ("upgrade", "roll-back"),
     "wall_jumps": ("wall jump",),
     "wipes": ("disk wiped", "log deleted"),
@@ -91,7 +93,7 @@ STRIKES: Final = (
 )
 """The classes that strike in the middle of something."""
 
-DRAWN_LAST: Final = ("apart", "crowded_disks", "forged_values")
+DRAWN_LAST: Final = ("apart", "crowded_disks", "forged_values", "throttled", "unwritten")
 """The classes that are drawn after the rest of a plan."""
 
 DISK_SHARES: Final = (0.005, 0.02, 0.1)
@@ -147,6 +149,8 @@ class Plan:
         crowded_disks: other files take nearly all room of a disk for a while, and then leave as much as a replica needs for
             itself. What the cell writes can fill the rest.
         forged_values: this share of what clients do is to store a value that looks like records of a replica's log.
+        throttled: disks write so many bytes a second until the faults end, so that a sync takes longer the more it writes.
+        unwritten: a replica abstains once so many bytes wait for its disk.
         apart: snapshots travel on a second connection that is down for a while, and outlives cuts and ends of the first one.
         fuses: in this share of a disk's jobs, and of starts, power fails between two operations.
         long_logs: some replicas keep more log than lies between two snapshots.
@@ -213,6 +217,8 @@ class Plan:
     apart: bool
     crowded_disks: bool
     forged_values: float
+    throttled: int
+    unwritten: int
 
     @classmethod
     def draw(cls, rng: random.Random) -> Plan:
@@ -284,6 +290,8 @@ class Plan:
             apart=False,
             crowded_disks=False,
             forged_values=0.0,
+            throttled=0,
+            unwritten=0,
         )
         if plan.stories and on(0.6):
             plan = plan._for_stories(rng)
@@ -293,7 +301,13 @@ class Plan:
         if on(0.2):
             # A slow transfer has a peer keep much, and only that may fill a disk for good.
             plan = replace(plan, crowded_disks=True, snapshots=True, bulk=max(plan.bulk, 50 * MILLISECOND))
-        return replace(plan, forged_values=0.2) if on(0.15) else plan
+        if on(0.15):
+            plan = replace(plan, forged_values=0.2)
+        if on(0.15):
+            plan = replace(plan, throttled=rng.choice((5_000, 20_000, 100_000)))
+        if on(0.5 if plan.slow_disks or plan.throttled else 0.05):
+            plan = replace(plan, unwritten=rng.choice((1_000, 4_000)))
+        return plan
 
     def _for_stories(self, rng: random.Random) -> Plan:
         """Leave the world to its stories: other faults are off but for a few, and what stories need is there."""
@@ -339,6 +353,7 @@ class Plan:
             log_block_bytes=0,
             outstanding_requests_max=3 if self.narrow else 4_096,
             outbox_bytes_max=1_000 if self.narrow else 32 << 20,
+            unwritten_bytes_max=self.unwritten or 128 << 20,
             unapplied_bytes_max=2_000 if self.narrow else 128 << 20,
             # Where cells grow: longer than replicas wait before they call again.
             first_wait=3 * SECOND // 2 if self.members or self.replicas == 1 else 0,
