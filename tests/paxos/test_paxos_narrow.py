@@ -157,6 +157,22 @@ def test_a_new_leader_comes_though_the_last_one_has_left_much_that_is_not_chosen
         assert world.now < crashed_at + 6 * SECOND, "no replica leads"
 
 
+def test_a_new_leader_comes_over_links_that_carry_one_open_value_in_time_and_no_chunk_of_them():
+    """Each candidate would give up before the first chunk of a Promise has come."""
+    world = Narrow(60 * MILLISECOND, everywhere=True)
+    world.rate = 20_000
+    world.is_narrow = True
+    world.begin()
+    world.value = bytes(8_000)
+    world.run(world.now + 15 * SECOND)
+    assert all(open_slots(paxos) > 6 for paxos in world.up.values())
+    world.crash(next(i for i, paxos in world.up.items() if paxos.role == "leader"))
+    crashed_at = world.now
+    while not any(paxos.serving for paxos in world.up.values()):
+        world.run(world.now + 100 * MILLISECOND)
+        assert world.now < crashed_at + 20 * SECOND, "no replica leads"
+
+
 def test_distant_replicas_elect_a_leader():
     """The answers to a probe come after the next one was sent. They count all the same."""
     world = Narrow(200 * MILLISECOND, everywhere=True)

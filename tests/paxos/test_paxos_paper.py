@@ -888,6 +888,25 @@ def test_a_leader_without_room_tries_to_hand_over_until_one_takes_over() -> None
     cell.until(cell.leads(2, 3), SECOND)
 
 
+def test_a_leader_asks_every_voter_in_turn_to_take_over() -> None:
+    """The two that it prefers may both decline."""
+    cell = Cell(7)
+    one = cell.elect(1)
+    cell.advance(SECOND)
+    cell.up[6].lags = cell.up[7].lags = True
+    one.abstain(True, cell.now)
+    cell.until(cell.leads(2, 3, 4, 5), 3 * SECOND)
+
+
+def test_a_promise_with_values_is_not_sent_again_for_each_prepare() -> None:
+    """On a narrow link it is still on its way, and the copies would delay the new leader's first slot."""
+    paxos = replica(me=2)
+    sync(paxos, take(paxos, 1, Accept(Ballot(1, 1), 1, 0, 1, bytes(8_000))))
+    prepare = Prepare(Ballot(2, 3), 1)
+    assert [type(message) for _, message in sync(paxos, take(paxos, 3, prepare)).messages] == [Promise]
+    assert take(paxos, 3, prepare).messages == []
+
+
 def test_a_take_over_of_a_past_ballot_is_too_late() -> None:
     """A TakeOver of a leader that was already replaced must not depose the new leader."""
     cell = Cell()

@@ -8,9 +8,11 @@ from typing import Any
 import pytest
 
 from synod.base import MILLISECOND, SECOND, Micros
+from synod.paxos import PaxosOptions
 from synod.replica import DiskWrite, ReplicaOptions
 from synod.sim import Plan, World
 from synod.sim._machine import Machine  # a test of the simulator may open its machines
+from synod.wire import Create
 
 CALM = Plan.calm(replicas=3, clients=2)
 
@@ -65,6 +67,54 @@ def test_a_cell_whose_disks_are_slow_keeps_its_leader_and_elects_another_one(
     world.heal()
     world.demand_progress()
     world.judge()
+
+
+def writes_on(world: World, within: Micros) -> bool:
+    """Whether, after this time, the cell has a leader that stays and has slots chosen."""
+    world.run(world.now + within)
+    leader = leader_of(world)
+    if leader is None or leader.replica is None:
+        return False
+    mark = leader.replica.paxos.chosen_mark
+    world.run(world.now + 3 * SECOND)
+    return leader_of(world) is leader and leader.replica.paxos.chosen_mark > mark
+
+
+@pytest.mark.parametrize(
+    ("replicas", "rate", "size", "slots"),
+    [(3, 1_250_000, 900_000, 1), (5, 650_000, 900_000, 1), (3, 15_000, 20_000, 1), (3, 1_000_000, 900_000, 4)],
+)
+def test_large_writes_do_not_stop_a_cell_whose_disks_have_little_throughput(
+    monkeypatch: pytest.MonkeyPatch, replicas: int, rate: int, size: int, slots: int
+) -> None:
+    """A new leader's promise is quick, and the open slots that it writes again are not: it must not stand down for them."""
+    monkeypatch.setattr(Plan, "options", lambda *_: ReplicaOptions(paxos=PaxosOptions(in_flight_slots_max=slots)))
+    world = World(1, replace(Plan.calm(replicas=replicas, clients=slots), throttled=rate))
+    world.begin()
+    world.run(world.now + 3 * SECOND)
+    if slots > 1:
+        follower_of(world).kill(power_cut=False)  # each quorum has the leader, which writes all open slots at once
+        world.run(world.now + SECOND)
+    for client in world.clients.values():
+        client.ask(Create(f"/large{client.id}", bytes(size)), lambda *_: None)
+    assert writes_on(world, within=(6 if slots == 1 else 30) * SECOND)
+
+
+def test_a_disk_that_was_slow_for_a_large_write_hangs_as_soon_as_ever_with_a_small_one(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
+    """The leader stands down within an election timeout and a tick."""
+    monkeypatch.setattr(Plan, "options", lambda *_: ReplicaOptions())
+    world = World(1, replace(CALM, throttled=650_000))
+    world.begin()
+    world.run(world.now + 3 * SECOND)
+    world.clients[1].ask(Create("/large", bytes(900_000)), lambda *_: None)
+    assert writes_on(world, within=6 * SECOND)
+    leader = leader_of(world)
+    assert leader is not None
+    leader.hangs_until = world.now + 30 * SECOND
+    world.run(world.now + SECOND)
+    assert leader_of(world) is not leader
 
 
 def test_what_waits_for_a_disk_that_hangs_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:

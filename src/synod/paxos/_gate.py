@@ -20,6 +20,12 @@ from ._options import Write
 SLOW_TIMES_MAX: Final = 4
 """How many times as long a disk may take whose last write was slow, and a ballot while the disks of others are."""
 
+BLOCK_BYTES: Final = 4096
+"""Minimum size of a write to the log: smaller ones all take as long."""
+
+SLOT_BYTES: Final = 1 << 20
+"""Size of the largest batch. A write of several such slots may take `SLOW_TIMES_MAX` times as long for each of them."""
+
 
 class Send:
     """A message for a peer."""
@@ -62,13 +68,48 @@ class Learned:
 Consequence = Send | OwnPromise | OwnAccepted | Learned
 
 
+class DiskTimes:
+    """How long the disk took for its last write of each size, in classes whose sizes double.
+
+    The last write alone says too little. On a disk of little throughput a promise is quick, and the large slot that the
+    new leader proposes again is not: each leader would stand down before that slot is chosen.
+    """
+
+    __slots__ = ("_by_class", "_last")
+
+    def __init__(self) -> None:
+        self._last: Micros = 0
+        self._by_class: list[Micros] = []
+
+    def note(self, size: int, took: Micros) -> None:
+        """Note how long a write took. A smaller one takes no longer."""
+        self._last = took
+        own = (size // BLOCK_BYTES).bit_length()
+        while len(self._by_class) <= own:
+            self._by_class.append(0)
+        for smaller in range(own):
+            self._by_class[smaller] = min(self._by_class[smaller], took)
+        self._by_class[own] = took
+
+    def allowed(self, size: int, patience: Micros) -> Micros:
+        """How long a write may take: twice as long as the last one, or as the last one of any size up to its own."""
+        allowed = min(2 * self._last, SLOW_TIMES_MAX * patience)
+        for number, took in enumerate(self._by_class[: (size // BLOCK_BYTES).bit_length() + 1]):
+            slots = max(1, (BLOCK_BYTES << number) // SLOT_BYTES)
+            allowed = max(allowed, min(2 * took, slots * SLOW_TIMES_MAX * patience))
+        return allowed
+
+
 class Writing:
-    """A write that the host was given: when, and the consequences that wait for it, in order."""
+    """A write that the host was given: when, the size of its values, and the consequences that wait for it, in order."""
 
-    __slots__ = ("begun_at", "id", "waiting")
+    __slots__ = ("begun_at", "id", "size", "waiting")
 
-    def __init__(self, id: int, begun_at: Micros, waiting: list[Consequence]) -> None:  # noqa: A002 -- as in `Write`
-        self.id = id
+    def __init__(self, write: Write, begun_at: Micros, waiting: list[Consequence]) -> None:
+        self.id = write.id
+        self.size = 0
+        for entry in write.entries:
+            self.size += len(entry.value)
         self.begun_at = begun_at
         self.waiting = waiting
 
@@ -80,7 +121,7 @@ class Gate:
     Invariant: a consequence waits only for changes that were put in before it.
     """
 
-    __slots__ = ("_dirty", "_entries", "_next", "_persisted_at", "_took", "_waiting", "_writing")
+    __slots__ = ("_dirty", "_entries", "_next", "_persisted_at", "_times", "_waiting", "_writing")
 
     def __init__(self) -> None:
         self._next = 1
@@ -89,7 +130,7 @@ class Gate:
         self._waiting: list[Consequence] = []  # for the next write
         self._writing: list[Writing] = []
         self._persisted_at: Micros = 0  # when the disk finished a write last
-        self._took: Micros = 0  # and how long it took for that
+        self._times = DiskTimes()
 
     def touch(self) -> None:
         """Note that the promise or the mark has changed: the next write has it."""
@@ -118,7 +159,7 @@ class Gate:
         if len(entries) > 1:
             entries.sort()
         write = Write(self._next, promised, mark, tuple(entries))
-        self._writing.append(Writing(self._next, now, self._waiting))
+        self._writing.append(Writing(write, now, self._waiting))
         self._next += 1
         self._waiting = []
         self._entries = {}
@@ -128,12 +169,15 @@ class Gate:
     def persisted(self, write_id: int, now: Micros) -> list[Consequence]:
         """Note that this write and all before it are durable; returns the consequences that waited for them, in order."""
         invariant(write_id < self._next, "only a write that was handed out can be durable")
-        if self._writing and self._writing[0].id <= write_id:
-            self._took = self._writes_for(now)
-            self._persisted_at = now
         out: list[Consequence] = []
+        if not self._writing or self._writing[0].id > write_id:
+            return out
+        took, size = self._writes_for(now), 0
         while self._writing and self._writing[0].id <= write_id:
+            size += self._writing[0].size
             out.extend(self._writing.pop(0).waiting)
+        self._times.note(size, took)
+        self._persisted_at = now
         return out
 
     def forget(self, peer: ReplicaId) -> None:
@@ -153,12 +197,13 @@ class Gate:
     def stalled(self, now: Micros, patience: Micros) -> bool:
         """Whether the disk hangs: it has had a write for longer than `patience`, and has finished none in that time.
 
-        A disk that was slow with its last write may take longer. If those of a quorum are, as on one machine with much
+        A disk that was slow before may take longer: see `DiskTimes`. If those of a quorum are, as on one machine with much
         else to write, then no replica could lead otherwise.
         """
-        if not self._writing:
+        if not self._writing or self._writes_for(now) <= patience:
             return False
-        return self._writes_for(now) > max(patience, min(2 * self._took, SLOW_TIMES_MAX * patience))
+        size = sum([writing.size for writing in self._writing])  # the host may sync them all at once
+        return self._writes_for(now) > self._times.allowed(size, patience)
 
     def _writes_for(self, now: Micros) -> Micros:
         """How long the disk has been busy with the oldest write, without its wait for the one before it."""

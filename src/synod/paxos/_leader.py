@@ -289,8 +289,7 @@ class Reign:
         "opening_slot",
         "progress",
         "slots_max",
-        "successor",
-        "successor_told_at",
+        "successors",
         "voters",
     )
 
@@ -321,8 +320,8 @@ class Reign:
         self.handing_over_until: Micros | None = None
         self.heir: ReplicaId = 0
         """The only voter that may take over; 0 is any."""
-        self.successor: ReplicaId | None = None
-        self.successor_told_at: Micros = 0
+        self.successors: dict[ReplicaId, Micros] = {}
+        """The voters that were asked to take over, and when each was asked last."""
         self.mark_told: Slot = 0
         self.slots_max = options.in_flight_slots_max
         self._accept: Accept | None = None
@@ -456,22 +455,22 @@ class Reign:
         out.messages.append((peer, Heartbeat(self.ballot, mark, seq, able, read_only)))
 
     def hand_over(self, voters: tuple[ReplicaId, ...], now: Micros, out: PaxosReady) -> None:
-        """Have the most caught-up of the present voters elect itself; another one if it does not."""
-        if self.successor is not None and now - self.successor_told_at < 2 * self._options.probe_timeout:
+        """Have the most caught-up of the present voters elect itself; each of the others in turn if it does not."""
+        if self.successors and now - max(self.successors.values()) < 2 * self._options.probe_timeout:
             return
         if self.heir:
             voters = (self.heir,)
         # A voter that hangs would stand for election when it wakes, and depose the leader of that time.
         able = self.able(now)
         candidates = [
-            (peer != self.successor, progress.mark, peer)
+            (peer not in self.successors, -self.successors.get(peer, 0), progress.mark, peer)
             for peer, progress in self.progress.items()
             if peer in voters and peer in able
         ]
         if candidates:
-            self.successor = max(candidates)[2]
-            self.successor_told_at = now
-            out.messages.append((self.successor, TakeOver(self.ballot)))
+            successor = max(candidates)[3]
+            self.successors[successor] = now
+            out.messages.append((successor, TakeOver(self.ballot)))
 
     # -- what the answers say ------------------------------------------------------------------------------
 

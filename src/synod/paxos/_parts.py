@@ -100,6 +100,7 @@ class Parts:
         self._reign: Reign | None = None
         self._promised_before = BALLOT_ZERO  # by this replica, before it became a candidate
         self._ballot_times = 1  # how long the next ballot may take; longer after one that got no quorum in time
+        self._ballots_promised = 0  # since a leader was known, up to one more than `FULL_CHUNK_BALLOTS`
         self._asks = Asks(rng.getrandbits(31))
 
     def _take_members(self) -> None:
