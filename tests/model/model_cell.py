@@ -51,6 +51,7 @@ from synod.replica import (
     SnapshotInstall,
     SnapshotRead,
     SnapshotWrite,
+    TransferRead,
     TransferWrite,
     encode_message,
 )
@@ -329,9 +330,11 @@ class Cell:
                     store.transfer_abort()
                     return "snapshot_refused", (job.slot, upto, False)
                 return "transfer_written", (job.slot, upto)
+            case TransferRead():
+                return "transfer_read", (job.slot, list(store.transfer_chunks(job.slot)))
             case SnapshotInstall():
                 store.transfer_install(job.slot, promised=job.promised)
-                return "snapshot_installed", (job.slot, list(store.snapshot_chunks()))
+                return "snapshot_installed", (job.slot,)
         raise AssertionError(job)
 
     def wrote(self, node: Node, job: DiskWrite) -> None:
@@ -481,6 +484,8 @@ class Cell:
             node.gone = ready.stop
             return True
         jobs = [*ready.writes, *ready.log_reads, *ready.snapshot_writes, *ready.snapshot_reads, *ready.transfer_writes]
+        if ready.transfer_read is not None:
+            jobs.append(ready.transfer_read)
         if ready.snapshot_install is not None:
             jobs.append(ready.snapshot_install)
         node.jobs.extend(jobs)

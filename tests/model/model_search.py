@@ -97,7 +97,7 @@ def _details(kind: str, cell: Cell, scope: Scope, node: Node) -> list[tuple[int 
         changes = [(what, i) for what in scope.changes for i in others if _is_change(members, what, cell.nodes[i])]
         return changes if paxos.can_change else []
     if kind == "stall":
-        return [(0,), (1,), (2,)] if node.stalls_after is None else []
+        return [(0,), (1,), (2,), (3,)] if node.stalls_after is None else []
     reached = {node.id, *peers}.intersection(paxos.voters)
     may = {
         "stop": True,

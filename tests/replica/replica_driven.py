@@ -15,9 +15,9 @@ from synod.replica import (
     Replica,
     ReplicaMessage,
     ReplicaOptions,
-    SnapshotInstall,
     SnapshotRead,
     SnapshotWrite,
+    TransferRead,
     decode_message,
     encode_message,
 )
@@ -61,7 +61,7 @@ class Driven:
         self.now: Micros = SECOND
         self.id, self.disk, self.options = id_, disk, options or ReplicaOptions()
         self.disk_hangs = self.peer_hangs = False
-        self.jobs: list[LogRead | SnapshotRead | SnapshotWrite | SnapshotInstall] = []
+        self.jobs: list[LogRead | SnapshotRead | SnapshotWrite | TransferRead] = []
         """What it asked of its disk but to write the log: the test answers."""
         self.closed: list[ReplicaId] = []
         """The peers to which it has closed the connection."""
@@ -184,8 +184,10 @@ class Driven:
             if self._step_unwritten and not self.disk_hangs:
                 self._step_unwritten = False
                 self.replica.snapshot_written(self.now)
+            if ready.transfer_read is not None:
+                self.jobs.append(ready.transfer_read)
             if ready.snapshot_install is not None:
-                self.jobs.append(ready.snapshot_install)
+                self.replica.snapshot_installed(ready.snapshot_install.slot, self.now)
             for part in ready.transfer_writes:
                 self.replica.transfer_written(part.slot, part.offset + len(part.data), self.now)
             self.most = max(self.most, sum(len(data) for _, data in ready.client_output))
@@ -202,7 +204,7 @@ class Driven:
                 if peer == 2:
                     self._vote(message)
             sent += new
-            if not (new or written or ready.transfer_writes or ready.more):
+            if not (new or written or ready.transfer_writes or ready.snapshot_install or ready.more):
                 break
         return sent
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import pytest
 from replica_driven import CELL, Driven, batch, hello
 
 from synod.base import SECOND, Ballot, Entry, ReplicaId, Slot
@@ -11,8 +12,8 @@ from synod.replica import (
     ReplicaOptions,
     SnapshotAsk,
     SnapshotChunk,
-    SnapshotInstall,
     SnapshotRead,
+    TransferRead,
     encode_message,
 )
 from synod.replica._front import Front
@@ -48,7 +49,7 @@ def fetching() -> Driven:
     driven.take(2, Heartbeat(OLD, LAST, 1, quorum_connected=True, read_only=False))
     driven.take(2, Slots(2, LAST, True, ()))
     driven.take(2, SnapshotChunk(SNAPSHOT, 0, 1, b"!"))
-    assert isinstance(driven.jobs.pop(), SnapshotInstall)
+    assert isinstance(driven.jobs.pop(), TransferRead)
     return driven
 
 
@@ -63,7 +64,7 @@ def test_a_late_part_of_another_snapshot_changes_nothing() -> None:
     for late in (SnapshotChunk(SNAPSHOT - 5, 0, 2, b"?"), SnapshotChunk(SNAPSHOT - 5, 1, 0, b"")):
         assert driven.take(2, late) == []
     driven.take(2, SnapshotChunk(SNAPSHOT, 1, 2, b"!"))
-    assert isinstance(driven.jobs.pop(), SnapshotInstall)
+    assert isinstance(driven.jobs.pop(), TransferRead)
 
 
 def test_a_snapshot_is_fetched_from_another_peer_when_the_first_one_hangs() -> None:
@@ -133,7 +134,7 @@ def test_the_log_behind_a_snapshot_is_read_from_the_replica_that_had_it() -> Non
     driven = fetching()
     driven.take(3, Heartbeat(NEW, LAST, 1, quorum_connected=True, read_only=False))
     driven.take(3, Slots(2, LAST, True, ()))
-    driven.replica.snapshot_installed(SNAPSHOT, state(), driven.now)
+    driven.replica.transfer_read(SNAPSHOT, state(), driven.now)
     assert (3, Fetch(SNAPSHOT + 1)) in driven.drain()
     asked = driven.take(3, Slots(SNAPSHOT + 1, LAST, True, ()))
     assert (2, Fetch(SNAPSHOT + 1)) in asked
@@ -159,7 +160,7 @@ def test_the_log_behind_a_snapshot_is_read_from_the_replica_that_had_it_while_cl
     driven = fetching()
     driven.take(3, Heartbeat(NEW, LAST, 1, quorum_connected=True, read_only=False))
     driven.take(3, Slots(2, LAST, True, ()))
-    driven.replica.snapshot_installed(SNAPSHOT, state(), driven.now)
+    driven.replica.transfer_read(SNAPSHOT, state(), driven.now)
     assert (3, Fetch(SNAPSHOT + 1)) in driven.drain()
     assert (2, Fetch(SNAPSHOT + 1)) in refuses_with_more(driven, 3, SNAPSHOT + 1)
     assert driven.take(3, Slots(SNAPSHOT + 1, LAST, True, ())) == [], "it was asked, and has not answered"
@@ -239,7 +240,7 @@ def test_a_replica_goes_on_whose_first_request_stands_in_the_snapshot_that_it_ta
         groups += [group for _, message in driven.drain() if isinstance(message, Forward) for group in message.groups]
         if conn == 1:
             driven.take(2, SnapshotChunk(SNAPSHOT + 1, 0, 1, b"!"))
-    driven.replica.snapshot_installed(SNAPSHOT + 1, state(then=batch(groups[0])), driven.now)
+    driven.replica.transfer_read(SNAPSHOT + 1, state(then=batch(groups[0])), driven.now)
     driven.drain()
     for conn in (1, 2):
         driven.replica.client_closed(conn, driven.now)
@@ -258,9 +259,15 @@ def follow_another_leader(driven: Driven) -> None:
 def test_what_is_learned_while_a_snapshot_is_loaded_is_applied_after_it() -> None:
     """If these slots were dropped, the next one would leave a gap, and the replica would stop."""
     driven = fetching()
-    driven.replica.snapshot_installed(SNAPSHOT, state(), driven.now)
-    follow_another_leader(driven)
-    assert driven.replica.tree.slot == LAST
+    replica = driven.replica
+    replica.transfer_read(SNAPSHOT, state(), driven.now)
+    assert (3, Fetch(2)) in driven.take(3, Heartbeat(NEW, LAST, 1, quorum_connected=True, read_only=False), turns=1)
+    large = [entry(slot)._replace(value=batch(*[encode_group(2, 1, slot, [])] * 10_000)) for slot in range(2, LAST + 1)]
+    driven.take(
+        3, Slots(2, LAST, False, tuple(large))
+    )  # so large that the snapshot is installed before they are applied
+    assert replica.snapshot_slot == SNAPSHOT
+    assert replica.tree.slot == LAST
 
 
 def test_a_snapshot_that_the_log_has_overtaken_is_offered_to_peers_all_the_same() -> None:
@@ -268,7 +275,8 @@ def test_a_snapshot_that_the_log_has_overtaken_is_offered_to_peers_all_the_same(
     driven = fetching()
     follow_another_leader(driven)
     assert driven.replica.tree.slot == LAST
-    driven.replica.snapshot_installed(SNAPSHOT, state(), driven.now)
+    driven.replica.transfer_read(SNAPSHOT, state(), driven.now)
+    driven.drain()
     driven.take(2, SnapshotAsk(0, 0))
     (read,) = driven.jobs
     assert isinstance(read, SnapshotRead)
@@ -282,6 +290,36 @@ def test_a_snapshot_with_requests_of_an_earlier_life_is_not_taken_over() -> None
     driven.take(2, Heartbeat(OLD, LAST, 1, quorum_connected=True, read_only=False))
     driven.take(2, Slots(1, LAST, True, ()))
     driven.take(2, SnapshotChunk(SNAPSHOT, 0, 1, b"!"))
-    driven.replica.snapshot_installed(SNAPSHOT, state(origin=4), driven.now)
+    driven.replica.transfer_read(SNAPSHOT, state(origin=4), driven.now)
     driven.drain()
     assert "`synod member replace 4` re-admits it" in str(driven.replica.stopped)
+
+
+@pytest.mark.parametrize("chunks", [state()[:-1], state(then=batch())], ids=["cut short", "of another slot"])
+def test_a_snapshot_that_holds_no_valid_state_is_not_installed(chunks: list[bytes]) -> None:
+    """Installing deletes the log. The replica goes on with what it has, and asks another peer."""
+    driven = fetching()
+    driven.replica.transfer_read(SNAPSHOT, chunks, driven.now)
+    deleted = []
+    while True:
+        ready = driven.replica.ready()
+        assert ready.snapshot_install is None
+        assert ready.stop is None
+        deleted += [(part.offset, part.data) for part in ready.transfer_writes]
+        if not ready.more:
+            break
+    assert deleted == [(0, b"")]
+    assert driven.replica.tree.slot == 1
+    driven.take(2, Heartbeat(OLD, LAST, 2, quorum_connected=True, read_only=False))
+    assert (3, Fetch(2)) in driven.take(2, Slots(2, LAST, True, ()))
+
+
+def test_nothing_is_asked_for_while_the_disk_writes_a_chunk() -> None:
+    """The next chunk would come twice, and those for a disk that hangs would fill the memory."""
+    driven = Driven(entry(1), mark=1)
+    driven.meet(hello(2, OLD, LAST), hello(3, OLD, LAST))
+    driven.take(2, Heartbeat(OLD, LAST, 1, quorum_connected=True, read_only=False))
+    driven.take(2, Slots(2, LAST, True, ()))
+    driven.replica.step(2, encode_message(SnapshotChunk(SNAPSHOT, 0, 2, b"!")), driven.now)
+    assert driven.replica.ready().transfer_writes
+    assert not any(isinstance(message, SnapshotAsk) for _, message in driven.wait(5 * SECOND))

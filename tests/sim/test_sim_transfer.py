@@ -3,16 +3,19 @@
 from __future__ import annotations
 
 import dataclasses
+import random
 
 import pytest
 
 from synod.base import MILLISECOND, SECOND, NoSpace, StorageError
-from synod.replica import SnapshotAsk, SnapshotChunk, decode_message
+from synod.replica import ReplicaOptions, SnapshotAsk, SnapshotChunk, decode_message
 from synod.replica._transfer import ROOM_PAUSE
 from synod.sim import Plan, World
 from synod.sim._faulty_disk import DIRECTORY  # a test of the simulator may open its machines
 from synod.sim._machine import Machine
 from synod.sim._network import Network
+from synod.storage import Store
+from synod.wire import Create
 
 pytestmark = pytest.mark.slow
 
@@ -190,3 +193,75 @@ def test_a_late_refusal_of_a_transfer_that_was_given_up_is_not_one_of_the_presen
     assert replica.transfer.bad_sources == {}, "it has long been installed"
     world.demand_progress()
     world.judge()
+
+
+def with_real_chunks(monkeypatch: pytest.MonkeyPatch) -> World:
+    """A cell with the settings of a server, but for snapshots that come sooner."""
+    monkeypatch.setattr(Plan, "options", lambda *_: ReplicaOptions(snapshot_log_bytes=200_000, log_block_bytes=0))
+    return World(1, dataclasses.replace(PLAN, clients=1))
+
+
+def behind_a_large_state(world: World) -> Machine:
+    """Leave the cell idle, with a stopped replica that needs a snapshot of some hundred kilobytes."""
+    world.begin()
+    world.run(world.now + 2 * SECOND)
+    away = next(m for m in world.machines.values() if not m.leads)
+    slot = away.replica.tree.slot
+    away.kill(power_cut=False)
+    world.run(world.now + SECOND)
+    for number in range(100):
+        world.clients[1].ask(Create(f"/n{number}", random.Random(number).randbytes(8_000)), lambda *_: None)
+        world.run(world.now + 20 * MILLISECOND)
+    world.quiet = True
+    world.run(world.now + 2 * SECOND)
+    assert all(m.store.log_start > slot + 1 for m in world.machines.values() if m is not away)
+    return away
+
+
+@pytest.mark.parametrize(
+    ("kbit", "round_trip"), [(384, 20 * MILLISECOND), (64, 20 * MILLISECOND), (100_000, 3 * SECOND)]
+)
+def test_a_snapshot_comes_once_over_a_narrow_or_long_link(monkeypatch, kbit: int, round_trip: int) -> None:
+    """A chunk that is asked for again while it is on its way delays the next one, until the transfer starts anew."""
+    world = with_real_chunks(monkeypatch)
+    away = behind_a_large_state(world)
+    store = world.machines[leader(world)].store
+    size = store.snapshot_read(store.snapshot_slot, 0, 1)[1]
+    send, free_at, sent = Network.send, 0, 0
+
+    def narrow(self: Network, a: int, b: int, message: bytes) -> None:
+        nonlocal free_at, sent
+        if message[0] != 70:
+            send(self, a, b, message)
+            return
+        sent += len(message)
+        free_at = max(free_at, world.now) + len(message) * 8_000 // kbit
+        world.at(free_at + round_trip, "message", a, b, self._life[self._pair(a, b)], message)
+
+    monkeypatch.setattr(Network, "send", narrow)
+    away.start()
+    patience = world.now + size * 9_000 // kbit + 15 * round_trip + 3 * SECOND
+    while not away.replica.snapshot_slot:
+        assert world.now < patience
+        world.run(world.now + SECOND)
+    assert sent < 1.1 * size
+
+
+def test_a_snapshot_that_holds_no_valid_state_is_fetched_from_another_peer(monkeypatch) -> None:
+    """A bit has flipped in the leader's memory before the checksums of its file were made."""
+    write = Store.snapshot_write
+
+    def flip(self: Store, chunk: bytes) -> None:
+        if len(chunk) > 5_000 and self is world.machines[leader(world)].store:
+            chunk = chunk[:5_000] + bytes([chunk[5_000] ^ 1]) + chunk[5_001:]
+        write(self, chunk)
+
+    monkeypatch.setattr(Store, "snapshot_write", flip)
+    world = with_real_chunks(monkeypatch)
+    away = behind_a_large_state(world)
+    notes: list[str] = []
+    monkeypatch.setattr(world, "note", lambda _machine, _kind, text: notes.append(text))
+    away.start()
+    world.run(world.now + 5 * SECOND)
+    assert sum("holds no valid state" in note for note in notes) == 1
+    assert away.replica.tree.slot == world.machines[leader(world)].replica.tree.slot

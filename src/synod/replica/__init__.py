@@ -34,7 +34,7 @@ from ._messages import (
 )
 from ._options import GROUP_BYTES_MAX, ReadMode, ReplicaOptions
 from ._peer_history import Departed, Overtaken, RolledBackDisk
-from ._ready import DiskWrite, Ready, SnapshotInstall, SnapshotRead, SnapshotWrite, TransferWrite
+from ._ready import DiskWrite, Ready, SnapshotInstall, SnapshotRead, SnapshotWrite, TransferRead, TransferWrite
 from ._recovered import Recovered
 from ._replica import Replica
 from ._touches import Touches
@@ -77,6 +77,7 @@ __all__ = [
     "Touch",
     "TouchAck",
     "Touches",
+    "TransferRead",
     "TransferWrite",
     "Tree",
     "UnknownCommand",

@@ -16,7 +16,7 @@ from synod.base import SECOND, Micros, ReplicaId, Slot
 
 from ._messages import SnapshotAsk, SnapshotChunk
 from ._ready import Ready, SnapshotRead
-from ._transfer import HOPELESS_AFTER
+from ._transfer import ASK_AGAIN_AFTER, HOPELESS_AFTER
 
 LOAN_MAX: Final = 3_600 * SECOND
 """Maximum time for which a peer may fetch one snapshot, and then read the log: 8 GB take 11 minutes at 100 Mbit/s."""
@@ -27,17 +27,55 @@ LENT_SLOTS_MAX: Final = 1_000_000
 LOADING_MAX: Final = 300 * SECOND
 """Maximum time that a peer is given to load the snapshot that it has fetched, before it reads the log."""
 
+CHUNK_BYTES_MIN: Final = 4096
+"""Size of the first chunk of a snapshot, and of the smallest: at 16 kbit/s it takes `ASK_AGAIN_AFTER`."""
+
+
+class ChunkPace:
+    """How much of a snapshot a peer gets in one chunk, so that the chunk is there before the peer asks for it again.
+
+    The time between two asks is the round trip, the write to the peer's disk, and what the size adds to that. Only the
+    last part counts, so that a distant peer with a broad link gets large chunks.
+    """
+
+    __slots__ = ("_asked_at", "_offset", "_quickest", "_size")
+
+    def __init__(self) -> None:
+        self._size = CHUNK_BYTES_MIN
+        self._offset = -1
+        self._asked_at: Micros = 0  # for that offset, the first time
+        self._quickest = HOPELESS_AFTER
+
+    def asked(self, offset: int, now: Micros, size_max: int) -> int:
+        """Return the size of the chunk that answers an ask."""
+        if offset == self._offset:
+            self._size = (
+                CHUNK_BYTES_MIN  # the first answer may still be on its way, and a large copy would delay the rest
+            )
+        elif 0 <= self._offset < offset:
+            took = now - self._asked_at
+            self._quickest = min(self._quickest, took)
+            if took - self._quickest < ASK_AGAIN_AFTER // 8:
+                self._size *= 2
+            elif took - self._quickest > ASK_AGAIN_AFTER // 2:
+                self._size //= 2
+        if offset != self._offset:
+            self._offset, self._asked_at = offset, now
+        self._size = min(max(self._size, CHUNK_BYTES_MIN), size_max)
+        return self._size
+
 
 class Loan:
     """What one peer is fetching: the snapshot of `slot` and the log behind it, or only the log."""
 
-    __slots__ = ("asked_at", "begun_at", "loads", "slot")
+    __slots__ = ("asked_at", "begun_at", "loads", "pace", "slot")
 
     def __init__(self, slot: Slot, now: Micros) -> None:
         self.slot = slot
         self.begun_at = now
         self.asked_at = now
         self.loads = False  # the snapshot was fetched, and the log is not read yet
+        self.pace = ChunkPace()
 
     def stands(self, now: Micros) -> bool:
         """Whether this must be kept for the peer, which asks again after `HOPELESS_AFTER` at the latest."""
@@ -69,7 +107,8 @@ class Loans:
         loan.loads = False
         self._last_id += 1
         self._asks[self._last_id] = (peer, SnapshotAsk(slot, ask.offset))
-        out.snapshot_reads += (SnapshotRead(self._last_id, slot, ask.offset, self._chunk_bytes),)
+        size = loan.pace.asked(ask.offset, now, self._chunk_bytes)
+        out.snapshot_reads += (SnapshotRead(self._last_id, slot, ask.offset, size),)
 
     def read(self, request_id: int, data: bytes, total: int, out: Ready) -> None:
         """The host has read it: send it. No data says that the snapshot is no longer there."""

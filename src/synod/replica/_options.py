@@ -38,8 +38,8 @@ class ReplicaOptions:
         snapshot_pace: shortest time between two steps of a snapshot while no client is served; see `BUSY_PACES`. The
             next one waits until the disk has written the last.
         snapshot_step_bytes: bytes a step.
-        transfer_chunk_bytes: bytes of a snapshot in one message to a peer. Work on larger ones delays other processes
-            of the machine.
+        transfer_chunk_bytes: maximum bytes of a snapshot in one message to a peer. Work on larger ones delays other
+            processes of the machine.
         stale_max: maximum age of a state that is read without a leader: permissions may have changed since.
         first_wait: how long a first voter whose disk holds nothing waits for a call of later members, which its cell
             may have.

@@ -77,8 +77,18 @@ class TransferWrite:
 
 
 @dataclass(frozen=True, slots=True)
+class TransferRead:
+    """Read the chunks of the peer's snapshot file that has come, so that its state can be loaded.
+
+    Answered by `transfer_read`, or by `snapshot_refused` when the file is not whole.
+    """
+
+    slot: Slot
+
+
+@dataclass(frozen=True, slots=True)
 class SnapshotInstall:
-    """Replace everything at or below `slot` by the peer's snapshot file that has come.
+    """Replace everything at or below `slot` by the peer's snapshot file that has come, and whose state is valid.
 
     Answered by `snapshot_installed`, or by `snapshot_refused`.
     """
@@ -118,6 +128,7 @@ class Ready:
         "snapshot_reads",
         "snapshot_writes",
         "stop",
+        "transfer_read",
         "transfer_writes",
         "writes",
     )
@@ -132,6 +143,7 @@ class Ready:
         self.snapshot_writes: tuple[SnapshotWrite, ...] = ()
         self.snapshot_reads: tuple[SnapshotRead, ...] = ()
         self.transfer_writes: tuple[TransferWrite, ...] = ()
+        self.transfer_read: TransferRead | None = None
         self.snapshot_install: SnapshotInstall | None = None
         self.notes: tuple[Note, ...] = ()
         self.peer_closes: tuple[ReplicaId, ...] = ()

@@ -4,7 +4,11 @@ Each ask names the offset, so that a broken connection costs no more than the ch
 come from the same peer: snapshots of one slot hold the same state on all replicas, but in another order.
 
 A chunk goes to the disk at once, and the next one is asked for when it is written. So a replica never has more than a
-chunk of a snapshot in memory, and a slow disk slows the transfer.
+chunk of a snapshot in memory, and a slow disk slows the transfer. The peer fits the size of a chunk to the link
+(`_loans`), and a replica that gets a chunk twice waits longer for the next one.
+
+The whole file is loaded first and installed then. Its checksums may fit although it holds no valid state, and installing
+deletes this replica's own log.
 """
 
 from __future__ import annotations
@@ -12,15 +16,18 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from typing import Final
 
-from synod.base import MILLISECOND, SECOND, Micros, ReplicaId, Slot, invariant
+from synod.base import MILLISECOND, SECOND, Corruption, Micros, ReplicaId, Slot
 from synod.paxos import Paxos
 from synod.tree import Tree
 
 from ._messages import SnapshotAsk, SnapshotChunk
-from ._ready import Ready, SnapshotInstall, TransferWrite
+from ._ready import Ready, SnapshotInstall, TransferRead, TransferWrite
 
 ASK_AGAIN_AFTER: Final = 2 * SECOND
-"""Time after which a chunk that did not come is asked for again."""
+"""Time after which a chunk that did not come is asked for again, until a chunk has come twice."""
+
+ASK_AGAIN_AFTER_MAX: Final = 8 * SECOND
+"""Maximum of that time. It is below `HOPELESS_AFTER`, so that a lost chunk does not end a download."""
 
 BULK_WITHIN: Final = 200 * MILLISECOND
 """Time that the second connection to a peer is given, counted from the first."""
@@ -47,7 +54,18 @@ class Download:
         now: the time.
     """
 
-    __slots__ = ("_asked_at", "_retried", "_unanswered_since", "missing", "peer", "received", "slot", "total")
+    __slots__ = (
+        "_asked_at",
+        "_patience",
+        "_retried",
+        "_unanswered_since",
+        "is_writing",
+        "missing",
+        "peer",
+        "received",
+        "slot",
+        "total",
+    )
 
     def __init__(self, peer: ReplicaId, missing: Slot, now: Micros) -> None:
         self.peer = peer
@@ -55,12 +73,16 @@ class Download:
         self.slot: Slot = 0
         self.total = 0
         self.received = 0
+        self.is_writing = False
+        """Whether the disk has not written the last chunk yet: nothing is asked until then."""
         self._asked_at = now
+        self._patience = ASK_AGAIN_AFTER
         self._unanswered_since: Micros | None = None
         self._retried = False  # since the last part came
 
     def ask(self, now: Micros) -> SnapshotAsk:
         """The message that asks for the next chunk."""
+        self.is_writing = False
         self._asked_at = now
         if self._unanswered_since is None:
             self._unanswered_since = now
@@ -68,7 +90,20 @@ class Download:
 
     def ask_again_at(self) -> Micros:
         """When a peer that did not answer is asked again."""
-        return self._asked_at + ASK_AGAIN_AFTER
+        return self._asked_at + self._patience
+
+    def came_twice(self, now: Micros) -> None:
+        """A chunk was late, and not lost: wait longer for the next one, which is on its way behind this copy."""
+        self._patience = min(2 * self._patience, ASK_AGAIN_AFTER_MAX)
+        self._asked_at = now
+        if self._unanswered_since is not None:
+            self._unanswered_since = now
+
+    def came(self, now: Micros) -> None:
+        """The next chunk is with the disk. If it came quickly, wait less for the one after it."""
+        self.is_writing = True
+        if now - self._asked_at < self._patience // 8:
+            self._patience = max(self._patience // 2, ASK_AGAIN_AFTER)
 
     def retry_soon(self, now: Micros) -> None:
         """The peer is back: ask it for the rest as soon as its second connection should stand.
@@ -76,7 +111,7 @@ class Download:
         It gets the whole time to answer again, but only once until it has sent something: a peer that comes back
         repeatedly may never answer.
         """
-        self._asked_at = min(self._asked_at, now - ASK_AGAIN_AFTER + BULK_WITHIN)
+        self._asked_at = min(self._asked_at, now - self._patience + BULK_WITHIN)
         if not self._retried:
             self._retried = True
             self._unanswered_since = None
@@ -127,6 +162,8 @@ class StateTransfer:
         self.installing: Slot | None = None
         """The slot of a snapshot that has come as a whole and whose state is not taken over yet."""
         self.loading: Iterator[Tree | None] | None = None
+        self.loaded: Tree | None = None
+        """The state of that snapshot, while the disk installs it."""
         self.dissolving: Iterator[None] | None = None
         """The old state, whose memory is given back in steps."""
         self._source: ReplicaId | None = None
@@ -189,7 +226,7 @@ class StateTransfer:
             return
         if self.installing is None and self._is_needless(download, applied):
             self._drop(out)
-        elif not download.complete and now >= download.ask_again_at():
+        elif not download.is_writing and now >= download.ask_again_at():
             out.send(download.peer, download.ask(now), bulk=True)
 
     def _is_needless(self, download: Download, applied: Slot) -> bool:
@@ -208,13 +245,14 @@ class StateTransfer:
         if download is not None and download.received:
             out.transfer_writes += (TransferWrite(download.slot, 0, b""),)
 
-    def take(self, peer: ReplicaId, chunk: SnapshotChunk, applied: Slot, out: Ready) -> None:
+    def take(self, peer: ReplicaId, chunk: SnapshotChunk, applied: Slot, now: Micros, out: Ready) -> None:
         """A part of a snapshot has come: hand it to the disk."""
         download = self.download
         if download is None or download.peer != peer or download.is_late(chunk):
             return
         before = download.received
         if chunk.slot == download.slot and chunk.total and chunk.offset != before:
+            download.came_twice(now)
             return  # it was asked for twice: the answer to the other ask carries on
         if 0 < chunk.slot <= applied:
             self._drop(out)
@@ -225,10 +263,11 @@ class StateTransfer:
             if self.bad_sources:
                 self.bad_sources[peer] = None  # this one has none, or no longer
         elif download.received > before:
+            download.came(now)
             out.transfer_writes += (TransferWrite(download.slot, before, chunk.data),)
 
     def written(self, slot: Slot, upto: int, applied: Slot, now: Micros, out: Ready) -> bool:
-        """The disk has this many bytes of a snapshot: ask for more, or have it installed. True when it is."""
+        """The disk has this many bytes of a snapshot: ask for more, or have it read. True when it is whole."""
         download = self.download
         if download is None or (download.slot, download.received) != (slot, upto):
             return False  # of a download that was given up, or more has come already
@@ -240,7 +279,7 @@ class StateTransfer:
             return False
         self.download = None
         self.installing = slot
-        out.snapshot_install = SnapshotInstall(slot, self._paxos.ballot)
+        out.transfer_read = TransferRead(slot)
         return True
 
     def refused(self, slot: Slot, upto: int, no_room: bool, now: Micros) -> None:
@@ -249,7 +288,7 @@ class StateTransfer:
         if self.installing != slot and (download is None or download.slot != slot or upto > download.received):
             return
         self.download = None
-        self.installing = None
+        self.give_up()
         if no_room:
             self._not_before = now + ROOM_PAUSE
         elif self._source is not None:
@@ -257,28 +296,51 @@ class StateTransfer:
 
     # -- taking the state over -----------------------------------------------------------------------------
 
-    def load_some(self) -> Tree | None:
-        """Go on loading the state of a peer's snapshot; returns it when it is whole.
+    def load_some(self, now: Micros, out: Ready) -> None:
+        """Go on loading the state of a peer's snapshot. Have it installed when it is whole, and refuse one that is not valid.
 
         Raises:
             UnknownCommand: a later version has made it.
-            StorageError: it was sound when it came, and cannot be read now.
+            StorageError: the disk failed.
         """
         if self.dissolving is not None:
             if next(self.dissolving, self.dissolving) is self.dissolving:
                 self.dissolving = None
-            return None
-        if self.loading is None:
-            return None
-        tree = next(self.loading)
-        if tree is not None:
-            invariant(tree.slot == self.installing, "a snapshot holds the state at its slot")
-            self.loading = None
-            self.installing = None
-        return tree
+            return
+        slot = self.installing
+        if self.loading is None or slot is None:
+            return
+        try:
+            tree = next(self.loading)
+        except Corruption as damage:
+            self._refuse_state(slot, str(damage), now, out)
+            return
+        if tree is None:
+            return
+        self.loading, self.loaded = None, tree
+        if tree.slot == slot:
+            out.snapshot_install = SnapshotInstall(slot, self._paxos.ballot)
+        else:
+            self._refuse_state(slot, f"it is that of slot {tree.slot}, not of slot {slot}", now, out)
+
+    def _refuse_state(self, slot: Slot, why: str, now: Micros, out: Ready) -> None:
+        """Delete a snapshot that holds no valid state, and ask another peer. Nothing here was changed for it."""
+        out.note("catch-up", f"the snapshot of replica {self._source} holds no valid state: {why}")
+        out.transfer_writes += (TransferWrite(slot, 0, b""),)
+        self.refused(slot, 0, False, now)
+
+    def give_up(self) -> None:
+        """Forget the snapshot that has come, and free the memory of its state."""
+        if self.loaded is not None:
+            self.dissolving = self.loaded.dissolve()
+        self.installing = None
+        self.loading = None
+        self.loaded = None
 
     def state_replaced(self, old: Tree) -> None:
         """A peer's state has taken the place of the old one."""
+        self.installing = None
+        self.loaded = None
         self.dissolving = old.dissolve()
         self._lender = self._source
         self._lender_asked = (0, 0)

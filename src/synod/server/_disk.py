@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterator
 from typing import Final, Protocol
 
 from synod.base import Corruption, NoSpace, Slot, StorageError
-from synod.replica import DiskWrite, LogRead, SnapshotInstall, SnapshotRead, SnapshotWrite, TransferWrite
+from synod.replica import DiskWrite, LogRead, SnapshotInstall, SnapshotRead, SnapshotWrite, TransferRead, TransferWrite
 from synod.storage import Composed, Store
 
 ROOM_RETRY_S: Final = 0.5
@@ -43,7 +43,7 @@ class _Reclaim:
     __slots__ = ()
 
 
-Other = LogRead | SnapshotWrite | SnapshotRead | TransferWrite | SnapshotInstall | _Reclaim
+Other = LogRead | SnapshotWrite | SnapshotRead | TransferWrite | TransferRead | SnapshotInstall | _Reclaim
 
 PREPARE: Final = _Prepare()
 RECLAIM: Final = _Reclaim()
@@ -89,8 +89,12 @@ class DiskEvents(Protocol):
         """The first `upto` bytes of a peer's snapshot are written."""
         ...
 
-    def snapshot_installed(self, slot: Slot, chunks: Iterator[bytes]) -> None:
-        """A peer's snapshot is durable here. `chunks` reads it lazily."""
+    def transfer_read(self, slot: Slot, chunks: Iterator[bytes]) -> None:
+        """A peer's snapshot is here as a whole. `chunks` reads it lazily."""
+        ...
+
+    def snapshot_installed(self, slot: Slot) -> None:
+        """A peer's snapshot is durable here."""
         ...
 
     def snapshot_refused(self, slot: Slot, upto: int, no_room: bool, reason: str) -> None:
@@ -413,7 +417,7 @@ class Disk:
                 store.reclaim()
             case SnapshotRead():
                 self._call(events.snapshot_read, job, *store.snapshot_read(job.slot, job.offset, job.bytes_max))
-            case TransferWrite() | SnapshotInstall():
+            case TransferWrite() | TransferRead() | SnapshotInstall():
                 try:
                     self._transfer(job)
                 except (Corruption, NoSpace) as failure:
@@ -424,14 +428,16 @@ class Disk:
                         store.reclaim()  # the peer's snapshot is fetched again in a while
                     self._call(events.snapshot_refused, job.slot, upto, no_room, str(failure))
 
-    def _transfer(self, job: TransferWrite | SnapshotInstall) -> None:
+    def _transfer(self, job: TransferWrite | TransferRead | SnapshotInstall) -> None:
         store, events = self._store, self._events
         if isinstance(job, TransferWrite):
             store.transfer_write(job.slot, job.offset, job.data)
             self._call(events.transfer_written, job.slot, job.offset + len(job.data))
+        elif isinstance(job, TransferRead):
+            self._call(events.transfer_read, job.slot, store.transfer_chunks(job.slot))
         else:
             store.transfer_install(job.slot, promised=job.promised)
-            self._call(events.snapshot_installed, job.slot, store.snapshot_chunks())
+            self._call(events.snapshot_installed, job.slot)
 
     def _snapshot(self, job: SnapshotWrite) -> None:
         store = self._store

@@ -363,6 +363,8 @@ class Host:
             self.disk.submit(snapshot_read)
         for transfer in ready.transfer_writes:
             self.disk.submit(transfer)
+        if ready.transfer_read is not None:
+            self.disk.submit(ready.transfer_read)
         if ready.snapshot_install is not None:
             self.disk.submit(ready.snapshot_install)
         for note in ready.notes:
@@ -666,12 +668,18 @@ class Host:
             self.inputs.transfer_written(slot, upto, monotonic())
             self.poke()
 
-    def snapshot_installed(self, slot: Slot, chunks: Iterator[bytes]) -> None:
+    def transfer_read(self, slot: Slot, chunks: Iterator[bytes]) -> None:
         """See `DiskEvents`."""
         if not self._stopped:
             # The recorder writes every input down, so it needs the chunks as a list.
             given = chunks if self._recorder is None else list(chunks)
-            self.inputs.snapshot_installed(slot, given, monotonic())
+            self.inputs.transfer_read(slot, given, monotonic())
+            self.poke()
+
+    def snapshot_installed(self, slot: Slot) -> None:
+        """See `DiskEvents`."""
+        if not self._stopped:
+            self.inputs.snapshot_installed(slot, monotonic())
             self.poke()
 
     def snapshot_refused(self, slot: Slot, upto: int, no_room: bool, reason: str) -> None:

@@ -70,6 +70,7 @@ INPUTS: Final = (
     "forgotten",
     "refused",
     "welcomed",
+    "transfer_read",
     "ready",  # must be last; its argument is the hash of all outputs up to then
 )
 
@@ -190,6 +191,8 @@ class OutputHash:
             update(_PIECE.pack(7, snapshot_read.slot, snapshot_read.offset, snapshot_read.bytes_max))
         for transfer in ready.transfer_writes:
             update(_PIECE.pack(10, transfer.slot, transfer.offset, len(transfer.data)))
+        if ready.transfer_read is not None:
+            update(_PIECE.pack(11, ready.transfer_read.slot, 0, 0))
         if ready.snapshot_install is not None:
             update(_PIECE.pack(8, ready.snapshot_install.slot, 0, 0))
         for note in ready.notes:

@@ -14,6 +14,7 @@ from synod.replica import (
     SnapshotInstall,
     SnapshotRead,
     SnapshotWrite,
+    TransferRead,
     TransferWrite,
 )
 from synod.storage import Store
@@ -23,7 +24,7 @@ from ._faulty_disk import PowerLost
 if TYPE_CHECKING:
     from ._machine import Machine
 
-Job = DiskWrite | LogRead | SnapshotWrite | SnapshotRead | TransferWrite | SnapshotInstall
+Job = DiskWrite | LogRead | SnapshotWrite | SnapshotRead | TransferWrite | TransferRead | SnapshotInstall
 
 ROOM_PAUSE: Final[Micros] = 500_000
 """Time until the next look for room on a full disk."""
@@ -196,18 +197,21 @@ class DiskThread:
                     replica.snapshot_written(now)
             case SnapshotRead(id_, slot, offset, bytes_max):
                 replica.snapshot_read(id_, *store.snapshot_read(slot, offset, bytes_max), now)
-            case TransferWrite() | SnapshotInstall():
+            case TransferWrite() | TransferRead() | SnapshotInstall():
                 self._transfer(replica, job)
             case _:
                 pass
 
-    def _transfer(self, replica: Replica, job: TransferWrite | SnapshotInstall) -> None:
-        """Write or install a peer's snapshot. The chunks are read now, so that an error of the disk shows here."""
+    def _transfer(self, replica: Replica, job: TransferWrite | TransferRead | SnapshotInstall) -> None:
+        """Write, read or install a peer's snapshot. The chunks are read now, so that an error of the disk shows here."""
         machine, world, store, now = self._machine, self._machine.world, self._store, self._machine.now()
         try:
             if isinstance(job, TransferWrite):
                 store.transfer_write(job.slot, job.offset, job.data)
                 replica.transfer_written(job.slot, job.offset + len(job.data), now)
+                return
+            if isinstance(job, TransferRead):
+                replica.transfer_read(job.slot, list(store.transfer_chunks(job.slot)), now)
                 return
             store.transfer_install(job.slot, promised=job.promised)
         except (Corruption, NoSpace) as failure:
@@ -222,8 +226,8 @@ class DiskThread:
             return
         world.count("snapshot installed")
         machine.witness.check_history(store, job.slot)  # as the next start will see it
-        replica.snapshot_installed(job.slot, list(store.snapshot_chunks()), now)
-        if replica.snapshot_slot < job.slot <= replica.tree.slot:  # the log was faster: there is nothing to load
+        replica.snapshot_installed(job.slot, now)
+        if replica.snapshot_slot < job.slot <= replica.tree.slot:  # the log was faster: its state stays
             world.violated(f"replica {machine.id} has installed the snapshot of slot {job.slot}, and offers it to none")
 
     def _write_snapshot(self, job: SnapshotWrite) -> None:

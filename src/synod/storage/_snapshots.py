@@ -333,7 +333,18 @@ class Snapshots:
         Raises:
             Corruption: the file is damaged.
         """
-        path = join(self._directory, NAME.format(slot))
+        return self._chunks(join(self._directory, NAME.format(slot)), slot)
+
+    def load_transferred(self, slot: Slot) -> Iterator[bytes]:
+        """Yield the chunks of a peer's snapshot that is not installed yet.
+
+        Raises:
+            Corruption: at once if the snapshot is missing or incomplete; later if the file is damaged.
+        """
+        self.transferred(slot)
+        return self._chunks(join(self._directory, PARTIAL), slot)
+
+    def _chunks(self, path: str, slot: Slot) -> Iterator[bytes]:
         file = self._fs.open(path)
         try:
             reader = SnapshotReader(file.pread, file.size(), path)
