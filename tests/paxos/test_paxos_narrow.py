@@ -150,11 +150,13 @@ def test_a_new_leader_comes_though_the_last_one_has_left_much_that_is_not_chosen
     while leader is None or any(open_slots(paxos) < 6 for paxos in world.up.values()):
         world.run(world.now + 10 * MILLISECOND)
         leader = next((i for i, paxos in world.up.items() if paxos.role == "leader"), None)
+    before = world.up[leader].ballot
     world.crash(leader)
     crashed_at = world.now
     while not any(paxos.serving for paxos in world.up.values()):
         world.run(world.now + 100 * MILLISECOND)
         assert world.now < crashed_at + 6 * SECOND, "no replica leads"
+    assert {paxos.ballot.round for paxos in world.up.values()} == {before.round + 1}, "the first candidate leads"
 
 
 def test_a_new_leader_comes_over_links_that_carry_one_open_value_in_time_and_no_chunk_of_them():
