@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import deque
 from typing import TYPE_CHECKING, Final
 
-from synod.base import Corruption, Micros, NoSpace, StorageError
+from synod.base import SECOND, Corruption, Micros, NoSpace, StorageError
 from synod.replica import (
     DiskWrite,
     LogRead,
@@ -14,6 +14,7 @@ from synod.replica import (
     SnapshotInstall,
     SnapshotRead,
     SnapshotWrite,
+    TransferRead,
     TransferWrite,
 )
 from synod.storage import Store
@@ -23,10 +24,18 @@ from ._faulty_disk import PowerLost
 if TYPE_CHECKING:
     from ._machine import Machine
 
-Job = DiskWrite | LogRead | SnapshotWrite | SnapshotRead | TransferWrite | SnapshotInstall
+Job = DiskWrite | LogRead | SnapshotWrite | SnapshotRead | TransferWrite | TransferRead | SnapshotInstall
 
 ROOM_PAUSE: Final[Micros] = 500_000
 """Time until the next look for room on a full disk."""
+
+
+def _bytes_written(job: Job) -> int:
+    if isinstance(job, DiskWrite):
+        return sum(len(entry.value) for entry in job.entries)
+    if isinstance(job, SnapshotWrite):
+        return len(job.chunk)
+    return len(job.data) if isinstance(job, TransferWrite) else 0
 
 
 class DiskThread:
@@ -56,8 +65,12 @@ class DiskThread:
         ):
             if jobs:
                 self._waiting.extend(jobs)
+        if ready.transfer_read is not None:
+            self._waiting.append(ready.transfer_read)
         if ready.snapshot_install is not None:
             self._waiting.append(ready.snapshot_install)
+        if any("is too slow: abstains" in note.text for note in ready.notes):
+            self._machine.world.count("disk falls behind")
         if self._waiting and not self._busy:
             self._begin()
         return self._machine.replica is not None
@@ -92,6 +105,9 @@ class DiskThread:
         if world.now < machine.slow_until:
             latency = machine.rng.randrange(1_000, 900_000)
             world.count("slow sync")
+        if world.plan.throttled and not world.healed:
+            latency += sum(map(_bytes_written, self._busy)) * SECOND // world.plan.throttled
+            world.count("sync throttled")
         if machine.doomed and any(isinstance(job, DiskWrite) for job in self._busy):
             machine.doomed = False
             world.after(machine.rng.randrange(latency), "crash", machine.id, machine.life)
@@ -181,18 +197,21 @@ class DiskThread:
                     replica.snapshot_written(now)
             case SnapshotRead(id_, slot, offset, bytes_max):
                 replica.snapshot_read(id_, *store.snapshot_read(slot, offset, bytes_max), now)
-            case TransferWrite() | SnapshotInstall():
+            case TransferWrite() | TransferRead() | SnapshotInstall():
                 self._transfer(replica, job)
             case _:
                 pass
 
-    def _transfer(self, replica: Replica, job: TransferWrite | SnapshotInstall) -> None:
-        """Write or install a peer's snapshot. The chunks are read now, so that an error of the disk shows here."""
+    def _transfer(self, replica: Replica, job: TransferWrite | TransferRead | SnapshotInstall) -> None:
+        """Write, read or install a peer's snapshot. The chunks are read now, so that an error of the disk shows here."""
         machine, world, store, now = self._machine, self._machine.world, self._store, self._machine.now()
         try:
             if isinstance(job, TransferWrite):
                 store.transfer_write(job.slot, job.offset, job.data)
                 replica.transfer_written(job.slot, job.offset + len(job.data), now)
+                return
+            if isinstance(job, TransferRead):
+                replica.transfer_read(job.slot, list(store.transfer_chunks(job.slot)), now)
                 return
             store.transfer_install(job.slot, promised=job.promised)
         except (Corruption, NoSpace) as failure:
@@ -207,8 +226,8 @@ class DiskThread:
             return
         world.count("snapshot installed")
         machine.witness.check_history(store, job.slot)  # as the next start will see it
-        replica.snapshot_installed(job.slot, list(store.snapshot_chunks()), now)
-        if replica.snapshot_slot < job.slot <= replica.tree.slot:  # the log was faster: there is nothing to load
+        replica.snapshot_installed(job.slot, now)
+        if replica.snapshot_slot < job.slot <= replica.tree.slot:  # the log was faster: its state stays
             world.violated(f"replica {machine.id} has installed the snapshot of slot {job.slot}, and offers it to none")
 
     def _write_snapshot(self, job: SnapshotWrite) -> None:
