@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 import math
 import random
 from collections import Counter
@@ -251,3 +252,16 @@ def test_invalid_endpoints_and_views_are_refused(weight):
         Endpoint("", "http://a")
     with pytest.raises(BadArguments, match="each name once"):
         View.of([Endpoint("a", "1"), Endpoint("a", "2")])
+
+
+def test_weighted_rotation_stays_smooth_when_the_weights_shrink():
+    """What an endpoint was behind by large weights does not become a long row of picks."""
+    policy = balancer("weighted_round_robin", rng=random.Random(1))
+    for weight in (1_000, 1):
+        policy.update(View.of(Endpoint(name, name, weight) for name in "abc"))
+        picks = []
+        for now in range(100):
+            lease = policy.pick(now)
+            lease.done(Outcome.SUCCESS, now)
+            picks.append(lease.endpoint.name)
+        assert max(len(list(row)) for _, row in itertools.groupby(picks)) <= 2

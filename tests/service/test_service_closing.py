@@ -88,6 +88,17 @@ async def test_a_cancelled_scope_leaves_nothing_open(cell, local_hosts, unique, 
         await wait_until(lambda: all(count <= before[what] for what, count in what_lives().items()), "the end")
 
 
+async def test_a_system_starts_again_while_its_cancelled_close_goes_on(local_hosts, unique):
+    """The end of the first start must not close the client of the second one."""
+    made = AsyncDistributedSystem([lambda _: "done"], local_hosts)
+    with anyio.CancelScope() as scope:
+        async with made:
+            scope.cancel()
+            await anyio.sleep_forever()
+    async with made:
+        assert (await made.process_request(Request("write", unique))).value == "done"
+
+
 def test_a_transport_is_made_where_httpx_is_an_alias():
     """`httpx2.alias_httpx()` makes both names one library."""
     program = "import httpx2, synod, synod.service as s; httpx2.alias_httpx(); import httpx; s.Transport(synod.connect('unused:1'))"

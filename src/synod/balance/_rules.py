@@ -85,10 +85,14 @@ class WeightedRoundRobin(Rule):
 
     def __init__(self) -> None:
         self._current: dict[str, int] = {}
+        self._weight = 0  # of all endpoints
 
     def update(self, members: Sequence[Member], rng: Rng) -> None:
         """Forget endpoints that have left; choose a phase for new ones."""
-        known = self._current
+        known, before = self._current, self._weight
+        self._weight = sum(member.endpoint.weight for member in members)
+        if 2 * self._weight < before:  # else what an endpoint is behind would take many rounds of the smaller weights
+            known = {name: behind * self._weight // before for name, behind in known.items()}
         self._current = {
             m.endpoint.name: known[m.endpoint.name]
             if m.endpoint.name in known

@@ -436,7 +436,8 @@ class Lock:
     def _own(self) -> list[Lock]:
         """Return the locks at this path whose `async with` is around the present code of this task."""
         here = self._cell, self.path, asyncio.current_task()
-        return [body.lock for body in _bodies.get() if (body.lock._cell, body.lock.path, body.task) == here]  # noqa: SLF001 -- of its own class
+        bodies = [body for body in _bodies.get() if not body.has_ended]
+        return [body.lock for body in bodies if (body.lock._cell, body.lock.path, body.task) == here]  # noqa: SLF001 -- of its own class
 
     def _blocker(self, me: str, names: list[str]) -> str | None:
         """Return the nearest earlier contender that keeps this one from holding the lock; None when it may hold it."""

@@ -517,7 +517,7 @@ class QueueItem:
 
         Raises:
             SessionExpired: the session had ended: the item was not removed, and is delivered again.
-            NoNode: another client has deleted the claim: this call did not remove the item.
+            NoNode: another client has deleted the claim, or this one has given it up after a loss: this call did not remove the item.
             OperationTimeout: the cell could not be reached in time, or accepts no writes at the moment. The client goes
                 on trying to remove the item until the session ends; if it fails, the item is delivered again. Call this
                 again to wait longer.

@@ -214,7 +214,8 @@ class _Exchange:
             applied = answer.headers.get(APPLIED_HEADER.decode())  # a `Service` says so
             if status >= 500 and applied == "no":
                 raise NodeRefused(f"{asked}; the request was not applied", status, _value_of(answer))
-            if status >= 500 or status < 200 or applied == "perhaps" or (status in (302, 303) and location is None):
+            is_after_work = location is None and (status in (302, 303) or (status, method) == (301, "POST"))
+            if status >= 500 or status < 200 or applied == "perhaps" or is_after_work:
                 raise NodeFailed(f"{asked}; the request may have been applied", status, _value_of(answer))
             if location is None:
                 raise NodeRefused(f"{asked}; the request was not applied", status, _value_of(answer))

@@ -135,6 +135,7 @@ class AsyncDistributedSystem:
         self._discovery: Discovery | None = None
         self._uses_default_cell = False
         self._home: Home | None = None
+        self._closed: asyncio.Event | None = None  # while `close` is under way
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -151,6 +152,8 @@ class AsyncDistributedSystem:
         Raises:
             NotApplied: no replica accepted the client; nothing was done.
         """
+        if self._closed is not None:
+            await self._closed.wait()  # the caller of `close` was cancelled
         if self._home is not None:
             self._home.check()
             return
@@ -205,17 +208,22 @@ class AsyncDistributedSystem:
             return
         discovery, self._discovery = self._discovery, None
         locks, self._locks = self._locks, None
-        await waiting.to_its_end(self._close(discovery, locks))
+        closed = self._closed = asyncio.Event()
+        await waiting.to_its_end(self._close(discovery, locks, closed))
 
-    async def _close(self, discovery: Discovery | None, locks: Locks | None) -> None:
+    async def _close(self, discovery: Discovery | None, locks: Locks | None, closed: asyncio.Event) -> None:
         try:
-            if discovery is not None:
-                await discovery.close()
-            if locks is not None:
-                await locks.close()
-            await self._sender.close()
+            try:
+                if discovery is not None:
+                    await discovery.close()
+                if locks is not None:
+                    await locks.close()
+                await self._sender.close()
+            finally:
+                await self._close_cell()
         finally:
-            await self._close_cell()
+            self._closed = None
+            closed.set()
 
     async def _close_cell(self) -> None:
         cell, self._cell = self._cell, None
@@ -379,13 +387,13 @@ class Attempt:
         )
 
 
-_given_up: Final[weakref.WeakSet[Exception]] = weakref.WeakSet()
-"""The errors with which requests have ended because they reached no node."""
+_given_up: Final[weakref.WeakKeyDictionary[Exception, int]] = weakref.WeakKeyDictionary()
+"""The errors with which requests have ended because they reached no node, and when: a program may raise one again."""
 
 
 def _give_up(error: Exception) -> Exception:
     """Return the error, and note that no function has raised it to have its own request tried elsewhere."""
-    _given_up.add(error)
+    _given_up[error] = time.monotonic_ns()
     return error
 
 
@@ -463,10 +471,11 @@ class Attempts:
     @contextlib.contextmanager
     def _own_errors(self) -> Iterator[None]:
         """Keep the end of a function's own request from passing for the end of this write: the function has run."""
+        began = time.monotonic_ns()
         try:
             yield
         except (NodeUnreachable, NoEndpoint) as error:
-            if not self._is_write or error not in _given_up:
+            if not self._is_write or _given_up.get(error, 0) < began:
                 raise
             raise NodeLost(
                 f"the function has run, and its own request reached no node ({error}); the write "
