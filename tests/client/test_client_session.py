@@ -1004,3 +1004,14 @@ def test_each_address_of_a_name_is_tried():
     world.cut()
     assert world.session.dial(world.now) == name, "the name must be resolved again, as its addresses may have changed"
     assert world.session.resolved(name, found) != tried[-1]
+
+
+def test_a_replica_that_hangs_does_not_use_up_a_short_timeout_of_the_start():
+    """Half of it is left for the next replica. Later attempts take their usual time, as the whole cell may be slow."""
+    world = World(start_timeout=SECOND)
+    world.dial()
+    assert world.session.next_deadline() == world.now + SECOND // 2
+    world.pass_time(SECOND // 2)
+    world.session.lost("no answer")
+    world.dial()
+    assert world.session.next_deadline() > world.now + SECOND

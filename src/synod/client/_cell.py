@@ -159,6 +159,7 @@ class Cell(Operations):
                     ),
                     last_zxid_seen=session.last_zxid if session else 0,
                     read_only=read_only,
+                    start_timeout=int(max(0, min(timeout * SECOND, _SESSION_TIMEOUT_MS_MAX * MILLISECOND))),
                 ),
                 rng=self._rng,
                 now=clock.monotonic(),

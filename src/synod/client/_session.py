@@ -132,6 +132,7 @@ class SessionOptions:
         last_zxid_seen: a replica whose state is older than this zxid may not serve the session.
         read_only: ask for a read-only session, which one replica holds and the cell does not know. It ends with its
             connection, and the next one takes its place unnoticed.
+        start_timeout: how long the caller waits for the first connection; None is no limit.
     """
 
     session_timeout_ms: int = 10_000
@@ -139,6 +140,7 @@ class SessionOptions:
     waiting_requests_max: int = 100_000
     last_zxid_seen: int = 0
     read_only: bool = False
+    start_timeout: Micros | None = None
 
 
 class Session:
@@ -254,7 +256,10 @@ class Session:
         self.target = str(address) if address == self.address else f"{self.address} ({address.host})"
         self._dialled = address
         # A replica that hangs must not cost the session: at least half of the timeout is left for the other replicas.
-        self._attempt_deadline = self._now + max(self.timeout // max(2, self.hosts.count), SECOND // 5)
+        patience = self.timeout // max(2, self.hosts.count)
+        if self.options.start_timeout is not None and not self.session_id and not self.failure and self.hosts.count > 1:
+            patience = min(patience, self.options.start_timeout // 2)  # nor must it cost the start
+        self._attempt_deadline = self._now + max(patience, SECOND // 5)
 
     def next_deadline(self) -> Micros | None:
         """Return when `tick` or `dial` must be called next; None if nothing is due."""
