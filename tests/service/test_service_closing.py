@@ -63,10 +63,11 @@ KINDS = {
 def what_lives():
     """Count tasks, threads of cells, and objects that only the client's watches could keep."""
     gc.collect()
-    caches = sum(type(one) is synod.Cache for one in gc.get_objects())
+    kinds = map(type, gc.get_objects())
+    parts = sum(str(kind.__module__).startswith(("synod.service", "synod.recipes")) for kind in kinds)
     clients = sum(type(one) is synod.Cell and not one.is_closed for one in gc.get_objects())
     threads = sum(thread.name.startswith("synod") for thread in threading.enumerate())
-    return {"tasks": len(asyncio.all_tasks()), "caches": caches, "clients": clients, "threads": threads}
+    return {"tasks": len(asyncio.all_tasks()), "parts": parts, "clients": clients, "threads": threads}
 
 
 @pytest.mark.parametrize("kind", KINDS)
@@ -97,6 +98,32 @@ async def test_a_system_starts_again_while_its_cancelled_close_goes_on(local_hos
             await anyio.sleep_forever()
     async with made:
         assert (await made.process_request(Request("write", unique))).value == "done"
+
+
+async def test_a_transport_uses_its_instances_while_the_cell_is_down(unique):
+    """Also if its session has ended since the last request, so that it must ask again which services own their keys."""
+
+    async def serve(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 204 No Content\r\nconnection: close\r\n\r\n")
+        writer.close()
+
+    with synod.local() as local:
+        async with (
+            await asyncio.start_server(serve, "127.0.0.1", 0) as server,
+            local.connect() as other,
+            Registration(other, unique, f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"),
+            local.connect() as cell,
+            httpx2.AsyncClient(mounts={"synod://": Transport(cell)}, trust_env=False) as client,
+        ):
+            await client.get(f"synod://{unique}/")
+            first = cell.session_id
+            local.expire(first)
+            await wait_until(lambda: cell.session_id != first and cell.state == "connected", "a new session")
+            local.cut(cell.session_id, seconds=600)
+            await wait_until(lambda: cell.state != "connected", "the cut")
+            assert (await client.get(f"synod://{unique}/")).status_code == 204
+            local.cut(None, seconds=0)
 
 
 def test_a_transport_is_made_where_httpx_is_an_alias():

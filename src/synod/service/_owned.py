@@ -15,7 +15,7 @@ import asyncio
 import contextlib
 import secrets
 from collections.abc import AsyncIterator
-from functools import cache
+from functools import cache, partial
 from types import ModuleType
 from typing import Any, Final
 from urllib.parse import unquote
@@ -353,6 +353,7 @@ class OwnedServices:
         self._seed = seed
         self._known: dict[str, OwnedService | None] = {}
         self._finding: dict[str, asyncio.Task[OwnedService | None]] = {}
+        self._forgotten: set[str] = set()  # were no such service, before there were new ones
 
     def is_known(self, service: str) -> bool:
         """Whether `get` can tell."""
@@ -371,11 +372,25 @@ class OwnedServices:
         """Find out whether a service is one of these; afterwards `get` returns it."""
         if service in self._known:
             return self.get(service)
+        return await asyncio.shield(self._begin_to_find(service))  # other callers may wait for the same task
+
+    def finds_again(self, service: str) -> bool:
+        """If this was no such service before, find out in the background whether it still is none, and return True."""
+        if service in self._forgotten:
+            self._begin_to_find(service)
+        return service in self._forgotten
+
+    def _begin_to_find(self, service: str) -> asyncio.Task[OwnedService | None]:
         finding = self._finding.get(service)
         if finding is None:
             finding = self._finding[service] = asyncio.get_running_loop().create_task(self._find(service))
-            finding.add_done_callback(lambda _done: self._finding.pop(service, None))
-        return await asyncio.shield(finding)  # other callers may wait for the same task
+            finding.add_done_callback(partial(self._found, service))
+        return finding
+
+    def _found(self, service: str, finding: asyncio.Task[OwnedService | None]) -> None:
+        del self._finding[service]
+        if not finding.cancelled() and finding.exception() is None and service in self._known:
+            self._forgotten.discard(service)
 
     async def _find(self, service: str) -> OwnedService | None:
         service_path(service)
@@ -403,12 +418,16 @@ class OwnedServices:
 
     def _look_again(self, _event: object) -> None:
         """Forget what was no such service: there are new ones."""
+        self._forgotten.update(name for name, owned in self._known.items() if owned is None)
         self._known = {name: owned for name, owned in self._known.items() if owned is not None}
 
     async def close(self) -> None:
         """Close every connection."""
-        for finding in tuple(self._finding.values()):
+        for finding in self._finding.values():
             finding.cancel()
+        if self._finding:
+            await asyncio.wait(self._finding.values())
+        self._cell.unwatch(ROOT, self._look_again)
         known, self._known = self._known, {}
         for owned in known.values():
             if owned is not None:

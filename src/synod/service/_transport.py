@@ -157,7 +157,9 @@ class Transport(_Base):
         wishes = request.extensions.get(EXTENSION) or {}
         is_read = wishes.get("read", request.method in SAFE_METHODS)
         if self._has_own_inner and not self._owned.is_known(service):
-            await self._look_up(service, request, self._owned.find)
+            has_instances = self._router.known(service) is not None  # which serve while the cell is down
+            if not (has_instances and self._owned.finds_again(service)):
+                await self._look_up(service, request, self._owned.find)
         owned = self._owned.get(service)
         balancer = None if owned is not None else self._router.known(service)
         if owned is None and balancer is None:
