@@ -98,3 +98,28 @@ def test_a_batch_that_outlasts_two_leaders_moves_no_cell_time(monkeypatch, level
     world.network.heal()
     run_until(lambda: third.replica.tree.slot > last_slot)
     assert third.replica.tree.cell_time_ms < began_ms + 10_000
+
+
+@pytest.mark.parametrize("level", [1, 2])
+def test_cell_time_is_logged_though_a_slot_is_always_open(monkeypatch, level):
+    """Else each new leader would begin with the time of the one before, and a dead client's session would never end."""
+    monkeypatch.setattr(_machine, "FEATURE_LEVEL", level)
+    world = World(1, Plan.calm(replicas=3, clients=0))
+    for a, b in ((1, 2), (1, 3), (2, 3)):
+        world.set_distance(a, b, 40 * MILLISECOND)
+    simulation = Simulation(world)
+
+    async def write_steadily() -> None:
+        async with synod.connect(simulation.hosts) as cell, asyncio.TaskGroup() as writes:
+            while True:
+                writes.create_task(cell.set("/", b"x"))
+                await asyncio.sleep(0.01)
+
+    process = simulation.process(write_steadily, forever=True)
+    world.begin()
+    world.run(world.now + 4 * SECOND)
+    tree = world.machines[1].replica.tree
+    before = tree.cell_time_ms
+    world.run(world.now + 3 * SECOND)
+    process.bury()
+    assert tree.cell_time_ms > before + 2_000

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import itertools
 import random
 
 import pytest
@@ -247,13 +248,40 @@ def test_a_snapshot_comes_once_over_a_narrow_or_long_link(monkeypatch, kbit: int
     assert sent < 1.1 * size
 
 
-def test_a_snapshot_that_holds_no_valid_state_is_fetched_from_another_peer(monkeypatch) -> None:
+@pytest.mark.parametrize("slow", ["lender", "borrower"])
+@pytest.mark.parametrize("pattern", [(1_200,), (0, 1_200), (0, 0, 0, 700, 700, 700, 700, 700, 700, 700, 700, 700)])
+def test_slow_disks_do_not_make_the_chunks_small(monkeypatch, slow: str, pattern: tuple[int, ...]) -> None:
+    """The link is broad: each chunk costs a wait for a disk, whatever its size. 0.8 MB are 200 of the smallest chunks."""
+    world = with_real_chunks(monkeypatch)
+    away = behind_a_large_state(world)
+    after, send, delays, chunks = world.after, Network.send, itertools.cycle(pattern), []
+
+    def slowly(delay: int, kind: str, *what: object) -> None:
+        is_slow = kind == "disk" and (what[0] == away.id) == (slow == "borrower") and away.replica.transfer.download
+        after(delay + next(delays) * MILLISECOND if is_slow else delay, kind, *what)
+
+    def count(self: Network, a: int, b: int, message: bytes) -> None:
+        chunks.extend([message] if message[0] == 70 else [])
+        send(self, a, b, message)
+
+    away.start()
+    monkeypatch.setattr(world, "after", slowly)
+    monkeypatch.setattr(Network, "send", count)
+    while not away.replica.snapshot_slot:
+        assert len(chunks) < 30
+        assert world.now < 200 * SECOND
+        world.run(world.now + SECOND)
+
+
+@pytest.mark.parametrize("at", [11, 13, 5_000], ids=["layout", "feature level", "znode"])
+def test_a_snapshot_that_holds_no_valid_state_is_fetched_from_another_peer(monkeypatch, at: int) -> None:
     """A bit has flipped in the leader's memory before the checksums of its file were made."""
     write = Store.snapshot_write
 
     def flip(self: Store, chunk: bytes) -> None:
-        if len(chunk) > 5_000 and self is world.machines[leader(world)].store:
-            chunk = chunk[:5_000] + bytes([chunk[5_000] ^ 1]) + chunk[5_001:]
+        is_first = chunk.startswith(b"synodtree")
+        if len(chunk) > at and (is_first or at > 100) and self is world.machines[leader(world)].store:
+            chunk = chunk[:at] + bytes([chunk[at] ^ 8]) + chunk[at + 1 :]
         write(self, chunk)
 
     monkeypatch.setattr(Store, "snapshot_write", flip)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import random
 import sys
 
@@ -9,7 +10,7 @@ import pytest
 from tree_load import Load
 from tree_world import RecordingSink, World, create, delete, exists, set_data, set_watches, state_of
 
-from synod.base import Ballot, Corruption
+from synod.base import Ballot, Configuration, Corruption, Member
 from synod.tree import (
     Tree,
     UnknownCommand,
@@ -22,6 +23,11 @@ from synod.tree import (
 )
 from synod.tree._snapshot import CHILDREN_PER_SLICE
 from synod.wire import ERR_NO_NODE, EVENT_CHILDREN_CHANGED, EVENT_DELETED
+
+
+def members(id_: int) -> bytes:
+    """The configuration of a cell of one replica."""
+    return Configuration("5e" * 16, (Member(id_, "127.0.0.1:1"),)).encode()
 
 
 def whole(tree: Tree, step: int = 1 << 18) -> list[bytes]:
@@ -42,7 +48,7 @@ def settled_digest(tree: Tree) -> int:
 def busy() -> World:
     """Make a tree with every kind of content."""
     load = Load(3)
-    world = World(Tree(configuration=b"the configuration"))
+    world = World(Tree(configuration=members(1)))
     for slot in range(1, 200):
         world.tree.apply(slot, load.batch(world.tree), world.sink)
     assert world.tree.ephemerals
@@ -170,8 +176,7 @@ def test_every_damage_is_noticed() -> None:
     for at in range(len(data)):
         for flip in (1, 0x80):
             broken = data[:at] + bytes([data[at] ^ flip]) + data[at + 1 :]
-            # Bytes 10 to 13 are the versions: damage there looks like a snapshot of a newer version.
-            with pytest.raises(UnknownCommand if 10 <= at < 14 else Corruption):
+            with pytest.raises(Corruption):
                 Tree.restore([broken])
     for cut in range(len(data)):
         with pytest.raises(Corruption):
@@ -180,6 +185,17 @@ def test_every_damage_is_noticed() -> None:
         Tree.restore([data, b"x"])
     with pytest.raises(Corruption):
         Tree.restore([])
+
+
+@pytest.mark.parametrize("at", [11, 13], ids=["layout", "feature level"])
+def test_a_snapshot_of_a_newer_version_is_not_taken_for_a_damaged_one(at: int) -> None:
+    """Its checksum fits, or its records are of another kind."""
+    data = bytearray(b"".join(whole(Tree())))
+    data[at] = 9
+    data[-16:] = hashlib.blake2b(data[:-37], digest_size=16).digest()  # all before the last record
+    for newer in (bytes(data), bytes(data[:14]) + b"something else"):
+        with pytest.raises(UnknownCommand):
+            Tree.restore([newer])
 
 
 def test_a_new_snapshot_replaces_one_that_is_under_way() -> None:
@@ -308,7 +324,7 @@ def test_loading_in_steps_is_loading_at_once(busy: World) -> None:
 
 def test_a_new_cell_can_start_from_the_state() -> None:
     """Contents, stats and sessions stay, but no client can resume a session. Data of the old replicas is removed."""
-    world = World(Tree(configuration=b"old"))
+    world = World(Tree(configuration=members(1)))
     world.open_ballot(Ballot(7, 3))
     session = world.connect(1)
     world.write(session, create(1, b"/a", b"v"), create(2, b"/e", flags=1))
@@ -316,11 +332,11 @@ def test_a_new_cell_can_start_from_the_state() -> None:
     assert world.tree.sessions[session].silent_since_ms is not None
     old = Tree.restore(whole(world.tree))
     tree = Tree.restore(whole(world.tree))
-    tree.begin_anew(b"the new configuration")
+    tree.begin_anew(members(2))
     tree.check()
     new = World(Tree.restore(whole(tree)), boot=1)
     assert new.tree.origins == {}
-    assert new.tree.nodes[b"/zookeeper/config"].data == new.tree.configuration == b"the new configuration"
+    assert new.tree.nodes[b"/zookeeper/config"].data == new.tree.configuration == members(2)
     for path in (b"/", b"/a", b"/e"):
         assert new.tree.nodes[path].record() == old.nodes[path].record()
     new.open_ballot(Ballot(1, 2))
@@ -339,7 +355,7 @@ def test_only_the_first_leader_of_a_restored_cell_raises_the_zxid() -> None:
     zxid = world.tree.zxid
     world.open_ballot(Ballot(2, 1))
     assert world.tree.zxid == zxid, "an ordinary change of leaders uses no zxid"
-    world.tree.begin_anew(b"new")
+    world.tree.begin_anew(members(2))
     restored = Tree.restore(whole(world.tree))
 
     def opening(wall_ms: int) -> bytes:
@@ -370,3 +386,13 @@ def test_a_digest_is_skipped_while_much_of_the_last_one_is_left() -> None:
     world.command(encode_digest_now())
     assert world.tree.frozen_slot == world.tree.slot
     assert world.tree.digest_slot == first
+
+
+def test_a_snapshot_whose_members_cannot_be_read_is_no_valid_state() -> None:
+    """A replica could not start from it, and must use another one."""
+    tree = Tree(configuration=members(1))
+    tree.configuration = b"\xff" + tree.configuration[1:]
+    tree.begin_snapshot()
+    chunks = list(iter(lambda: tree.snapshot_step(1 << 20), None))
+    with pytest.raises(Corruption, match="members"):
+        Tree.restore(chunks)

@@ -95,6 +95,7 @@ class Leadership:
         self._condemned: deque[tuple[int, list[int]]] = deque()
         self._silent: list[tuple[int, Micros]] = []
         self._ticked_at = now
+        self._rested_at = now  # when a batch was last proposed with no slot open
         self._lagged: Micros = 0  # how much longer it lagged than not, while it led
         self._patience = patience
         self._settling: deque[tuple[Slot, tuple[int, ...]]] = deque()  # sessions with records in a slot
@@ -226,11 +227,19 @@ class Leadership:
         if delay.under_way and paxos.at_rest:
             delay.chosen(batcher.items, now)
         while paxos.can_propose and (batcher or self._time_is_due(tree, now)) and not self._waits(now):
+            if tree.feature_level < PROPOSER_LEVEL and self._drains(now):
+                break
             slot = paxos.propose(self._next_batch(tree, now, wall_ms), now)
             self._clock.logged_at = now
             delay.proposed(batcher.items_taken, now)
             if deadlines is not None and not batcher.urgent:
                 self._settling.append((slot, deadlines.proposed()))
+
+    def _drains(self, now: Micros) -> bool:
+        """Whether the next batch waits until the open slots are chosen, so that cell time is logged: see `_next_batch`."""
+        if self._paxos.at_rest:
+            self._rested_at = now
+        return now - self._rested_at >= self._options.paxos.election_timeout
 
     def _next_batch(self, tree: Tree, now: Micros, wall_ms: int) -> bytes:
         """Close the next batch. If it may be chosen after batches of a later leader, it must not move cell time there.

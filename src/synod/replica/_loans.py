@@ -30,38 +30,58 @@ LOADING_MAX: Final = 300 * SECOND
 CHUNK_BYTES_MIN: Final = 4096
 """Size of the first chunk of a snapshot, and of the smallest: at 16 kbit/s it takes `ASK_AGAIN_AFTER`."""
 
+PROBE_EVERY: Final = 16
+"""Number of slow chunks of one size after which a larger one is tried: a disk may be slow, and not the link."""
+
 
 class ChunkPace:
     """How much of a snapshot a peer gets in one chunk, so that the chunk is there before the peer asks for it again.
 
-    The time between two asks is the round trip, the write to the peer's disk, and what the size adds to that. Only the
-    last part counts, so that a distant peer with a broad link gets large chunks.
+    The time from a chunk to the next ask is the round trip, the write to the peer's disk, and what the size adds to that.
+    Only the last part is a reason for small chunks, and it shows when the size doubles:
+
+    | the last chunk | the next one |
+    |---|---|
+    | was quick | is twice as large |
+    | was slow, and hardly slower than the smaller one before it | is twice as large |
+    | was too slow, unlike the smaller one before it, or so slow that it was asked for again | is half as large |
+    | was slow otherwise | is as large, and now and then twice as large |
     """
 
-    __slots__ = ("_asked_at", "_offset", "_quickest", "_size")
+    __slots__ = ("_has_grown", "_is_late", "_offset", "_sent_at", "_size", "_slow", "_took")
 
     def __init__(self) -> None:
         self._size = CHUNK_BYTES_MIN
-        self._offset = -1
-        self._asked_at: Micros = 0  # for that offset, the first time
-        self._quickest = HOPELESS_AFTER
+        self._offset = -1  # of the last chunk that was sent
+        self._sent_at: Micros = 0  # the first time
+        self._took: Micros = 0  # for the chunk before it
+        self._has_grown = False
+        self._is_late = False  # it was asked for again
+        self._slow = PROBE_EVERY
+
+    def sent(self, offset: int, now: Micros) -> None:
+        """Note that a chunk leaves. The time that it has waited for this replica's own disk says nothing of the link."""
+        if offset != self._offset:
+            self._offset, self._sent_at = offset, now
 
     def asked(self, offset: int, now: Micros, size_max: int) -> int:
         """Return the size of the chunk that answers an ask."""
+        took, before = now - self._sent_at, self._size
         if offset == self._offset:
-            self._size = (
-                CHUNK_BYTES_MIN  # the first answer may still be on its way, and a large copy would delay the rest
-            )
-        elif 0 <= self._offset < offset:
-            took = now - self._asked_at
-            self._quickest = min(self._quickest, took)
-            if took - self._quickest < ASK_AGAIN_AFTER // 8:
+            self._is_late = True
+            return min(
+                CHUNK_BYTES_MIN, size_max
+            )  # the first answer may be on its way: a large copy would delay the rest
+        if 0 <= self._offset < offset:
+            size_adds_little = self._has_grown and took - self._took < ASK_AGAIN_AFTER // 4
+            if took < ASK_AGAIN_AFTER // 2 or size_adds_little or self._slow >= PROBE_EVERY:
                 self._size *= 2
-            elif took - self._quickest > ASK_AGAIN_AFTER // 2:
+            elif self._is_late or (self._has_grown and took > ASK_AGAIN_AFTER):
                 self._size //= 2
-        if offset != self._offset:
-            self._offset, self._asked_at = offset, now
+            self._slow = self._slow + 1 if self._size == before else 0
+            self._took = took
         self._size = min(max(self._size, CHUNK_BYTES_MIN), size_max)
+        self._has_grown, self._is_late = self._size > before, False
         return self._size
 
 
@@ -105,16 +125,20 @@ class Loans:
             loan = self._by_peer[peer] = Loan(slot, now)
         loan.asked_at = now
         loan.loads = False
+        wanted = (peer, SnapshotAsk(slot, ask.offset))
+        if wanted in self._asks.values():
+            return  # the answer waits for this replica's disk
         self._last_id += 1
-        self._asks[self._last_id] = (peer, SnapshotAsk(slot, ask.offset))
+        self._asks[self._last_id] = wanted
         size = loan.pace.asked(ask.offset, now, self._chunk_bytes)
         out.snapshot_reads += (SnapshotRead(self._last_id, slot, ask.offset, size),)
 
-    def read(self, request_id: int, data: bytes, total: int, out: Ready) -> None:
+    def read(self, request_id: int, data: bytes, total: int, now: Micros, out: Ready) -> None:
         """The host has read it: send it. No data says that the snapshot is no longer there."""
         peer, ask = self._asks.pop(request_id)
         loan = self._by_peer.get(peer)
         if loan is not None and loan.slot == ask.slot:
+            loan.pace.sent(ask.offset, now)
             loan.loads = 0 < total <= ask.offset + len(data)
         out.send(peer, SnapshotChunk(ask.slot, ask.offset, total if data else 0, data), bulk=True)
 

@@ -27,7 +27,7 @@ from typing import Final
 
 from synod.base import Corruption
 
-from ._batch import FEATURE_LEVEL, UnknownCommand, check_level
+from ._batch import FEATURE_LEVEL, FEATURE_LEVEL_FIRST, UnknownCommand, check_level
 from ._digest import MODULUS_MASK, PERSON_HEAD, PERSON_SESSION, PERSON_ZNODE, Entity, hash_of
 from ._session import Session
 from ._znode import Znode
@@ -295,6 +295,8 @@ def read_records(chunks: Iterable[bytes], supported_level: int) -> Iterator[tupl
     stream = _Stream(chunks)
     magic, layout, level = _FILE.unpack(stream.take(_FILE.size))
     _demand(magic == MAGIC, "it does not begin like one")
+    if layout != LAYOUT or not FEATURE_LEVEL_FIRST <= level <= supported_level:
+        _demand(not _is_damaged(stream), "its checksum does not fit its bytes")
     if layout != LAYOUT:
         raise UnknownCommand(f"the snapshot of the tree has layout version {layout}; this replica reads {LAYOUT}")
     check_level(level, supported_level)
@@ -322,6 +324,21 @@ def read_records(chunks: Iterable[bytes], supported_level: int) -> Iterator[tupl
         else:
             raise Corruption(f"the snapshot of the tree is unusable: a record has the unknown kind {kind}")
         yield kind, record
+
+
+def _is_damaged(stream: _Stream) -> bool:
+    """Whether the rest of a snapshot has the known layout and a wrong checksum: then its version cannot be trusted either."""
+    try:
+        while True:
+            kind, length = _RECORD.unpack(stream.take(_RECORD.size))
+            if length > RECORD_BYTES_MAX:
+                return False
+            if kind == KIND_END and length == _END.size:
+                seen = stream.digest_before(_RECORD.size)
+                return bool(_END.unpack(stream.take(length))[2] != seen)
+            stream.take(length)
+    except Corruption:
+        return False
 
 
 class _Stream:

@@ -12,7 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Iterator
 from typing import Final
 
-from synod.base import BALLOT_ZERO, Ballot, Corruption, invariant
+from synod.base import BALLOT_ZERO, Ballot, ConfigError, Configuration, Corruption, invariant
 
 from ._acl import OPEN_ACL, OPEN_WIRE, READ_ONLY_ACL, Acl, Acls, Identity, permits, scan_entries
 from ._batch import FEATURE_LEVEL, FEATURE_LEVEL_FIRST, PASSWORD_HASH_BYTES
@@ -471,6 +471,11 @@ class State:
         head = Head.decode(record)
         if not FEATURE_LEVEL_FIRST <= head.level <= self.supported_level:
             raise _corruption(f"the cell's feature level is {head.level}")
+        try:
+            if head.configuration:
+                Configuration.decode(head.configuration)
+        except ConfigError as broken:
+            raise _corruption(f"its members cannot be read: {broken}") from broken
         self.slot, self.zxid, self.cell_time_ms = head.slot, head.zxid, head.cell_time_ms
         self.opening_ballot = Ballot(*head.opening)
         self.feature_level = head.level
