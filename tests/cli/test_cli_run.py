@@ -449,9 +449,11 @@ async def test_instances_whose_middleware_is_full_do_not_wait_for_each_other_for
                 await self.app(scope, receive, send)
 
     async with two_instances(item, Limited) as clients:
-        answers = await asyncio.gather(*(clients[n % 2].post(f"/items/{n}") for n in range(40)))
-        refused = [answer for answer in answers if answer.status_code == 503]
-        assert refused, "all places of both instances were taken at some time"
+        answers, refused = [], []
+        async with asyncio.timeout(120):
+            while not refused:  # until both instances own keys, and all their places are taken at one time
+                answers += await asyncio.gather(*(clients[n % 2].post(f"/items/{n}") for n in range(40)))
+                refused = [answer for answer in answers if answer.status_code == 503]
         assert all(answer.headers["synod-applied"] == "no" for answer in refused)
         assert len(done) == len(answers) - len(refused)
 

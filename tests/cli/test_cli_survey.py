@@ -23,6 +23,7 @@ from synod.base import UserError
 from synod.cli import _member, _operator
 from synod.cli._member import choose_addresses
 from synod.cli._operator import Deadline, find_leader, find_member, find_replicas
+from synod.cli._run import raise_on_signals
 from synod.cli._survey import Login, ask, first_cell, survey
 from synod.client import Address, Unavailable
 
@@ -253,6 +254,22 @@ async def test_an_interrupted_backup_leaves_no_file(tmp_path, number):
         process.send_signal(number)
         assert await process.wait() == 128 + number
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT], ids=lambda n: n.name)
+def test_a_signal_that_arrives_in_a_finalizer_ends_the_command(number):
+    """Python drops the exception of its handler there."""
+
+    class Garbage:
+        def __del__(self):
+            signal.raise_signal(number)
+
+    def work():
+        Garbage()
+        wait_for(lambda: False, "the signal")
+
+    with pytest.raises((SystemExit, KeyboardInterrupt)), raise_on_signals():
+        work()
 
 
 def test_operators_commands_work_through_every_replica(tmp_path):

@@ -30,7 +30,7 @@ def entry(slot: Slot, origin: ReplicaId = 2) -> Entry:
     return Entry(slot, OLD, batch(group))
 
 
-def state(origin: ReplicaId = 2, then: bytes | None = None) -> list[bytes]:
+def state(origin: ReplicaId = 2, then: bytes | None = None, members: bytes | None = None) -> list[bytes]:
     """The snapshot of replica 2, with requests of `origin` in all slots but the last."""
     tree = Tree(configuration=CELL.encode())
     unheard = Front(origin=0, boot=0, tree=tree, options=ReplicaOptions(), draw_secret=bytes)
@@ -38,6 +38,8 @@ def state(origin: ReplicaId = 2, then: bytes | None = None) -> list[bytes]:
         tree.apply(slot, entry(slot, origin).value, unheard)
     if then is not None:
         tree.apply(SNAPSHOT + 1, then, unheard)
+    if members is not None:
+        tree.configuration = members
     tree.begin_snapshot()
     return list(iter(lambda: tree.snapshot_step(1 << 20), None))
 
@@ -295,7 +297,11 @@ def test_a_snapshot_with_requests_of_an_earlier_life_is_not_taken_over() -> None
     assert "`synod member replace 4` re-admits it" in str(driven.replica.stopped)
 
 
-@pytest.mark.parametrize("chunks", [state()[:-1], state(then=batch())], ids=["cut short", "of another slot"])
+@pytest.mark.parametrize(
+    "chunks",
+    [state()[:-1], state(then=batch()), state(members=b"")],
+    ids=["cut short", "of another slot", "no members"],
+)
 def test_a_snapshot_that_holds_no_valid_state_is_not_installed(chunks: list[bytes]) -> None:
     """Installing deletes the log. The replica goes on with what it has, and asks another peer."""
     driven = fetching()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from dataclasses import replace
 from typing import Any
 
@@ -162,3 +163,17 @@ def test_a_disk_that_is_full_for_long_has_no_queue_of_writes() -> None:
     world.heal()
     world.demand_progress()
     world.judge()
+
+
+def test_a_cell_writes_on_disks_that_are_slow_and_quick_by_turns() -> None:
+    """One quick write does not make the next slow one look like a disk that hangs."""
+    world = World(1, CALM)
+    world.begin()
+    world.run(world.now + 3 * SECOND)
+    after, turns = world.after, {id_: itertools.cycle((300, 1_000)) for id_ in world.machines}
+
+    def by_turns(delay: Micros, kind: str, *arguments: Any) -> None:
+        after(next(turns[arguments[0]]) * MILLISECOND if kind == "disk" else delay, kind, *arguments)
+
+    world.after = by_turns
+    assert writes_on(world, within=20 * SECOND)

@@ -9,7 +9,8 @@ import random
 import pytest
 
 from synod.base import MILLISECOND, SECOND, NoSpace, StorageError
-from synod.replica import ReplicaOptions, SnapshotAsk, SnapshotChunk, decode_message
+from synod.replica import Ready, ReplicaOptions, SnapshotAsk, SnapshotChunk, decode_message
+from synod.replica._loans import Loans
 from synod.replica._transfer import ROOM_PAUSE
 from synod.sim import Plan, World
 from synod.sim._faulty_disk import DIRECTORY  # a test of the simulator may open its machines
@@ -293,3 +294,15 @@ def test_a_snapshot_that_holds_no_valid_state_is_fetched_from_another_peer(monke
     world.run(world.now + 5 * SECOND)
     assert sum("holds no valid state" in note for note in notes) == 1
     assert away.replica.tree.slot == world.machines[leader(world)].replica.tree.slot
+
+
+@pytest.mark.parametrize("asks", [(0,), (0, 4_096), (0, 4_096, 4_096)], ids=["first", "last", "last twice"])
+def test_a_snapshot_is_kept_for_a_peer_whose_disk_stalls(asks: tuple[int, ...]) -> None:
+    """The peer asks for nothing while it writes a chunk, or loads them all."""
+    loans, out = Loans(1 << 17), Ready()
+    for offset in asks:
+        loans.serve(2, SnapshotAsk(7, offset), 7, SECOND, out)
+        read = out.snapshot_reads[-1]
+        loans.read(read.id, bytes(min(read.bytes_max, 12_000 - offset)), 12_000, SECOND, out)
+    assert loans.slots(100, 60 * SECOND) == (7,)
+    assert loans.slots(100, 600 * SECOND) == ()

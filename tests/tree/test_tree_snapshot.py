@@ -18,6 +18,7 @@ from synod.tree import (
     encode_digest_now,
     encode_expire,
     encode_opening,
+    encode_raise,
     encode_silent,
     summarize,
 )
@@ -396,3 +397,21 @@ def test_a_snapshot_whose_members_cannot_be_read_is_no_valid_state() -> None:
     chunks = list(iter(lambda: tree.snapshot_step(1 << 20), None))
     with pytest.raises(Corruption, match="members"):
         Tree.restore(chunks)
+
+
+def test_watches_from_before_a_restore_fire() -> None:
+    """A client that only reads has no session to lose. The restore may have undone what it has seen."""
+    old = World(Tree(configuration=members(1)))
+    old.open_ballot(Ballot(1, 1))
+    old.command(encode_raise(2))
+    old.write(old.connect(1), create(1, b"/a", b"good"))
+    seen = old.tree.zxid + 5
+    old.tree.begin_anew(members(2))
+    new = World(Tree.restore(whole(old.tree)))
+    new.apply(encode_batch(feature_level=2, cell_time_ms=0, wall_ms=10**12, commands=[encode_opening(Ballot(1, 1))]))
+    new = World(Tree.restore(whole(new.tree)))
+    session = new.connect(1)
+    new.read(session, set_watches(-8, new.tree.zxid, data=[b"/a"]))
+    assert not new.sink.take(1)
+    new.read(session, set_watches(-8, seen, data=[b"/a"], child=[b"/a"]))
+    assert len(new.sink.take(1)) == 2

@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import signal
+import sys
+import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
 from typing import Any, Final, TypeVar
 
@@ -20,6 +22,9 @@ NOTICE_S: Final = 0.5
 
 PROBE_S: Final = 0.4
 """Longest wait for the reason, so that the message appears within a second."""
+
+SIGNAL_AGAIN_S: Final = 0.05
+"""Time in seconds after which a signal is repeated whose exception was dropped: the finalizer has ended by then."""
 
 
 def run(work: Coroutine[Any, Any, T]) -> T:
@@ -71,10 +76,26 @@ def raise_on_signals() -> Iterator[None]:
     def end(number: int, _frame: object) -> None:
         raise SystemExit(128 + number)
 
+    def repeat(ignored: sys.UnraisableHookArgs) -> None:
+        """Send a signal again whose handler has run in a finalizer, where Python drops exceptions."""
+        error = ignored.exc_value
+        if isinstance(error, KeyboardInterrupt):
+            number: int = signal.SIGINT
+        elif isinstance(error, SystemExit) and isinstance(error.code, int) and error.code - 128 in before:
+            number = error.code - 128
+        else:
+            report(ignored)
+            return
+        again = threading.Timer(SIGNAL_AGAIN_S, signal.pthread_kill, (threading.get_ident(), number))
+        again.daemon = True
+        again.start()
+
     before = {number: signal.signal(number, end) for number in not_ignored(signal.SIGTERM, signal.SIGHUP)}
+    report, sys.unraisablehook = sys.unraisablehook, repeat
     try:
         yield
     finally:
+        sys.unraisablehook = report
         for number, handler in before.items():
             signal.signal(number, handler)
 

@@ -20,6 +20,9 @@ from ._options import Write
 SLOW_TIMES_MAX: Final = 4
 """How many times as long a disk may take whose last write was slow, and a ballot while the disks of others are."""
 
+WRITES_REMEMBERED: Final = 16
+"""Number of its last writes of which one must have been slow. A disk that others use as well is slow and quick by turns."""
+
 BLOCK_BYTES: Final = 4096
 """Minimum size of a write to the log: smaller ones all take as long."""
 
@@ -69,21 +72,23 @@ Consequence = Send | OwnPromise | OwnAccepted | Learned
 
 
 class DiskTimes:
-    """How long the disk took for its last write of each size, in classes whose sizes double.
+    """How long the disk took for its last writes, and for its last write of each size, in classes whose sizes double.
 
-    The last write alone says too little. On a disk of little throughput a promise is quick, and the large slot that the
+    The last writes alone say too little. On a disk of little throughput a promise is quick, and the large slot that the
     new leader proposes again is not: each leader would stand down before that slot is chosen.
     """
 
-    __slots__ = ("_by_class", "_last")
+    __slots__ = ("_by_class", "_last", "_noted")
 
     def __init__(self) -> None:
-        self._last: Micros = 0
+        self._last: list[Micros] = [0] * WRITES_REMEMBERED
+        self._noted = 0
         self._by_class: list[Micros] = []
 
     def note(self, size: int, took: Micros) -> None:
         """Note how long a write took. A smaller one takes no longer."""
-        self._last = took
+        self._noted = (self._noted + 1) % WRITES_REMEMBERED
+        self._last[self._noted] = took
         own = (size // BLOCK_BYTES).bit_length()
         while len(self._by_class) <= own:
             self._by_class.append(0)
@@ -92,10 +97,10 @@ class DiskTimes:
         self._by_class[own] = took
 
     def allowed(self, size: int, patience: Micros) -> Micros:
-        """How long a write may take: twice as long as the last one, or as the last one of any size up to its own."""
-        allowed = min(2 * self._last, SLOW_TIMES_MAX * patience)
+        """How long a write may take: twice as long as one of the last ones, or as the last one of any size up to its own."""
+        allowed = min(2 * max(self._last), SLOW_TIMES_MAX * patience)
         for number, took in enumerate(self._by_class[: (size // BLOCK_BYTES).bit_length() + 1]):
-            slots = max(1, (BLOCK_BYTES << number) // SLOT_BYTES)
+            slots = max(1, (BLOCK_BYTES << number) // SLOT_BYTES)  # rounded up to a power of two
             allowed = max(allowed, min(2 * took, slots * SLOW_TIMES_MAX * patience))
         return allowed
 

@@ -25,7 +25,7 @@ LENT_SLOTS_MAX: Final = 1_000_000
 """Maximum number of slots in the log that is kept for a peer, since its index in memory takes 350 bytes for each."""
 
 LOADING_MAX: Final = 300 * SECOND
-"""Maximum time that a peer is given to load the snapshot that it has fetched, before it reads the log."""
+"""Maximum time that a peer is given to write a chunk, or to load the whole snapshot before it reads the log."""
 
 CHUNK_BYTES_MIN: Final = 4096
 """Size of the first chunk of a snapshot, and of the smallest: at 16 kbit/s it takes `ASK_AGAIN_AFTER`."""
@@ -94,11 +94,11 @@ class Loan:
         self.slot = slot
         self.begun_at = now
         self.asked_at = now
-        self.loads = False  # the snapshot was fetched, and the log is not read yet
+        self.loads = False  # the snapshot was asked for, and the log is not read yet
         self.pace = ChunkPace()
 
     def stands(self, now: Micros) -> bool:
-        """Whether this must be kept for the peer, which asks again after `HOPELESS_AFTER` at the latest."""
+        """Whether this must be kept for the peer. It asks for more of the log after `HOPELESS_AFTER` at the latest."""
         patience = LOADING_MAX if self.loads else HOPELESS_AFTER
         return now - self.asked_at <= patience and now - self.begun_at <= LOAN_MAX
 
@@ -124,7 +124,7 @@ class Loans:
         if loan is None or loan.slot != slot:
             loan = self._by_peer[peer] = Loan(slot, now)
         loan.asked_at = now
-        loan.loads = False
+        loan.loads = True
         wanted = (peer, SnapshotAsk(slot, ask.offset))
         if wanted in self._asks.values():
             return  # the answer waits for this replica's disk
@@ -139,7 +139,6 @@ class Loans:
         loan = self._by_peer.get(peer)
         if loan is not None and loan.slot == ask.slot:
             loan.pace.sent(ask.offset, now)
-            loan.loads = 0 < total <= ask.offset + len(data)
         out.send(peer, SnapshotChunk(ask.slot, ask.offset, total if data else 0, data), bulk=True)
 
     def reads_log(self, peer: ReplicaId, from_slot: Slot, now: Micros) -> None:

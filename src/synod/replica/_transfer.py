@@ -318,7 +318,9 @@ class StateTransfer:
         if tree is None:
             return
         self.loading, self.loaded = None, tree
-        if tree.slot == slot:
+        if not tree.configuration:
+            self._refuse_state(slot, "it names no members", now, out)
+        elif tree.slot == slot:
             out.snapshot_install = SnapshotInstall(slot, self._paxos.ballot)
         else:
             self._refuse_state(slot, f"it is that of slot {tree.slot}, not of slot {slot}", now, out)

@@ -24,6 +24,7 @@ from synod.wire import (
     EVENT_DELETED,
     EVENT_NONE,
     OP_PING,
+    WRITE_OPS,
     XID_NOTIFICATION,
     XID_PING,
     XID_SET_WATCHES,
@@ -98,6 +99,7 @@ class Client:
         self._connect_sent: Micros = 0
         self._xid = 0
         self._waiting: list[tuple[int, Answer]] = []
+        self._writes_sent: dict[int, Micros] = {}  # by xid
         self._asked_at: Micros = 0
         self._pings: list[Micros] = []
         self._pinged: Micros = 0
@@ -178,9 +180,9 @@ class Client:
         if machine.running and self.world.now >= self.paused_until:
             self._connect(machine.id)
 
-    def write_now(self) -> None:
-        """Write a register, if this client has a session and waits for nothing."""
-        if self.conn and self._greeted and not self._waiting and self.world.now >= self.paused_until:
+    def write_now(self, *, is_paused: bool = False) -> None:
+        """Write a register, if this client has a session and waits for nothing. With `is_paused`, even during a pause."""
+        if self.conn and self._greeted and not self._waiting and (is_paused or self.world.now >= self.paused_until):
             self._write(self.some_path(self._roll))
 
     def hang_up(self) -> None:
@@ -203,6 +205,7 @@ class Client:
         for event in self._same:
             self._use_up(event, -1)
         self._same.clear()
+        self._writes_sent.clear()
         self.lasting.lost()
         waiting, self._waiting = self._waiting, []
         for _, answer in waiting:
@@ -280,6 +283,9 @@ class Client:
             self.world.violated(f"client {self.id} got an answer to request {header.xid} out of order")
             return
         _, answer = self._waiting.pop(0)
+        sent = self._writes_sent.pop(header.xid, None)
+        if sent is not None and header.err == 0:  # an acknowledged write belongs to a session that lives on
+            self.lease_until = max(self.lease_until, sent + self.timeout_ms * MILLISECOND)
         answer(header, reader)
 
     def _hear(self, event: WatcherEvent, zxid: int) -> None:
@@ -320,6 +326,8 @@ class Client:
         """Send a request with an xid of its own."""
         self._asked_at = self.world.now
         self._waiting.append((xid, answer))
+        if op in WRITE_OPS:
+            self._writes_sent[xid] = self.world.now
         self._send(frame(xid, op, record))
 
     def make(self, path: str) -> None:

@@ -6,6 +6,7 @@ refuse those.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from synod.base import MOVE_LEVEL, SECOND, Change, ConfigError, Configuration, Role
@@ -89,11 +90,18 @@ class Operator:
 
     def remove(self, leader: Machine, id_: int) -> bool:
         """Ask a leader to remove a member; False when it refuses."""
+        return self._change(leader, lambda before: before.removed(id_))
+
+    def add_observer(self, leader: Machine, id_: int) -> bool:
+        """Ask a leader to add an observer; False when it refuses."""
+        return self._change(leader, lambda before: before.added(id_, f"127.0.0.1:{7000 + id_}", "observer"))
+
+    def _change(self, leader: Machine, after: Callable[[Configuration], Configuration]) -> bool:
         replica = leader.replica
         assert replica is not None
         before = replica.configuration
         try:
-            change = Change(before.removed(id_), before.digest(), self._rng.randbytes(16))
+            change = Change(after(before), before.digest(), self._rng.randbytes(16))
             replica.change_members(change, leader.now())
         except ConfigError as refusal:
             self._world.mark("refused", leader.id, str(refusal))

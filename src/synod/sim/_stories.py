@@ -54,6 +54,10 @@ class Stories:
             told = [self._lost_write, self._lost_write, self._late_snapshot, self._overtaken_read]
             if world.plan.members:
                 told.append(self._last_voter)
+            if world.plan.members:
+                told.append(self._emptied_observer)
+            if world.plan.clients % 2:  # in half of the worlds, since it takes long
+                told.append(self._last_word)
             if world.plan.in_flight > 2:
                 told += [self._late_write] * 2
             self._steps = rng.choice(told)()
@@ -297,7 +301,7 @@ class Stories:
         until = world.now + CATCH_UP_MAX + TRANSFERS_MAX * (1 + changes) * parts * (wait + 20 * MILLISECOND)
         while late.replica is not None and late.replica.tree.slot < goal:
             if world.now >= until:
-                if late.gone is None and not late.forgetful:
+                if late.gone is None and not late.forgetful and not world.plan.throttled:  # else no bound is known
                     world.violated(f"replica {late.id} is behind, and does not catch up while clients write")
                 return
             if changes and rng.random() < 0.1:
@@ -375,6 +379,51 @@ class Stories:
         yield from self._until(lambda: any(self._serves(machine) for machine in voters))
         self._speak()
         yield 300 * MILLISECOND
+
+    def _last_word(self) -> Steps:
+        """Clients fall silent, and write when their sessions are about to end. The disks are slow at that moment."""
+        world, rng = self._world, self._rng
+        yield from self._whole_cell()
+        for client in world.clients.values():
+            client.paused_until = max(client.paused_until, client.lease_until + SECOND)
+        for client in sorted(world.clients.values(), key=lambda client: client.lease_until):
+            yield max(1, client.lease_until - world.now - rng.randrange(200_000))
+            for machine in world.machines.values():
+                machine.slow_until = world.now + 300_000
+            client.write_now(is_paused=True)
+        yield 2 * SECOND
+
+    def _emptied_observer(self) -> Steps:
+        """An observer serves clients, loses its disk, and serves others. It first meets a replica that has missed all that."""
+        world = self._world
+        yield from self._whole_cell()
+        voters, id_ = self._voters(), max(world.machines) + 1
+        if len(voters) < 3 or not self._serves(voters[0]) or not world.operator.add_observer(voters[0], id_):
+            return
+        late = voters[-1]
+        yield from self._until(lambda: late.replica is None or late.replica.configuration.member(id_) is not None)
+        if id_ not in world.machines:
+            return
+        observer = world.machines[id_]
+        self._split([late])
+        yield from self._until(lambda: self._has_caught_up(observer, voters[:1]))
+        yield from self._new_clients_at(observer)
+        world.count("disk wiped")
+        observer.wipe()
+        self._split([late, observer])
+        observer.start()
+        yield from self._new_clients_at(observer)
+        self._join()
+        yield from self._until(lambda: self._has_caught_up(late, voters[:1]))
+        yield from self._make_lead(late)
+        yield SECOND
+
+    def _new_clients_at(self, machine: Machine) -> Steps:
+        yield from self._some_time(SECOND)
+        for client in self._world.clients.values():
+            client.crash()
+            client.move_to(machine)
+        yield from self._some_time(SECOND)
 
     def _last_voter(self) -> Steps:
         """Voters are removed one by one, and the power of the leader fails around the moment in which one goes."""

@@ -51,7 +51,7 @@ from ._limits import MULTI_OPS_MAX, WATCHES_PER_CONNECTION_MAX
 from ._multi import END, HEADER
 from ._paths import ROOT
 from ._scan import INT, Scanner, int32_at, int64_at
-from ._state import State
+from ._state import FEATURES, State
 from ._watches import CHILD, DATA, NO_ZXID, PERSISTENT, RECURSIVE, Outputs, Watches, event_frame
 from ._znode import DATA_LENGTH_AT, Znode, data_bytes, names_bytes, stat_bytes
 
@@ -323,6 +323,10 @@ class Reader:
     def _set_watches(self, scanner: Scanner, op: int, session: int, conn: int, sink: Outputs) -> bytes | int:
         """Set the watches of a reconnected client again. Those that have missed an event fire at once."""
         since = scanner.int64()
+        if since < self._state.nodes[FEATURES].czxid:
+            since = (
+                -1
+            )  # a client that only reads comes from the cell before a restore, which may have undone any change
         kinds: list[list[bytes]] = []
         watched = 0
         for _ in range(5 if op == OP_SET_WATCHES2 else 3):

@@ -277,6 +277,7 @@ class PlainTree(State):
                         # The state comes from another cell, which may have continued since the backup. Clients and
                         # stores may have seen higher zxids of that cell, so the new cell must start above them.
                         self.zxid = max(self.zxid + 1, min(parsed.wall_ms * ZXIDS_PER_MILLISECOND, ZXID_MAX >> 1))
+                        self._note_beginning()
                 elif isinstance(command, Raise):
                     self._raise_level(command.level, sink)
                 elif isinstance(command, AddressesOf):
@@ -295,6 +296,13 @@ class PlainTree(State):
         if digest_now and not self._digest.crowded:
             self.freeze()
         return True
+
+    def _note_beginning(self) -> None:
+        """Keep the first zxid of a restored cell, as the czxid of a reserved znode: see `Reader._set_watches`."""
+        if self.feature_level >= ZOOKEEPER_LEVEL:
+            node = self.nodes[FEATURES]
+            self.touch(node)
+            node.czxid = node.mzxid = self.zxid
 
     def _stop_at(self, place: _Place, command: int, zxid_before: int, ballot_before: Ballot) -> None:
         """Remember where the next call of `apply` goes on: at this command, or at a position in it."""
