@@ -414,6 +414,9 @@ class Stories:
         observer.start()
         yield from self._new_clients_at(observer)
         self._join()
+        for other in world.machines:
+            if other not in (late.id, id_):  # they would refuse it
+                world.network.cut[id_, other] = world.network.cut[other, id_] = None
         yield from self._until(lambda: self._has_caught_up(late, voters[:1]))
         yield from self._make_lead(late)
         yield SECOND
