@@ -13,7 +13,7 @@ import pytest
 import uvloop
 
 import synod
-from client.client_systems import ManualClock, Relay, expire, wait_for_children, wait_until
+from client.client_systems import PATIENCE_S, ManualClock, Relay, expire, wait_for_children, wait_until
 from synod.base import (
     MILLISECOND,
     SECOND,
@@ -31,7 +31,7 @@ from synod.base import (
     SynodError,
     UserError,
 )
-from synod.client import Cell, Check, Create, Delete, SetData, Unavailable, threads
+from synod.client import Cell, Check, Create, Delete, SetData, Unavailable, _watch, threads
 
 TIMEOUT_MS = 8_000
 LEASE = TIMEOUT_MS * 1_000 * 15 // 16
@@ -630,3 +630,25 @@ async def test_a_lease_that_lapsed_stays_lost_though_the_session_lives(local_hos
     assert cell.session_id == session_id
     assert lease.lost.is_set()
     assert not cell.lease("after the reconnect").lost.is_set()
+
+
+async def test_a_watch_reports_another_state_with_the_same_version(monkeypatch, client, root):
+    """A restore sets versions back, so that a later write reaches the same one again."""
+    with synod.local() as local:
+        cell = await client(local.hosts)
+        await cell.create(root, b"bad")
+        read = _watch._read
+
+        async def after_a_restore(*arguments, **options):
+            change = await read(*arguments, **options)
+            return change._replace(stat=change.stat._replace(version=0, cversion=0))
+
+        monkeypatch.setattr(_watch, "_read", after_a_restore)
+        data, names = cell.watch(root), cell.watch(root, children=True)
+        await asyncio.gather(anext(data), anext(names))
+        await cell.set(root, b"mended")
+        await cell.create(f"{root}/new")
+        async with asyncio.timeout(PATIENCE_S):
+            assert (await anext(data)).data == b"mended"
+            assert (await anext(names)).children == ("new",)
+        await cell.close()

@@ -9,8 +9,9 @@ import itertools
 import pytest
 
 from client.client_systems import expire, wait_until
+from recipes.recipes_world import in_calm_world
 from synod.base import NoAuth, QuotaExceeded, UserError
-from synod.client import CREATOR_ACL, OPEN_ACL, Unavailable
+from synod.client import CREATOR_ACL, OPEN_ACL, Unavailable, connect
 from synod.recipes import Cache, _cache
 from synod.tree import _watches
 
@@ -275,3 +276,28 @@ async def test_a_wait_that_times_out_leaves_nothing(local_hosts, client, root):
                 async with asyncio.timeout(0):
                     await cache.wait_until(lambda _: False)
         assert futures() < before + 100
+
+
+def test_a_view_is_shown_though_its_znodes_change_all_the_time():
+    """Some znode is always marked. The first view comes, and a change of a quiet znode shows soon."""
+
+    async def main(hosts, _world):
+        async with connect(hosts) as writer, connect(hosts) as reader, asyncio.TaskGroup() as tasks:
+
+            async def write(path):
+                await writer.create(path, makepath=True)
+                while True:
+                    tasks.create_task(writer.set(path, b"busy"))
+                    tasks.create_task(writer.create(path, sequential=True))
+                    await asyncio.sleep(0.0005)
+
+            await writer.create("/group/rate", b"100", makepath=True)
+            writing = tasks.create_task(write("/group/busy"))
+            await asyncio.sleep(0.02)
+            async with asyncio.timeout(0.2), Cache(reader, "/group") as cache:
+                assert cache.view["rate"] == b"100"
+                await writer.set("/group/rate", b"200")
+                await cache.wait_until(lambda view: view["rate"] == b"200")
+            writing.cancel()
+
+    in_calm_world(main)

@@ -251,6 +251,27 @@ def test_a_replica_goes_on_whose_first_request_stands_in_the_snapshot_that_it_ta
     assert driven.replica.stopped is None
 
 
+def test_a_snapshot_is_no_proof_that_requests_are_of_this_life() -> None:
+    """It holds a first group with this replica's numbers, and the log after it a second one: both of an earlier life."""
+    driven = Driven(entry(1), mark=1)
+    driven.meet(hello(2, OLD, LAST), hello(3, OLD, LAST))
+    driven.take(2, Heartbeat(OLD, LAST, 1, quorum_connected=True, read_only=False))
+    driven.take(2, Slots(2, LAST, True, ()))
+    for conn in (1, 2):
+        driven.replica.client_opened(conn, driven.now)
+        driven.replica.client_data(
+            conn, framed(encode_connect_request(ConnectRequest(0, 4_000, 0, bytes(16)))), driven.now
+        )
+        driven.drain()
+    me, boot = driven.replica.id, driven.replica.boot
+    first, second = (encode_group(me, boot, seq, [encode_create_session(seq, 9_000, bytes(16))]) for seq in (1, 2))
+    driven.take(2, SnapshotChunk(SNAPSHOT + 1, 0, 1, b"!"))
+    driven.replica.transfer_read(SNAPSHOT + 1, state(then=batch(first)), driven.now)
+    driven.drain()
+    driven.take(2, Slots(SNAPSHOT + 2, SNAPSHOT + 2, False, (Entry(SNAPSHOT + 2, OLD, batch(second)),)))
+    assert driven.replica.stopped is not None
+
+
 def follow_another_leader(driven: Driven) -> None:
     """Have replica 3 lead, whose log reaches further back than that of replica 2."""
     asked = driven.take(3, Heartbeat(NEW, LAST, 1, quorum_connected=True, read_only=False), turns=1)

@@ -3,14 +3,17 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import importlib
 import inspect
 from contextlib import AsyncExitStack
 
+import anyio
 import httpx2
 import pytest
 from http_world import Asked, answer_of, instance_of
 
+from client.client_systems import wait_until
 from synod.balance import HealthState, Outcome
 from synod.base import BadArguments, NotApplied, OutcomeUnknown
 from synod.service import AsyncDistributedSystem, NodeError, NodeFailed, NodeLost, NodeRefused, NodeUnreachable, Request
@@ -196,6 +199,37 @@ async def test_a_redirect_back_to_the_written_page_does_not_repeat_the_write(sta
     ):
         with pytest.raises(NodeFailed, match="does not tell whether"):
             await system.process_request(Request("write", "k", method=method))
+        assert len(one.seen) == 1
+
+
+@pytest.mark.parametrize("library", ["httpx", "httpx2"])
+async def test_a_write_that_has_timed_out_is_not_sent_afterwards(library, cell, monkeypatch):
+    """Some versions of anyio drop the cancellation of a connection that opens at that moment."""
+    connect_tcp = anyio.connect_tcp
+
+    async def deaf(*arguments, **options):
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.Event().wait()
+        monkeypatch.setattr(anyio, "connect_tcp", connect_tcp)
+        return await connect_tcp(*arguments, **options)
+
+    http = importlib.import_module(library)
+    async with instance_of(lambda *_: answer_of(200, b"")) as one:
+        async with AsyncDistributedSystem([one.url], cell, http=http) as system:
+            monkeypatch.setattr(anyio, "connect_tcp", deaf)
+            with pytest.raises(NodeUnreachable):
+                await system.process_request(Request("write", "late"), timeout=0.5)
+            await wait_until(lambda: anyio.connect_tcp is connect_tcp, "the late connection")
+            for _ in range(3):
+                await system.process_request(Request("write", "after"))
+        assert len(one.seen) == 3
+
+
+async def test_a_redirect_does_not_take_a_write_to_another_key(cell):
+    """Starlette drops the last slash, also if it belongs to the key. The lock is that of the key with the slash."""
+    async with instance_of(redirecting(307, "/k")) as one, AsyncDistributedSystem([one.url], cell) as system:
+        with pytest.raises(NodeRefused, match="another key"):
+            await system.process_request(Request("write", "k/"))
         assert len(one.seen) == 1
 
 

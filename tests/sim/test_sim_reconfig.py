@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
-from test_sim_members import CALM, busy, join, leader_of, make
+from test_sim_members import CALM, ask, busy, join, leader_of, make
 
 from _cases import in_one_test
 from synod.base import SECOND, ConfigError, Configuration, Member
@@ -14,8 +16,8 @@ from synod.sim._machine import LEVEL_NEW
 from synod.wire import (
     ERR_BAD_ARGUMENTS,
     ERR_BAD_VERSION,
-    ERR_NEW_CONFIG_NO_QUORUM,
     ERR_NO_AUTH,
+    ERR_OPERATION_TIMEOUT,
     OP_AUTH,
     XID_AUTH,
     AuthRequest,
@@ -30,7 +32,7 @@ from synod.wire import (
 
 def new_cell() -> World:
     """A cell whose replicas all know the message by which a follower has the leader change the members."""
-    world = World(5, CALM)
+    world = World(5, replace(CALM, session_timeout_ms=30_000))
     for machine in world.machines.values():
         machine.level = LEVEL_NEW
     world.begin()
@@ -113,7 +115,7 @@ def test_only_an_operator_may_and_requests_stay_in_order() -> None:
 
 
 def test_what_is_not_possible_is_answered_too() -> None:
-    """The leader is not removed. A change that would stop the cell is refused, which a follower learns by waiting."""
+    """The leader is not removed. A change that would stop the cell is refused, and a follower only sees it time out."""
     world = new_cell()
     leader = leader_of(world)
     follower = next(m for m in world.machines.values() if m is not leader)
@@ -122,10 +124,45 @@ def test_what_is_not_possible_is_answered_too() -> None:
         assert operator.ask(Reconfig(leaving=str(leader.id)))[0] == ERR_BAD_ARGUMENTS
     third = next(m for m in world.machines.values() if m not in (leader, follower))
     third.kill(power_cut=False)
-    assert operator.ask(Reconfig(leaving=str(follower.id)), 20)[0] == ERR_NEW_CONFIG_NO_QUORUM
+    assert operator.ask(Reconfig(leaving=str(follower.id)), 20)[0] == ERR_OPERATION_TIMEOUT
     operator = Operator(world, leader.id)
     assert operator.ask(Reconfig(leaving=str(follower.id)))[0] == ERR_BAD_ARGUMENTS
     make(world, world.members.added(7, "127.0.0.1:7007"))
+
+
+OBSERVER = Reconfig(joining="server.9=127.0.0.1:7009:8009:observer")
+
+
+def test_a_change_that_is_still_open_is_not_reported_as_refused() -> None:
+    """The disks stall for longer than a request waits, and then the change is made."""
+    world = new_cell()
+    leader = leader_of(world)
+    operator = Operator(world, leader.id)
+    world.run(world.now + SECOND)  # until it has logged in
+    for machine in world.machines.values():
+        machine.hangs_until = 0 if machine is leader else world.now + 11 * SECOND // 2
+    assert operator.ask(OBSERVER, 20)[0] == ERR_OPERATION_TIMEOUT
+    world.run(world.now + 5 * SECOND)
+    assert world.members.member(9) is not None
+
+
+def test_a_change_is_reported_as_made_though_another_one_has_followed_it() -> None:
+    """The client's replica is cut off for a moment, and applies both in one turn."""
+    world = new_cell()
+    leader = leader_of(world)
+    follower = next(m for m in world.machines.values() if m is not leader)
+    operator = Operator(world, follower.id)
+    operator.send(OBSERVER)
+    while not leader.replica.member_change._proposed:
+        world.run(world.now + 20)
+    world.network.cut[leader.id, follower.id] = world.network.cut[follower.id, leader.id] = None
+    world.run(world.now + SECOND // 10)
+    ask(world, world.members.added(7, "127.0.0.1:7007"))
+    world.run(world.now + SECOND // 5)
+    world.network.heal()
+    world.run(world.now + 3 * SECOND)
+    assert world.members.member(9) is not None
+    assert [err for err, _ in operator.told] == [0]
 
 
 CELL = Configuration("c" * 32, tuple(Member(i, f"127.0.0.1:{i}") for i in (1, 2, 3))).added(4, "127.0.0.1:4")

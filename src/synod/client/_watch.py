@@ -183,7 +183,11 @@ async def _read(cell: Requests, path: str, bell: _Bell, *, children: bool) -> Ch
 def _differs(last: Change, present: Change, cause: WatcherEvent | None) -> bool:
     if last.stat is None or present.stat is None:
         return last.stat is not present.stat or cause is not None
-    return last.stat.czxid != present.stat.czxid or _count(last) != _count(present)
+    if last.stat.czxid != present.stat.czxid:
+        return True
+    if last.children is None:  # zxids, and not only the counters, which a restore sets back
+        return last.stat.mzxid != present.stat.mzxid or _count(last) != _count(present)
+    return last.stat.pzxid != present.stat.pzxid or _count(last) != _count(present)
 
 
 def _has_gap(last: Change, present: Change, cause: WatcherEvent | None) -> bool:

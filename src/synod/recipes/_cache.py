@@ -23,6 +23,10 @@ if TYPE_CHECKING:
 _READS_AT_ONCE: Final = 200
 """Maximum number of reads in flight: enough to hide the round trip, few enough not to block other requests."""
 
+_PASSES_MAX: Final = 8
+"""Maximum number of passes over the marked znodes before a view is shown. A pass that leaves no mark gives the state of one
+moment, but below a busy path there may never be such a pass."""
+
 HIDDEN_AGAIN_S: Final = 5.0
 """Seconds between two attempts to read a znode that an ACL hides: no watch fires when it may be read again."""
 
@@ -84,9 +88,10 @@ class Cache:
     def _begin(self) -> None:
         """Reset all that was read; the view stays until there is a new one."""
         self._known: dict[str, _Followed] = {"": _Followed(self, "")}
-        self._data_marks: dict[str, None] = {}
-        self._names_marks: dict[str, None] = {}
-        self._hidden: list[tuple[dict[str, None], str]] = []
+        # What must be read again, and whether that is due in the present pass.
+        self._data_marks: dict[str, bool] = {}
+        self._names_marks: dict[str, bool] = {}
+        self._hidden: list[tuple[dict[str, bool], str]] = []
         self._connected_anew = False
         self._first = asyncio.Event()
         self._fresh = False
@@ -208,7 +213,7 @@ class Cache:
     def mark(self, name: str, *, data: bool) -> None:
         """Mark a znode whose data, or whose list of children, must be read again; called by the watchers."""
         if name in self._known:
-            (self._data_marks if data else self._names_marks)[name] = None
+            (self._data_marks if data else self._names_marks).setdefault(name, False)
             self._fresh = False
             self._marked.set()
 
@@ -231,11 +236,11 @@ class Cache:
             hidden, self._hidden = self._hidden, []
             for marks, name in hidden:
                 if name in self._known:
-                    marks[name] = None
+                    marks[name] = False
             try:
                 while self._connected_anew or self._names_marks or self._data_marks:
-                    while self._names_marks or self._data_marks:
-                        await self._read_marked()
+                    for _ in range(_PASSES_MAX):
+                        await self._read_pass()
                     self._show()
                     await self._catch_up()
                 self._fresh = self._first.is_set()
@@ -272,16 +277,23 @@ class Cache:
                 self._connected_anew = True
                 raise
 
-    async def _read_marked(self) -> None:
+    async def _read_pass(self) -> None:
+        """Read what is marked now, and the new znodes that this finds."""
+        for marks in (self._names_marks, self._data_marks):
+            marks.update(dict.fromkeys(marks, True))
+        while any(self._names_marks.values()) or any(self._data_marks.values()):
+            await self._read_due()
+
+    async def _read_due(self) -> None:
         for read, marks in ((self._read_names, self._names_marks), (self._read_data, self._data_marks)):
-            names = list(marks)[:_READS_AT_ONCE]
+            names = [name for name, is_due in marks.items() if is_due][:_READS_AT_ONCE]
             for name in names:
                 del marks[name]
             failures = await asyncio.gather(*map(read, names), return_exceptions=True)
             failure = next((f for f in failures if isinstance(f, BaseException)), None)
             for name, failed in zip(names, failures, strict=True):
                 if failed is not None and name in self._known:
-                    marks[name] = None
+                    marks[name] = False
             if failure is not None:
                 raise failure
 
@@ -303,7 +315,7 @@ class Cache:
             if isinstance(hidden, NoAuth):
                 self._hidden.append((self._names_marks, name))
             if not name and await self._cell.exists(path, watch=followed.names_changed) is not None:
-                self.mark(name, data=False)  # it was created between the two requests
+                self._names_marks[name] = True  # it was created between the two requests
             return
         present = frozenset(names)
         self._forget_below(followed, followed.names - present)
@@ -318,9 +330,9 @@ class Cache:
                 known = self._known[relative] = _Followed(self, relative)
             # A new znode has no watch, nor has one that did not exist when it was last read.
             if known.data is None:
-                self.mark(relative, data=True)
+                self._data_marks[relative] = True
             if not known.listed and (self._depth is None or relative.count("/") + 1 < self._depth):
-                self.mark(relative, data=False)
+                self._names_marks[relative] = True
 
     async def _read_data(self, name: str) -> None:
         followed = self._known.get(name)

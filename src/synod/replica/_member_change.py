@@ -82,6 +82,10 @@ class MemberChange:
             and (self.wanted is not None or self._proposed > self._paxos.chosen_mark)
         )
 
+    def is_made(self, change: Change) -> bool:
+        """Whether this replica has applied this very change, and it has taken effect."""
+        return change.id in self._made
+
     def change_status(self, change: Change, applied: Slot) -> ChangeStatus:
         """Whether a change that this replica was asked to propose has been applied.
 

@@ -28,8 +28,10 @@ class Outbox:
         self._boot = boot
         self._seq = 0
         self._groups: deque[tuple[int, bytes]] = deque()
+        self._sent: (
+            dict[int, set[bytes]] | None
+        ) = {}  # each group in each form in which it was sent, until one is applied
         self._next_unsent = 1
-        self._sent = False
         self._under_way = 0  # bytes of groups that the present leader was sent and that are not applied
         self._moved_at: Micros = 0
         self.bytes = 0
@@ -61,8 +63,7 @@ class Outbox:
     def withdraw(self, attachment: bytes, after: int) -> None:
         """Make an attachment void whose connection is gone.
 
-        Copies of its group may have been sent: the one that is chosen first takes effect, on all replicas. But the
-        first group of this process must stand in the log as it was sent; see `Front.group_applied`.
+        Copies of its group may have been sent: the one that is chosen first takes effect, on all replicas.
 
         Args:
             attachment: the item.
@@ -73,8 +74,7 @@ class Outbox:
         for at in range(max(0, after + 1 - self._groups[0][0]), len(self._groups)):
             seq, group = self._groups[at]
             if attachment in group:
-                if seq > 1 or not self._sent:
-                    self._groups[at] = (seq, group.replace(attachment, void_attach(attachment), 1))
+                self._groups[at] = (seq, group.replace(attachment, void_attach(attachment), 1))
                 return
 
     @property
@@ -93,11 +93,12 @@ class Outbox:
             return found
         at = max(0, self._next_unsent - self._groups[0][0])
         while at < len(self._groups) and self._under_way < window:
-            group = self._groups[at][1]
+            seq, group = self._groups[at]
+            if self._sent is not None:
+                self._sent.setdefault(seq, set()).add(group)
             found.append(group)
             self._under_way += len(group)
             at += 1
-        self._sent = True
         self._next_unsent = self._groups[0][0] + at
         return found
 
@@ -113,18 +114,23 @@ class Outbox:
         return self._seq
 
     def holds(self, seq: int, batch: bytes) -> bool:
-        """Whether the first group that waits has this number, and a batch has exactly its bytes."""
-        return bool(self._groups) and self._groups[0][0] == seq and self._groups[0][1] in batch
+        """Whether the first group that waits has this number, and a batch has it as it was sent; until one is applied."""
+        if self._sent is None or not self._groups or self._groups[0][0] != seq:
+            return False
+        return any(group in batch for group in self._sent.get(seq, set()))
 
     def applied(self, seq: int, now: Micros) -> None:
         """The group `seq` of this boot took effect."""
         invariant(bool(self._groups) and self._groups[0][0] == seq, "groups of an origin are applied in order")
+        self._sent = None
         self._forget_first()
         self._moved_at = now
 
     def _forget_first(self) -> None:
         seq, group = self._groups.popleft()
         self.bytes -= len(group)
+        if self._sent is not None:
+            self._sent.pop(seq, None)
         if seq < self._next_unsent:
             self._under_way -= len(group)
 

@@ -173,8 +173,8 @@ class Parts:
         self._unapplied = Backlog(options.unapplied_bytes_max, options.paxos.election_timeout, self.paxos.chosen_mark)
         self._lag_patience = LagPatience()
         self.digest_board = DigestBoard(id, self.configuration.voters)
-        self.reconfigs = Reconfigs(self.front, self.peers.disk_of, self._note_members)
         self.member_change = MemberChange(self.peers, self.paxos, disk=disk, patience=options.paxos.election_timeout)
+        self.reconfigs = Reconfigs(self.front, self.peers.disk_of, self.member_change.is_made, self._note_members)
         outage = OUTAGE_TIMEOUTS * options.paxos.election_timeout
         self.clock = CellClock(tree.cell_time_ms, outage, now)
         self.forwarder = Forwarder(

@@ -28,6 +28,7 @@ from synod.wire import (
     ERR_MARSHALLING,
     ERR_NEW_CONFIG_NO_QUORUM,
     ERR_NO_AUTH,
+    ERR_OPERATION_TIMEOUT,
     PERM_WRITE,
     VERSION_ANY,
     Reconfig,
@@ -46,8 +47,8 @@ PATIENCE: Final = 5 * SECOND
 ASKS_EVERY: Final = 500 * MILLISECOND
 """The leader is asked again after this time: the last one may be gone, or a replica had not caught up."""
 
-Propose = Callable[[Change], str | None]
-"""Has the leader propose a change. Returns why it never will, if it says so."""
+Propose = Callable[[Change], str | bool]
+"""Has the leader propose a change. Returns whether a leader may have taken it, or why this one never will."""
 
 
 def wanted(request: Reconfig, known: Configuration, disk_of: Callable[[ReplicaId], int | None]) -> Configuration:
@@ -107,14 +108,14 @@ def _id(text: str) -> int:
 class _Asked:
     """A request whose change is under way."""
 
-    __slots__ = ("after", "before", "c", "change", "frame", "next_at", "until")
+    __slots__ = ("before", "c", "change", "frame", "may_be_proposed", "next_at", "until")
 
     def __init__(self, c: Connection, frame: bytes, before: bytes, change: Change, now: Micros) -> None:
         self.c = c
         self.frame = frame
         self.before = before
         self.change = change
-        self.after = change.configuration.encode()
+        self.may_be_proposed = False
         self.next_at = now
         self.until = now + PATIENCE
 
@@ -125,12 +126,20 @@ class Reconfigs:
     Args:
         front: the clients.
         disk_of: returns the number of a connected peer's disk.
+        is_made: returns whether a change was applied here, and has taken effect.
         note: tells the operator something.
     """
 
-    def __init__(self, front: Front, disk_of: Callable[[ReplicaId], int | None], note: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        front: Front,
+        disk_of: Callable[[ReplicaId], int | None],
+        is_made: Callable[[Change], bool],
+        note: Callable[[str], None],
+    ) -> None:
         self._front = front
         self._disk_of = disk_of
+        self._is_made = is_made
         self._note = note
         self.under_way: list[_Asked] = []
 
@@ -179,23 +188,29 @@ class Reconfigs:
         self.under_way.append(_Asked(c, frame, tree.configuration, change, now))
 
     def _is_decided(self, asked: _Asked, tree: Tree, now: Micros, propose: Propose) -> bool:
-        """Answer a request if its change is applied, refused or too late. Else ask the leader again when it is time."""
+        """Answer a request if its change is applied, refused or too late. Else ask the leader again when it is time.
+
+        A change that may have been proposed is refused only when another one was made in its place.
+        """
         answer = self._front.answer_reconfig
-        if tree.configuration == asked.after:
+        if self._is_made(asked.change):
             answer(asked.c, 0)
         elif tree.configuration != asked.before:
+            if tree.is_applying:
+                return False  # it may be this very change
             answer(asked.c, ERR_BAD_VERSION)  # another change came first
         elif now >= asked.until:
             self._note(
                 "a client's reconfig is not done in time: `synod member list` shows which replica is behind or away"
             )
-            answer(asked.c, ERR_NEW_CONFIG_NO_QUORUM)
+            answer(asked.c, ERR_OPERATION_TIMEOUT if asked.may_be_proposed else ERR_NEW_CONFIG_NO_QUORUM)
         elif now < asked.next_at:
             return False
         else:
             asked.next_at = now + ASKS_EVERY
             refusal = propose(asked.change)
-            if refusal is None:
+            if isinstance(refusal, bool) or asked.may_be_proposed:
+                asked.may_be_proposed = asked.may_be_proposed or refusal is True
                 return False
             self._note(f"a client's reconfig is refused: {refusal}")
             answer(asked.c, ERR_BAD_ARGUMENTS)

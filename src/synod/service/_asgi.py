@@ -156,7 +156,7 @@ class KeyedRequests:
             raise _Refused(LEFT, "the caller has left") from None
         except SynodError as failure:
             raise _Refused(UNAVAILABLE, f"the lock on the key could not be requested: {failure}") from failure
-        if self._cell.state != "connected":
+        if self._cell.state != "connected" or (self._lock_timeout > 0 and not lock.has_waited):
             raise _Refused(UNAVAILABLE, "the cell could not be reached")
         raise _Refused(LOCKED, f"the lock on the key was not acquired within {self._lock_timeout:g} s")
 
@@ -172,7 +172,7 @@ async def run_with_token(app: App, token: int, key: str | bytes, scope: Scope, r
     async def send_with_token(message: Message) -> None:
         if message["type"] == "http.response.start":
             around.update(state)
-            message["headers"] = [*message.get("headers", ()), header]
+            message = {**message, "headers": [*message.get("headers", ()), header]}
         try:
             await within(PAUSE_S, send(message))
         except TimeoutError:
@@ -222,7 +222,7 @@ class LoadReports:
                 report = meter.report(time.monotonic_ns() // 1_000, time.process_time_ns() // 1_000)
                 if report is not None:
                     header = (LOAD_HEADER.encode(), format_report(report).encode())
-                    message["headers"] = [*message.get("headers", ()), header]
+                    message = {**message, "headers": [*message.get("headers", ()), header]}
             await send(message)
 
         meter.started()

@@ -188,8 +188,15 @@ class _Exchange:
         self.applied: Any = None
         """The response 303 to a write, which says that the write was applied."""
 
-    async def _begun(self, _event: str, _info: dict[str, Any]) -> None:
-        """Start the instance's timeout when the request has a connection."""
+    async def _begun(self, event: str, _info: dict[str, Any]) -> None:
+        """Start the instance's timeout when the request has a connection, and send nothing after its end.
+
+        anyio before 4.16 drops a cancellation that comes just as a connection opens. The request would then leave after the
+        caller was told that it was not sent.
+        """
+        if event.endswith("send_request_headers.started") and self.limit.expired():
+            self._progress.is_sent = False
+            raise TimeoutError
         if not self._has_begun:
             self._has_begun = True
             if self._seconds is not None and not self.limit.expired():
@@ -226,6 +233,16 @@ class _Exchange:
             if self._is_write and status in (301, 302) and _is_unclear(method, answer, url, paths):
                 raise NodeFailed(
                     f"{asked}, which does not tell whether the request was applied: let the application answer 303 or 307",
+                    status,
+                    _value_of(answer),
+                )
+            if (
+                answer.url.raw_path.partition(b"?")[0].endswith(b"%2F")
+                and url is not None
+                and not url.path.endswith("/")
+            ):
+                raise NodeRefused(
+                    f"{asked} and points to another key, without its last slash; the request was not applied",
                     status,
                     _value_of(answer),
                 )
