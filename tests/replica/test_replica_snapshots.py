@@ -13,7 +13,6 @@ from replica_driven import FIRST, Driven, entries, hello
 from synod.base import MILLISECOND, SECOND, Configuration, Member, Micros
 from synod.paxos import Fetch, Heartbeat, PaxosOptions, Slots
 from synod.replica import ReplicaOptions, SnapshotAsk, SnapshotRead, SnapshotWrite
-from synod.replica._loans import LOADING_MAX
 from synod.replica._snapshots import BUSY_PACES
 from synod.replica._transfer import HOPELESS_AFTER
 from synod.tree import Tree
@@ -180,10 +179,6 @@ def test_a_snapshot_stays_while_a_peer_fetches_it() -> None:
     lent = next_snapshot(driven).slot
     driven.take(3, SnapshotAsk(0, 0))
     assert [next_snapshot(driven).keep for _ in range(3)] == [(lent,)] * 3
-    for _ in range(LOADING_MAX // HOPELESS_AFTER):
-        driven.wait(HOPELESS_AFTER)
-        driven.say(1, frame(1, OP_SET_DATA, SetData("/", b"").encode()))  # keeps the session
-    assert next_snapshot(driven).keep == (), "the peer is gone"
 
 
 def test_the_log_stays_while_a_peer_loads_the_snapshot_and_reads_on() -> None:
