@@ -237,3 +237,22 @@ async def test_an_unreachable_cell_is_not_reported_as_a_barrier(local_hosts, rel
         await DoubleBarrier(cell, f"{root}-double", 2).enter(timeout=0.05)
     with pytest.raises(BadArguments, match="root"):
         Barrier(cell, "/")
+
+
+def test_a_member_that_was_paused_beyond_its_session_is_not_let_in():
+    """It hears of a round that is over, which looks like one of kazoo's."""
+
+    async def paused(hosts, _world):
+        async with connect(hosts, session_timeout_ms=2_000) as cell:
+            with pytest.raises(SessionExpired):
+                await DoubleBarrier(cell, "/round", 2).enter()
+
+    async def other(hosts, world):
+        async with connect(hosts) as cell:
+            await asyncio.sleep(1)
+            next(process for process in world.processes.values() if process.name == "process-0").pause(8)
+            async with DoubleBarrier(cell, "/round", 2):
+                pass
+            await asyncio.sleep(10)
+
+    in_calm_world(paused, other)

@@ -301,3 +301,25 @@ def test_a_view_is_shown_though_its_znodes_change_all_the_time():
             writing.cancel()
 
     in_calm_world(main)
+
+
+def test_a_stat_is_that_of_the_value_in_the_view():
+    """A write on the condition of that version must not undo a change that the view does not show yet."""
+
+    async def main(hosts, _world):
+        async with connect(hosts) as writer, connect(hosts) as reader:
+            await writer.create("/group/count", b"0", makepath=True)
+            async with Cache(reader, "/group") as cache:
+
+                async def count():
+                    for number in range(1, 100):
+                        await asyncio.gather(
+                            writer.set("/group/count", b"%d" % number), writer.create("/group/n", sequential=True)
+                        )
+
+                counting = asyncio.create_task(count())
+                while not counting.done():
+                    assert int(cache.view["count"]) == cache.stat("count").version
+                    await asyncio.sleep(0.0002)
+
+    in_calm_world(main)

@@ -433,3 +433,14 @@ async def test_a_queue_that_is_too_long_to_be_listed_says_so(local_hosts, client
     monkeypatch.setattr(_session, "REPLY_BYTES_MAX", 10_000)
     with pytest.raises(QuotaExceeded, match="ask for less"):
         await Queue(await client(local_hosts), root).take()
+
+
+async def test_an_item_that_another_client_has_deleted_leaves_no_claim(local_hosts, client, root):
+    """A later item may get the same name, and would be hidden by it."""
+    cell = await client(local_hosts)
+    queue = Queue(cell, root)
+    await queue.put(b"withdrawn")
+    item = await queue.take()
+    await cell.delete(queue.entry_path(item.name))
+    await item.consume()
+    assert await cell.children(f"{root}/taken") == []

@@ -22,8 +22,11 @@ STEPS = st.lists(st.sampled_from(("seal", "send", "doubt", "apply", "skip")), ma
 @given(STEPS)
 def test_what_was_not_sent_to_the_present_leader_is_sent_and_nothing_else(steps: list[str]) -> None:
     """`has_unsent` says beforehand whether there is such a group."""
-    outbox = Outbox(1, 1)
-    sealed, applied, sent = 0, 0, 0
+    outbox = Outbox(1, 1, bytes)
+    outbox.seal([b"the first group is larger"], 0)
+    outbox.unsent(1)
+    outbox.applied(1, 0)
+    sealed, applied, sent = 1, 1, 1
     for step in steps:
         if step == "seal":
             outbox.seal([b"item"], 0)

@@ -17,8 +17,9 @@ from synod.replica import (
     encode_message,
 )
 from synod.replica._front import Front
-from synod.tree import Tree, encode_create_session, encode_group
-from synod.wire import ConnectRequest, encode_connect_request, framed
+from synod.replica._outbox import Outbox
+from synod.tree import Tree, encode_attach, encode_create_session, encode_group, encode_slice
+from synod.wire import Check, ConnectRequest, Multi, encode_connect_request, encode_request, framed
 
 SNAPSHOT, LAST = 20, 30
 OLD, NEW = Ballot(5, 2), Ballot(6, 3)
@@ -251,25 +252,33 @@ def test_a_replica_goes_on_whose_first_request_stands_in_the_snapshot_that_it_ta
     assert driven.replica.stopped is None
 
 
-def test_a_snapshot_is_no_proof_that_requests_are_of_this_life() -> None:
+@pytest.mark.parametrize("others", [0, 2_000], ids=["in one turn", "in several turns"])
+def test_a_snapshot_is_no_proof_that_requests_are_of_this_life(others: int) -> None:
     """It holds a first group with this replica's numbers, and the log after it a second one: both of an earlier life."""
     driven = Driven(entry(1), mark=1)
     driven.meet(hello(2, OLD, LAST), hello(3, OLD, LAST))
     driven.take(2, Heartbeat(OLD, LAST, 1, quorum_connected=True, read_only=False))
     driven.take(2, Slots(2, LAST, True, ()))
-    for conn in (1, 2):
+
+    def connect(conn: int) -> None:
         driven.replica.client_opened(conn, driven.now)
-        driven.replica.client_data(
-            conn, framed(encode_connect_request(ConnectRequest(0, 4_000, 0, bytes(16)))), driven.now
-        )
-        driven.drain()
-    me, boot = driven.replica.id, driven.replica.boot
-    first, second = (encode_group(me, boot, seq, [encode_create_session(seq, 9_000, bytes(16))]) for seq in (1, 2))
+        driven.say(conn, framed(encode_connect_request(ConnectRequest(0, 4_000, 0, bytes(16)))))
+
+    def earlier(seq: int, *items: bytes) -> bytes:
+        opening = encode_create_session(seq, 9_000, bytes(16))
+        return batch(encode_group(driven.replica.id, driven.replica.boot, seq, [opening, *items]))
+
+    connect(1)
     driven.take(2, SnapshotChunk(SNAPSHOT + 1, 0, 1, b"!"))
-    driven.replica.transfer_read(SNAPSHOT + 1, state(then=batch(first)), driven.now)
+    driven.replica.transfer_read(SNAPSHOT + 1, state(then=earlier(1)), driven.now)
     driven.drain()
-    driven.take(2, Slots(SNAPSHOT + 2, SNAPSHOT + 2, False, (Entry(SNAPSHOT + 2, OLD, batch(second)),)))
+    connect(2)
+    session = max(driven.replica.tree.sessions)
+    checks = encode_request(1, Multi((Check("/", -1),))) * others
+    second = earlier(2, encode_slice(session, driven.replica.tree.sessions[session].attach_epoch, others, checks))
+    driven.take(2, Slots(SNAPSHOT + 2, SNAPSHOT + 2, False, (Entry(SNAPSHOT + 2, OLD, second),)))
     assert driven.replica.stopped is not None
+    assert not driven.output.get(2)
 
 
 def follow_another_leader(driven: Driven) -> None:
@@ -350,3 +359,14 @@ def test_nothing_is_asked_for_while_the_disk_writes_a_chunk() -> None:
     driven.replica.step(2, encode_message(SnapshotChunk(SNAPSHOT, 0, 2, b"!")), driven.now)
     assert driven.replica.ready().transfer_writes
     assert not any(isinstance(message, SnapshotAsk) for _, message in driven.wait(5 * SECOND))
+
+
+def test_the_first_groups_of_two_lives_differ_though_their_requests_are_the_same() -> None:
+    """A client that resumes its session sends nothing random. Equal bytes would pass for proof of this life."""
+    groups = []
+    for secret in (b"a", b"b"):
+        outbox = Outbox(4, 1, lambda size, secret=secret: secret * size)
+        outbox.seal([encode_attach(1, 77, bytes(16), 4_000)], 0)
+        groups += outbox.unsent(1 << 20)
+    assert outbox.holds(1, batch(groups[1]))
+    assert not outbox.holds(1, batch(groups[0]))

@@ -225,11 +225,12 @@ async def test_a_write_that_has_timed_out_is_not_sent_afterwards(library, cell, 
         assert len(one.seen) == 3
 
 
-async def test_a_redirect_does_not_take_a_write_to_another_key(cell):
-    """Starlette drops the last slash, also if it belongs to the key. The lock is that of the key with the slash."""
-    async with instance_of(redirecting(307, "/k")) as one, AsyncDistributedSystem([one.url], cell) as system:
+@pytest.mark.parametrize(("key", "to"), [("k/", "/k"), ("k%41", "/k%41/"), ("k?b/", "/k?b")])
+async def test_a_redirect_does_not_take_a_write_to_another_key(cell, key, to):
+    """Starlette unquotes the path and drops its last slash, also if it belongs to the key, which is what is locked."""
+    async with instance_of(redirecting(307, to)) as one, AsyncDistributedSystem([one.url], cell) as system:
         with pytest.raises(NodeRefused, match="another key"):
-            await system.process_request(Request("write", "k/"))
+            await system.process_request(Request("write", key))
         assert len(one.seen) == 1
 
 

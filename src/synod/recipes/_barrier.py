@@ -241,6 +241,8 @@ class DoubleBarrier:
                     await waiting.ask_again(self._cell, error)
                     continue
                 if any(event.type == EVENT_CREATED for event in heard) and await self._is_gone(ready):
+                    if me.session_id != self._cell.session_id:
+                        raise self._gone()
                     return None  # kazoo's members delete it as soon as the first of them leaves
 
     def _gone(self) -> SessionExpired:

@@ -79,6 +79,7 @@ class Cache:
         self._path = path
         self._depth = None if depth is None else arguments.whole_number(depth, "a depth")
         self._on_change = on_change
+        self._stats: dict[str, Stat] = {}  # as of the view
         self._view: Mapping[str, bytes] = MappingProxyType({})
         self._begin()
         self._marked = asyncio.Event()
@@ -111,8 +112,7 @@ class Cache:
 
     def stat(self, name: str) -> Stat | None:
         """Return the stat of the znode that `view[name]` shows; None when there is none. "" is the znode at `path`."""
-        followed = self._known.get(name)
-        return None if followed is None else followed.stat
+        return self._stats.get(name)
 
     async def wait_until(
         self, condition: Callable[[Mapping[str, bytes]], bool | Awaitable[bool]]
@@ -366,6 +366,7 @@ class Cache:
 
     def _show(self) -> None:
         view = {name: f.data for name, f in sorted(self._known.items()) if name and f.data is not None}
+        self._stats = {name: f.stat for name, f in self._known.items() if f.stat is not None}
         if view == self._view and self._first.is_set():
             return
         self._view = MappingProxyType(view)

@@ -544,6 +544,9 @@ class QueueItem:
                 await self._cell.multi([Delete(self._claim.path), Delete(self._entry)])
             except NoNode:
                 if asked and await self._entry_is_gone():
+                    await _give_back(
+                        self._cell, self._claim
+                    )  # if another client has deleted the item, its claim is left
                     return
                 if self._session_id != self._cell.session_id:
                     break

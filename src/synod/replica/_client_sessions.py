@@ -75,7 +75,7 @@ class ClientSessions(ReadOnlySessions):
         self.draw_secret = draw_secret
         self._left = ""
         self.items: list[bytes] = []
-        self.outbox = Outbox(origin, boot)
+        self.outbox = Outbox(origin, boot, draw_secret)
         """The requests of this replica's clients that are not applied yet."""
         self.applying_at = now
         self.leadership: Leadership | None = None

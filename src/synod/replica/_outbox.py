@@ -8,9 +8,10 @@ time: to a new leader, after a lost connection, after a timeout.
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Callable
 
 from synod.base import Micros, ReplicaId, invariant
-from synod.tree import encode_group, void_attach
+from synod.tree import PASSWORD_HASH_BYTES, encode_attach, encode_group, void_attach
 
 from ._options import GROUP_BYTES_MAX
 
@@ -18,12 +19,29 @@ from ._options import GROUP_BYTES_MAX
 class Outbox:
     """The unapplied tail of one origin's stream.
 
+    Args:
+        id_: of the origin.
+        boot: its boot count.
+        draw_secret: returns random bytes.
+
     Invariant: the groups held are contiguous, and the first is the one after the last applied.
     """
 
-    __slots__ = ("_boot", "_groups", "_id", "_moved_at", "_next_unsent", "_sent", "_seq", "_under_way", "bytes")
+    __slots__ = (
+        "_boot",
+        "_draw_secret",
+        "_groups",
+        "_id",
+        "_moved_at",
+        "_next_unsent",
+        "_sent",
+        "_seq",
+        "_under_way",
+        "bytes",
+    )
 
-    def __init__(self, id_: ReplicaId, boot: int) -> None:
+    def __init__(self, id_: ReplicaId, boot: int, draw_secret: Callable[[int], bytes]) -> None:
+        self._draw_secret = draw_secret
         self._id = id_
         self._boot = boot
         self._seq = 0
@@ -56,6 +74,9 @@ class Outbox:
 
     def _add(self, items: list[bytes]) -> None:
         self._seq += 1
+        if self._sent is not None:
+            # An item without effect, so that no group of an earlier life has the same bytes: see `holds`.
+            items = [*items, encode_attach(-1, 0, self._draw_secret(PASSWORD_HASH_BYTES), 1)]
         group = encode_group(self._id, self._boot, self._seq, items)
         self._groups.append((self._seq, group))
         self.bytes += len(group)

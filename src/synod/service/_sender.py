@@ -18,7 +18,7 @@ import json
 import re
 from types import ModuleType
 from typing import Any, Final
-from urllib.parse import quote_from_bytes
+from urllib.parse import quote_from_bytes, unquote
 
 from synod.balance import LoadReport, Outcome
 from synod.base import BadArguments, NotApplied, OutcomeUnknown, SynodError
@@ -140,6 +140,8 @@ class Sender:
         path, body = _path_of(request, http), _body_of(request, headers)
         method = (getattr(request, "method", None) or ("PUT" if is_write else "GET")).upper()
         exchange = _Exchange(self._client, http, address, self._timeout, connect, longest, is_write=is_write)
+        if getattr(request, "path", None) is None and "%" in path:
+            exchange.quoted_key = unquote(path)
         try:
             async with exchange.limit:
                 answer = await exchange.follow(method, below(address, path), headers, body)
@@ -185,6 +187,8 @@ class _Exchange:
         self._is_write = is_write
         self._progress = Progress(is_traced=True)
         self._has_begun = False
+        self.quoted_key = ""
+        """The key, if it is the path of the request and has characters that are quoted there."""
         self.applied: Any = None
         """The response 303 to a write, which says that the write was applied."""
 
@@ -236,13 +240,9 @@ class _Exchange:
                     status,
                     _value_of(answer),
                 )
-            if (
-                answer.url.raw_path.partition(b"?")[0].endswith(b"%2F")
-                and url is not None
-                and not url.path.endswith("/")
-            ):
+            if url is not None and self._loses_key(url):
                 raise NodeRefused(
-                    f"{asked} and points to another key, without its last slash; the request was not applied",
+                    f"{asked} and points to a URL without the key, or with another key; the request was not applied",
                     status,
                     _value_of(answer),
                 )
@@ -256,6 +256,10 @@ class _Exchange:
             if status == 303 or (method == "POST" and status in (301, 302)):
                 method, body = "GET", None
         raise NodeRefused(f"{asked}, after {REDIRECTS_MAX} redirects; the request was not applied", status, b"")
+
+    def _loses_key(self, url: Any) -> bool:  # noqa: ANN401 - of either library
+        """Whether a redirect has changed a key with quoted characters: frameworks unquote it, or drop its last slash."""
+        return bool(self.quoted_key) and self.quoted_key not in url.path and self.quoted_key not in url.params.values()
 
     async def _ask(self, method: str, url: Any, headers: Any, body: bytes | None) -> Any:  # noqa: ANN401 - of either library
         self._progress = Progress(is_traced=True, is_repeatable=not self._is_write, also=self._begun)

@@ -52,6 +52,9 @@ LET_GO_S: Final = 5.0
 MEMBERS_S: Final = 15.0
 SETTLED_S: Final = 30.0
 
+IN_FLIGHT_MAX: Final = 8
+"""Maximum number of slots that a replica has accepted beyond those that are chosen."""
+
 ANSWERS: Final = 30
 """Answers to wait for, which show that the cell works and that its replicas have voted since."""
 
@@ -664,11 +667,12 @@ class Nemesis:
         self._replicas.pause(i)
         self._replicas.copy_disk(i)
         self._replicas.resume(i)
-        await self._wait_for_answers()
-        await asyncio.sleep(planned.lasts)
         async with self._without_other_faults() as whole:
-            if not whole:
+            # A replica that was cut off since the copy has shown its peers nothing that the copy lacks.
+            if not whole or not await self._has_kept_up(i):
                 return False
+            await self._wait_for_answers()
+            await asyncio.sleep(planned.lasts)
             leads = await self._replicas.leader() == i
             self._record(planned, replica=i, leads=leads)
             self._kill(i)
@@ -687,6 +691,19 @@ class Nemesis:
         done = await self._operator.settle(MEMBERS_S)
         self._history.event("members", done=done, ids=self._replicas.ids)
         return True
+
+    async def _has_kept_up(self, i: int) -> bool:
+        """Wait until the leader has heard from a replica that it has slots that were proposed after this call."""
+        leader = await self._replicas.leader()
+        first = None if leader is None else await self._replicas.status(leader)
+        until = time.monotonic() + ANSWERS_S
+        while leader is not None and first is not None and time.monotonic() < until:
+            status = await self._replicas.status(leader) or first
+            lag = next((peer["lag"] for peer in status["peers"] if peer["id"] == i), 0)
+            if lag is not None and status["applied_slot"] - lag > first["applied_slot"] + IN_FLIGHT_MAX:
+                return True
+            await asyncio.sleep(0.02)
+        return False
 
     async def _ends_or_serves(self, i: int) -> bool:
         """Wait until a replica has ended by itself or serves; return whether it has ended.

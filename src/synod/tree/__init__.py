@@ -14,6 +14,7 @@ from synod.wire import VALUE_BYTES_MAX
 from ._acl import SUPER, X509, X509_LEVEL, permits_read
 from ._batch import (
     FEATURE_LEVEL,
+    PASSWORD_HASH_BYTES,
     PROPOSER_LEVEL,
     UnknownCommand,
     encode_addresses,
@@ -50,6 +51,7 @@ from ._znode import Znode, ttl_of
 __all__ = [
     "FEATURE_LEVEL",
     "NO_ZXID",
+    "PASSWORD_HASH_BYTES",
     "PROPOSER_LEVEL",
     "READ_BYTES",
     "SUPER",
