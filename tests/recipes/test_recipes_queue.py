@@ -444,3 +444,21 @@ async def test_an_item_that_another_client_has_deleted_leaves_no_claim(local_hos
     await cell.delete(queue.entry_path(item.name))
     await item.consume()
     assert await cell.children(f"{root}/taken") == []
+
+
+def test_consume_spares_a_later_item_of_the_same_name():
+    """Another client has deleted the item during the work, and the numbers have begun again."""
+
+    async def main(hosts, _world):
+        async with connect(hosts) as cell:
+            queue = Queue(cell, "/jobs")
+            await queue.put(b"withdrawn")
+            item = await queue.take()
+            await cell.delete(queue.entry_path(item.name))
+            await asyncio.sleep(100)
+            assert await queue.put(b"later") == item.name
+            await item.consume()
+            async with await queue.take(timeout=0) as later:
+                assert later.data == b"later"
+
+    in_calm_world(main)

@@ -14,6 +14,7 @@ import sys
 import threading
 
 import anyio
+import httpx
 import httpx2
 import pytest
 
@@ -130,3 +131,24 @@ def test_a_transport_is_made_where_httpx_is_an_alias():
     """`httpx2.alias_httpx()` makes both names one library."""
     program = "import httpx2, synod, synod.service as s; httpx2.alias_httpx(); import httpx; s.Transport(synod.connect('unused:1'))"
     subprocess.run([sys.executable, "-c", program], check=True, timeout=60)
+
+
+@pytest.mark.parametrize("library", [httpx, httpx2], ids=lambda library: library.__name__)
+async def test_a_stream_that_breaks_off_frees_its_connection(cell, unique, library, monkeypatch):
+    """Starlette does not run the background task that would close the response."""
+    monkeypatch.setattr("synod.service._pools.CONNECTIONS_MAX", 1)
+
+    async def serve(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhalf")
+        writer.close()
+
+    async with (
+        await asyncio.start_server(serve, "127.0.0.1", 0) as server,
+        Registration(cell, unique, f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"),
+        library.AsyncClient(mounts={"synod://": Transport(cell)}, trust_env=False) as client,
+    ):
+        for _ in range(2):
+            response = await client.send(client.build_request("GET", f"synod://{unique}/"), stream=True)
+            with pytest.raises(library.RemoteProtocolError):
+                _ = [part async for part in response.aiter_raw()]

@@ -225,13 +225,24 @@ async def test_a_write_that_has_timed_out_is_not_sent_afterwards(library, cell, 
         assert len(one.seen) == 3
 
 
-@pytest.mark.parametrize(("key", "to"), [("k/", "/k"), ("k%41", "/k%41/"), ("k?b/", "/k?b")])
+@pytest.mark.parametrize(("key", "to"), [("k/", "/k"), ("k/", "/dark/k"), ("k%41", "/k%41/"), ("k?b/", "/k?b")])
 async def test_a_redirect_does_not_take_a_write_to_another_key(cell, key, to):
     """Starlette unquotes the path and drops its last slash, also if it belongs to the key, which is what is locked."""
     async with instance_of(redirecting(307, to)) as one, AsyncDistributedSystem([one.url], cell) as system:
         with pytest.raises(NodeRefused, match="another key"):
             await system.process_request(Request("write", key))
         assert len(one.seen) == 1
+
+
+@pytest.mark.parametrize(("key", "to"), [("user:ann", "/data/id-17"), ("a b", "/a%20b/")])
+async def test_a_key_with_quoted_characters_follows_other_redirects(cell, key, to):
+    """The application has another name for the key, or wants a slash after it."""
+
+    def answer(asked, *_):
+        return answer_of(200, b"") if asked.path == to else answer_of(307, b"", location=to)
+
+    async with instance_of(answer) as one, AsyncDistributedSystem([one.url], cell) as system:
+        assert await system.process_request(Request("write", key))
 
 
 @pytest.mark.parametrize("status", [302, 303])

@@ -21,6 +21,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self
 
 from synod.base import (
+    SECOND,
     BadArguments,
     LocalProtocolError,
     NodeExists,
@@ -48,6 +49,10 @@ doubles with each failure."""
 
 RETRY_PAUSE_MAX_S: Final = 30.0
 """Maximum time in seconds before a consumer takes an item again that it has given back, when there are no others."""
+
+TRUSTED_S: Final = 0.25
+"""Time in seconds after a claim in which `consume` does not check that its item is still the same one. Another client may
+delete it, the cell its directory, and the numbers then begin again."""
 
 LATE_MAX: Final = 6
 """A consumer that is too late n times in a row chooses from the first 2^n items, up to 64: more consumers hardly ask at
@@ -472,6 +477,7 @@ class QueueItem:
         self._entry = queue.entry_path(name)
         self._entry_czxid = entry_stat.czxid  # a later item may have the same name
         self._claim = claim
+        self._taken_at = cell.now()
         self._session_id = stat.ephemeral_owner
         self._ending: asyncio.Task[None] | None = None
         self._ending_as: Literal["consumed", "given back"] = "consumed"
@@ -526,15 +532,20 @@ class QueueItem:
         await self._end("consumed", self._consume)
 
     async def _consume(self) -> None:
-        asked, doubtful = False, self._lease.lost.is_set() or self._cell.state != "connected"
+        is_old = self._cell.now() - self._taken_at > TRUSTED_S * SECOND
+        asked, doubtful = False, is_old or self._lease.lost.is_set() or self._cell.state != "connected"
         while True:
             try:
                 if doubtful:
                     await self._cell.wait_connected()
                     if self._session_id == self._cell.session_id:
+                        entry = await self._cell.exists(self._entry)
                         _, stat = await self._cell.get(self._claim.path)
                         if stat.czxid != self.fencing_token:
                             raise NoNode(f"the claim of the item {self.name} was deleted; the item was not removed")
+                        if entry is not None and entry.czxid != self._entry_czxid:
+                            await _give_back(self._cell, self._claim)  # a later item has the name of the deleted one
+                            return
                 if self._session_id != self._cell.session_id:
                     if asked and await self._entry_is_gone():
                         return

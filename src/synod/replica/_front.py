@@ -492,6 +492,17 @@ class Front(ClientSessions):
                 return
         self.outbox.applied(seq, self.applying_at)
 
+    def group_begun(self, before: tuple[int, int] | None) -> None:
+        """A slot is applied in part: judge a group that has begun as `group_applied` will, before any answer to it leaves.
+
+        Args:
+            before: the boot and number of this origin's last group before this part.
+        """
+        if self.batch is not None:
+            boot, seq = self.tree.origins.get(self.origin, (0, 0))
+            if boot == self.boot and (boot, seq) != before and not self.outbox.holds(seq, self.batch):
+                self.boot_is_taken = True
+
     def group_skipped(self, origin: ReplicaId, boot: int, seq: int) -> None:
         """A group was a repeat, or came after a gap: then it must be sent again."""
         if origin == self.origin and boot == self.boot:

@@ -247,8 +247,12 @@ def _stream_class(http: ModuleType) -> Any:  # noqa: ANN401 - a class made for e
             self._network = network  # None once the body was read, as the connection then serves other requests
 
         async def __aiter__(self) -> AsyncIterator[bytes]:
-            async for part in self._inner:
-                yield part
+            try:
+                async for part in self._inner:
+                    yield part
+            except (Exception, asyncio.CancelledError):
+                _close_soon(self.aclose())  # as the libraries do: a caller that streams need not close after an error
+                raise
             self._network = None
 
         async def aclose(self) -> None:

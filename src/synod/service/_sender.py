@@ -240,9 +240,9 @@ class _Exchange:
                     status,
                     _value_of(answer),
                 )
-            if url is not None and self._loses_key(url):
+            if url is not None and self._changes_key(answer.url, location, url):
                 raise NodeRefused(
-                    f"{asked} and points to a URL without the key, or with another key; the request was not applied",
+                    f"{asked} and points to another key; the request was not applied",
                     status,
                     _value_of(answer),
                 )
@@ -257,9 +257,12 @@ class _Exchange:
                 method, body = "GET", None
         raise NodeRefused(f"{asked}, after {REDIRECTS_MAX} redirects; the request was not applied", status, b"")
 
-    def _loses_key(self, url: Any) -> bool:  # noqa: ANN401 - of either library
-        """Whether a redirect has changed a key with quoted characters: frameworks unquote it, or drop its last slash."""
-        return bool(self.quoted_key) and self.quoted_key not in url.path and self.quoted_key not in url.params.values()
+    def _changes_key(self, asked: Any, location: str, target: Any) -> bool:  # noqa: ANN401 - of either library
+        """Whether a redirect for a last slash has changed the key: frameworks unquote it, or drop a slash of its own."""
+        key, path = self.quoted_key, asked.path.rstrip("/")
+        if not key or not any(text.rstrip("/").endswith(path) for text in (location, unquote(location))):
+            return False
+        return not target.path.endswith((f"/{key}", f"/{key}/"))
 
     async def _ask(self, method: str, url: Any, headers: Any, body: bytes | None) -> Any:  # noqa: ANN401 - of either library
         self._progress = Progress(is_traced=True, is_repeatable=not self._is_write, also=self._begun)
