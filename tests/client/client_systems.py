@@ -24,7 +24,7 @@ import pytest
 
 import synod.embedded
 from _peers import JVM, SynodCell, ZooKeeper
-from synod.base import SECOND, SynodError
+from synod.base import SECOND, NoNode, SynodError
 from synod.client import Cell, connect
 
 PATIENCE_S = 60.0
@@ -181,6 +181,14 @@ def interrupted(call: Callable[[], object], handler: Callable[[], object], *, at
     if failures:
         raise failures[0]
     return lines
+
+
+async def left_in(cell: Cell, path: str) -> list[str]:
+    """Return the names in a directory that the cell may delete at any moment once it is empty."""
+    try:
+        return await cell.children(path)
+    except NoNode:
+        return []
 
 
 async def wait_for_children(cell: Cell, path: str, count: int) -> list[str]:

@@ -22,7 +22,7 @@ from client_calls import CALLS, prepare
 
 import synod
 import synod.tree._watches as watches_module
-from client.client_systems import PATIENCE_S, end_raised_at, interrupted, raised_at, wait_until
+from client.client_systems import PATIENCE_S, end_raised_at, interrupted, left_in, raised_at, wait_until
 from synod.base import (
     AuthFailed,
     BadArguments,
@@ -803,7 +803,7 @@ def test_a_program_that_ends_without_close_releases_its_locks_silently(local_hos
     )
     assert (ended.returncode, ended.stdout, ended.stderr) == (7, "", "")
     with synod.BlockingCell(local_hosts) as cell:
-        assert cell.children(root) == []
+        assert cell.run(left_in(cell.cell, root)) == []
 
 
 def test_a_listener_that_exits_does_not_end_its_client(local_hosts):

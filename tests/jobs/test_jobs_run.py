@@ -15,7 +15,7 @@ import time
 import pytest
 
 import synod
-from client.client_systems import PATIENCE_S, expire, wait_until
+from client.client_systems import PATIENCE_S, expire, left_in, wait_until
 from synod.base import LocalProtocolError, LockLost
 from synod.client import JobRecord, advance_wall
 from synod.jobs import JobRun, _scheduler, wait_done
@@ -58,7 +58,7 @@ async def test_a_tick_runs_in_one_of_two_processes(hosts, client, app):
     assert {str(run.due.tzinfo) for run in runs} == {"UTC", "Europe/Berlin"}
     record = await record_of(client, app, "thread")
     assert (record.state, record.schedule) == ("done", "CRON_TZ=Europe/Berlin * * * * * *")
-    assert await client.children(f"/jobs/{app}/.members") == [], "others take over at once"
+    assert await left_in(client, f"/jobs/{app}/.members") == [], "others take over at once"
 
 
 async def test_new_jobs_run_during_a_rollout(hosts, app):
@@ -355,7 +355,7 @@ async def test_a_stop_gives_runs_time_and_then_interrupts_them(hosts, client, ap
     assert (await record_of(client, app, "quick")).state == "done"
     assert (await record_of(client, app, "slow")).state == "interrupted"
     assert (await record_of(client, app, "thread")).state == "interrupted"
-    assert await client.children(f"/jobs/{app}/slow") == []
+    assert await left_in(client, f"/jobs/{app}/slow") == []
     assert "was interrupted, as the process stops" in caplog.text
 
 

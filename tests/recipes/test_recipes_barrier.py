@@ -8,7 +8,7 @@ from functools import partial
 
 import pytest
 
-from client.client_systems import expire, wait_for_children, wait_until
+from client.client_systems import expire, left_in, wait_for_children, wait_until
 from recipes.recipes_world import in_calm_world
 from synod.base import BadArguments, LocalProtocolError, OperationTimeout, SessionExpired
 from synod.client import Unavailable, connect
@@ -121,7 +121,7 @@ async def test_a_ready_left_by_a_crash_starts_no_round(local_hosts, client, root
     assert not await members[0].enter(timeout=0.2)
     assert await asyncio.gather(*(member.enter() for member in members)) == [True, True]
     assert await asyncio.gather(*(member.leave() for member in members)) == [True, True]
-    assert await cells[0].children(root) == []
+    assert await left_in(cells[0], root) == []
 
 
 async def test_a_member_that_dies_inside_does_not_block_the_others(hosts, client, root):

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from kazoo.client import KazooClient
 
-from client.client_systems import PATIENCE_S, wait_for_children
+from client.client_systems import PATIENCE_S, left_in, wait_for_children
 from synod.recipes import Barrier, Counter, DoubleBarrier, Queue, RWLock
 
 
@@ -114,4 +114,4 @@ async def test_a_double_barrier_is_shared_with_kazoo(kazoo, local_hosts, client,
         await asyncio.wait_for(asyncio.gather(first, calls[1]()), 10)
         assert theirs.participating
         await asyncio.wait_for(asyncio.gather(ours.leave(), apart(theirs.leave)), 10)
-        assert await cell.children(root) == []
+        assert await left_in(cell, root) == []

@@ -11,7 +11,7 @@ from functools import partial
 
 import pytest
 
-from client.client_systems import PATIENCE_S, ManualClock, expire, wait_for_children, wait_until
+from client.client_systems import PATIENCE_S, ManualClock, expire, left_in, wait_for_children, wait_until
 from recipes.recipes_world import in_calm_world
 from synod.base import (
     SECOND,
@@ -86,7 +86,7 @@ async def test_first_come_first_served(hosts, client, root):
         assert await cell.lock(root).contenders() == ["first", "0", "1", "2", "3"]
     await asyncio.gather(*waiters)
     assert order == [0, 1, 2, 3]
-    assert await cell.children(root) == []
+    assert await left_in(cell, root) == []
 
 
 async def test_a_release_wakes_only_the_next_one(local_hosts, client, root):
@@ -202,7 +202,7 @@ async def test_a_contender_whose_reply_was_lost_is_found_again(local_hosts, rela
     stat = await direct.exists(f"{root}/{name}")
     assert lock.fencing_token == stat.czxid
     await lock.release()
-    assert await direct.children(root) == []
+    assert await left_in(direct, root) == []
 
 
 async def test_a_waiter_whose_session_ends_waits_on(local_hosts, client, root):
@@ -558,7 +558,7 @@ async def test_an_exception_of_the_body_is_raised_unchanged(local_hosts, client,
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
         await task
-    assert await cell.children(root) == []
+    assert await left_in(cell, root) == []
 
 
 async def test_a_task_may_go_on_after_lock_lost(local_hosts, client, root):
@@ -963,7 +963,7 @@ async def test_a_program_that_ends_when_a_quota_refuses_its_lock_leaves_room(loc
     with pytest.raises(QuotaExceeded):
         async with connect(local_hosts) as cell, cell.lock(f"{root}/a"):
             pass
-    assert await other.children(root) == []
+    assert await left_in(other, root) == []
 
 
 async def test_a_quota_is_named_below_a_directory_that_may_not_be_changed(local_hosts, client, root):
@@ -974,7 +974,7 @@ async def test_a_quota_is_named_below_a_directory_that_may_not_be_changed(local_
     await cell.set_acl(root, [ACL(PERM_ALL & ~PERM_CREATE, "world", "anyone")])
     with pytest.raises(QuotaExceeded):
         await cell.lock(f"{root}/a/b/c").acquire()
-    assert await cell.children(f"{root}/a") == []
+    assert await left_in(cell, f"{root}/a") == []
 
 
 def test_a_cancelled_call_leaves_no_directory_behind():

@@ -9,7 +9,7 @@ from itertools import pairwise
 
 import pytest
 
-from client.client_systems import PATIENCE_S, expire, wait_for_children, wait_until
+from client.client_systems import PATIENCE_S, expire, left_in, wait_for_children, wait_until
 from recipes.recipes_world import in_calm_world
 from synod.base import (
     BadArguments,
@@ -40,7 +40,7 @@ async def test_items_come_by_priority_and_then_in_order(hosts, client, root):
             order.append(item.data)
     assert order == [b"urgent", b"a", b"b", b"c"]
     assert await queue.size() == 0
-    assert await cell.children(f"{root}/taken") == []
+    assert await left_in(cell, f"{root}/taken") == []
 
 
 async def test_each_item_is_delivered_once(hosts, client, root):
@@ -302,7 +302,7 @@ async def test_a_claim_whose_reply_was_lost_is_released(local_hosts, relay, clie
     item = await asyncio.wait_for(task, 10)
     assert item.is_valid
     await item.consume()
-    assert await direct.children(f"{root}/taken") == []
+    assert await left_in(direct, f"{root}/taken") == []
 
 
 @pytest.mark.parametrize("is_name_given_again", [False, True])
@@ -443,7 +443,7 @@ async def test_an_item_that_another_client_has_deleted_leaves_no_claim(local_hos
     item = await queue.take()
     await cell.delete(queue.entry_path(item.name))
     await item.consume()
-    assert await cell.children(f"{root}/taken") == []
+    assert await left_in(cell, f"{root}/taken") == []
 
 
 def test_consume_spares_a_later_item_of_the_same_name():

@@ -14,7 +14,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse
 from starlette.routing import Route
 
-from client.client_systems import wait_until
+from client.client_systems import left_in, wait_until
 from synod.client import connect
 from synod.recipes import Lock
 from synod.service import (
@@ -139,7 +139,7 @@ async def test_the_lock_is_released_when_the_application_raises(cell, unique):
     async with client(app) as http:
         with pytest.raises(RuntimeError, match="the handler's own"):
             await http.put("/items/x")
-    assert await cell.children(lock_path("x", unique)) == []
+    assert await left_in(cell, lock_path("x", unique)) == []
 
 
 class Caller:
@@ -197,7 +197,7 @@ async def test_a_client_that_does_not_read_its_response_keeps_no_key_locked(cell
     caller.blocks = True
     with pytest.raises(ConnectionError):
         await caller.asks(keyed(Shelf(), cell, unique))
-    assert await cell.children(lock_path("x", unique)) == []
+    assert await left_in(cell, lock_path("x", unique)) == []
 
 
 async def test_a_write_is_dropped_if_its_client_disconnects_while_it_waits(cell, unique):
@@ -218,7 +218,7 @@ async def test_a_write_is_dropped_if_its_client_disconnects_while_it_waits(cell,
     assert caller.status == 499  # for logs, and middleware that expects a response
     assert await cell.children(lock_path("x", unique)) != []
     await holder.release()
-    assert await cell.children(lock_path("x", unique)) == []
+    assert await left_in(cell, lock_path("x", unique)) == []
     assert shelf.inside == {}
 
 

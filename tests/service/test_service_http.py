@@ -225,7 +225,9 @@ async def test_a_write_that_has_timed_out_is_not_sent_afterwards(library, cell, 
         assert len(one.seen) == 3
 
 
-@pytest.mark.parametrize(("key", "to"), [("k/", "/k"), ("k/", "/dark/k"), ("k%41", "/k%41/"), ("k?b/", "/k?b")])
+@pytest.mark.parametrize(
+    ("key", "to"), [("k/", "/k"), ("k/", "/dark/k"), ("k%41", "/k%41/"), ("k%41 b", "/k%41%20b/"), ("k?b/", "/k?b")]
+)
 async def test_a_redirect_does_not_take_a_write_to_another_key(cell, key, to):
     """Starlette unquotes the path and drops its last slash, also if it belongs to the key, which is what is locked."""
     async with instance_of(redirecting(307, to)) as one, AsyncDistributedSystem([one.url], cell) as system:

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from service_world import client_of
 
-from client.client_systems import expire, wait_until
+from client.client_systems import expire, left_in, wait_until
 from synod.balance import Endpoint
 from synod.base import BadArguments, UserError
 from synod.client import Unavailable, connect
@@ -110,7 +110,7 @@ async def test_one_session_may_register_an_instance_again(cell, unique):
     await second.start()
     assert (await cell.exists(f"{service_path(unique)}/10.0.0.7%3A80")).ephemeral_owner == cell.session_id
     await second.close()
-    assert await cell.children(service_path(unique)) == []
+    assert await left_in(cell, service_path(unique)) == []
 
 
 async def test_closing_after_the_client_is_no_error(hosts, unique, caplog):

@@ -30,7 +30,7 @@ from starlette.routing import Route
 
 import synod
 from _cells import PATIENCE_S, wait_for
-from client.client_systems import end_raised_at, interrupted, raised_at, wait_until
+from client.client_systems import end_raised_at, interrupted, left_in, raised_at, wait_until
 from synod.balance import NoEndpoint
 from synod.base import BadArguments, NotApplied, SynodError, UserError
 from synod.client import BlockingCell
@@ -992,7 +992,7 @@ async def test_a_write_that_waits_for_its_lock_does_not_run_after_close(cell, lo
     outcome = await writing
     assert (outcome.handled, ran) == (False, [])
     assert "closed" in outcome.reason
-    assert await cell.children(lock_path(unique)) == []
+    assert await left_in(cell, lock_path(unique)) == []
 
 
 async def test_no_node_is_tried_after_the_lock_was_lost(cell, unique):

@@ -259,8 +259,8 @@ class _Exchange:
 
     def _changes_key(self, asked: Any, location: str, target: Any) -> bool:  # noqa: ANN401 - of either library
         """Whether a redirect for a last slash has changed the key: frameworks unquote it, or drop a slash of its own."""
-        key, path = self.quoted_key, asked.path.rstrip("/")
-        if not key or not any(text.rstrip("/").endswith(path) for text in (location, unquote(location))):
+        key = self.quoted_key
+        if not key or not _bare(location).endswith(_bare(asked.path)):
             return False
         return not target.path.endswith((f"/{key}", f"/{key}/"))
 
@@ -310,6 +310,13 @@ def _is_unclear(method: str, answer: Any, target: Any, asked: set[bytes]) -> boo
     if method == "POST" or (target is not None and target.raw_path in asked):
         return True
     return answer.status_code == 302 and (target is None or _slashless(target) != _slashless(answer.url))
+
+
+def _bare(text: str) -> str:
+    """A path without last slashes and without any quoting, however often and in whichever parts it was quoted."""
+    while (plain := unquote(text)) != text:
+        text = plain
+    return text.rstrip("/")
 
 
 def _slashless(url: Any) -> tuple[str, bytes]:  # noqa: ANN401 - of either library
