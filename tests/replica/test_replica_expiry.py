@@ -79,15 +79,16 @@ def test_a_shorter_timeout_counts_once_the_client_knows_it() -> None:
     told, untold = leader.open(5 * TIMEOUT), leader.open(5 * TIMEOUT)
     for session in (told, untold):
         leader.forward(encode_attach(session, session, bytes(16), TIMEOUT // MILLISECOND), via=3)
-    leader.take(3, Touch(1, (told,)))  # it may be an old one, of the connection before
-    leader.wait(3 * SECOND)
-    leader.take(3, Touch(2, (told,)))
-    leader.wait(TIMEOUT + SOON)
-    assert not leader.lives(told)
-    leader.wait(4 * TIMEOUT - 3 * SECOND - 2 * SOON)
+    leader.wait(3 * TIMEOUT)
+    leader.take(3, Touch(1, (told,)))  # it may be an old one, of a replica that was cut off with the connection before
+    leader.wait(2 * TIMEOUT - SOON)
+    assert leader.lives(told)
     assert leader.lives(untold)
     leader.wait(2 * SOON)
     assert not leader.lives(untold)
+    leader.take(3, Touch(2, (told,)))
+    leader.wait(TIMEOUT + SOON)
+    assert not leader.lives(told)
 
 
 def test_a_shorter_timeout_does_not_count_before_the_client_has_spoken() -> None:

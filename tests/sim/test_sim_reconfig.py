@@ -8,7 +8,7 @@ import pytest
 from test_sim_members import CALM, ask, busy, join, leader_of, make
 
 from _cases import in_one_test
-from synod.base import SECOND, ConfigError, Configuration, Member
+from synod.base import SECOND, Change, ConfigError, Configuration, Member
 from synod.replica._reconfig import wanted
 from synod.sim import World
 from synod.sim._clients import Client  # a test of the simulator may open its clients
@@ -144,6 +144,17 @@ def test_a_change_that_is_still_open_is_not_reported_as_refused() -> None:
     assert operator.ask(OBSERVER, 20)[0] == ERR_OPERATION_TIMEOUT
     world.run(world.now + 5 * SECOND)
     assert world.members.member(9) is not None
+
+
+def test_the_second_of_two_equal_changes_is_refused() -> None:
+    """It was worked out from the members before the first one."""
+    world = new_cell()
+    after = world.members.added(7, "127.0.0.1:7007")
+    late = Change(after, world.members.digest(), bytes(16))
+    make(world, after)
+    leader = leader_of(world)
+    with pytest.raises(ConfigError, match="have changed meanwhile"):
+        leader.replica.change_members(late, leader.now())
 
 
 def test_a_change_is_reported_as_made_though_another_one_has_followed_it() -> None:

@@ -44,6 +44,7 @@ class MemberChange:
         self._asked_for: Change | None = None
         self._proposed: Slot = 0  # where the change that was asked for last was proposed, if it was
         self._made: dict[bytes, Slot] = {}  # by the ids of changes
+        self._configuration = b""  # after the last change that was applied here
         self._known: Slot = 0  # the last change of which a quorum was found to know
         self.installed_upto: Slot = 0
         """The slot of the latest snapshot of a peer that was taken over: changes before it were not seen."""
@@ -104,8 +105,9 @@ class MemberChange:
         return "unknown" if self._proposed <= self.installed_upto else "rejected"
 
     def applied(self, change: Change, slot: Slot, configuration: bytes) -> None:
-        """A change was applied; it took effect if the state has its members now."""
-        if change.configuration.encode() == configuration:
+        """A change was applied; it took effect if the state has its members now, and not by an equal change before it."""
+        is_new, self._configuration = configuration != self._configuration, configuration
+        if is_new and change.configuration.encode() == configuration:
             self._made[change.id] = slot
             if len(self._made) > CHANGES_REMEMBERED:
                 del self._made[next(iter(self._made))]
@@ -156,7 +158,8 @@ class MemberChange:
                 f"the cell runs at feature level {level}, and members get other addresses from level "
                 f"{MOVE_LEVEL} on: it rises by itself once every member is there and runs this version"
             )
-        if peers.configuration.after(change.encode()) != new:
+        after = peers.configuration.after(change.encode())
+        if after is peers.configuration or after != new:
             return "the members have changed meanwhile; look at `synod member list`, and ask again"
         if not new.votes(peers.me, peers.incarnation, self._disk):
             return f"replica {peers.me} leads: another one must lead before it is removed or replaced"
