@@ -462,3 +462,20 @@ def test_consume_spares_a_later_item_of_the_same_name():
                 assert later.data == b"later"
 
     in_calm_world(main)
+
+
+def test_a_later_item_does_not_inherit_the_failures_of_one_with_its_name():
+    """The cell has deleted the empty directory between them."""
+
+    async def main(hosts, _world):
+        async with connect(hosts) as cell:
+            queue = Queue(cell, "/jobs")
+            await queue.put(b"fails")
+            for _ in range(9):
+                await (await queue.take()).release()
+            await (await queue.take()).consume()
+            await asyncio.sleep(25)
+            await queue.put_all([b"1", b"2"])
+            assert (await queue.take()).data == b"1"
+
+    in_calm_world(main, patience=400)

@@ -134,7 +134,8 @@ def test_a_transport_is_made_where_httpx_is_an_alias():
 
 
 @pytest.mark.parametrize("library", [httpx, httpx2], ids=lambda library: library.__name__)
-async def test_a_stream_that_breaks_off_frees_its_connection(cell, unique, library, monkeypatch):
+@pytest.mark.parametrize("is_left", [False, True], ids=["broken", "left"])
+async def test_a_stream_that_breaks_off_frees_its_connection(cell, unique, library, is_left, monkeypatch):
     """Starlette does not run the background task that would close the response."""
     monkeypatch.setattr("synod.service._pools.CONNECTIONS_MAX", 1)
 
@@ -150,5 +151,8 @@ async def test_a_stream_that_breaks_off_frees_its_connection(cell, unique, libra
     ):
         for _ in range(2):
             response = await client.send(client.build_request("GET", f"synod://{unique}/"), stream=True)
+            if is_left:
+                await anext(response.aiter_raw())
+                continue
             with pytest.raises(library.RemoteProtocolError):
                 _ = [part async for part in response.aiter_raw()]

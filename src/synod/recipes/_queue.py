@@ -305,6 +305,10 @@ class Queue:
         passed_over = {name for name, back in self._given_back.items() if now < back.passed_over_until}
         return sorted(entries - taken, key=lambda name: (name in passed_over, name))
 
+    def consumed(self, name: str) -> None:
+        """Forget the failures of an item: a later one may get its name."""
+        self._given_back.pop(name, None)
+
     def given_back(self, name: str, *, has_failed: bool) -> None:
         """Prefer other items to this one for some time; called when the item is given back.
 
@@ -529,6 +533,8 @@ class QueueItem:
                 again to wait longer.
             LocalProtocolError: the item was consumed or given back already.
         """
+        if self._ending is None:
+            self._queue.consumed(self.name)
         await self._end("consumed", self._consume)
 
     async def _consume(self) -> None:
@@ -543,8 +549,9 @@ class QueueItem:
                         _, stat = await self._cell.get(self._claim.path)
                         if stat.czxid != self.fencing_token:
                             raise NoNode(f"the claim of the item {self.name} was deleted; the item was not removed")
-                        if entry is not None and entry.czxid != self._entry_czxid:
-                            await _give_back(self._cell, self._claim)  # a later item has the name of the deleted one
+                        if entry is None or entry.czxid != self._entry_czxid:
+                            # It was deleted, and a later item may get its name.
+                            await _give_back(self._cell, self._claim)
                             return
                 if self._session_id != self._cell.session_id:
                     if asked and await self._entry_is_gone():

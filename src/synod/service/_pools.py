@@ -250,8 +250,8 @@ def _stream_class(http: ModuleType) -> Any:  # noqa: ANN401 - a class made for e
             try:
                 async for part in self._inner:
                     yield part
-            except (Exception, asyncio.CancelledError):
-                _close_soon(self.aclose())  # as the libraries do: a caller that streams need not close after an error
+            except BaseException:  # as the libraries do: a caller that fails or stops reading need not close
+                _close_soon(self.aclose())
                 raise
             self._network = None
 

@@ -340,6 +340,9 @@ def _stream_class(http: ModuleType) -> Any:  # noqa: ANN401 - a class made for e
             try:
                 async for part in self._inner:
                     yield part
+            except GeneratorExit:  # the caller reads no more
+                self._lease.done(Outcome.SUCCESS, now_micros())
+                raise
             except (Exception, asyncio.CancelledError) as failure:
                 self._lease.done(meaning(failure, _UNDER_WAY)[1], now_micros())
                 raise
