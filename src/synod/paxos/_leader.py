@@ -253,8 +253,12 @@ class Progress:
         self.resend_at = now + self.resend_after
         self.resent = False
 
-    def done(self, upto: Slot) -> None:
-        """The peer knows that everything up to this slot is chosen, so none of it is on its way any more."""
+    def done(self, mark: Slot, leaders_mark: Slot) -> None:
+        """Forget the Accepts of slots that both the peer and its leader know to be chosen.
+
+        The peer may have learned a later slot from another replica. The leader still needs its acceptance of that slot.
+        """
+        upto = min(mark, leaders_mark)
         while self.in_flight and self.in_flight[0][0] <= upto:
             self.in_flight_bytes -= self.in_flight.pop(0)[1]
 
