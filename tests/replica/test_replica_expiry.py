@@ -8,7 +8,19 @@ from synod.base import MILLISECOND, SECOND, Micros, ReplicaId
 from synod.paxos import Probe
 from synod.replica import Forward, ReplicaOptions, Touch
 from synod.tree import encode_attach, encode_auth, encode_create_session, encode_group, encode_slice
-from synod.wire import CREATE_EPHEMERAL, OP_PING, XID_PING, Create, SetData, encode_request, frame
+from synod.wire import (
+    CREATE_EPHEMERAL,
+    OP_PING,
+    XID_PING,
+    ConnectRequest,
+    Create,
+    SetData,
+    decode_connect_response,
+    encode_connect_request,
+    encode_request,
+    frame,
+    framed,
+)
 
 TIMEOUT = 4 * SECOND
 SOON = 300 * MILLISECOND
@@ -104,6 +116,31 @@ def test_a_shorter_timeout_does_not_count_before_the_client_has_spoken() -> None
     leader.wait(2 * SOON)
     assert not leader.lives(stated)
     assert not leader.lives(twice)
+
+
+def test_a_statement_of_the_replica_does_not_keep_a_session() -> None:
+    leader = Leader()
+    session = leader.open()
+    leader.wait(TIMEOUT - SOON)
+    leader.forward(encode_auth(session, leader.replica.tree.sessions[session].attach_epoch, 0, b"ip", b"10.1.2.3"))
+    leader.wait(2 * SOON)
+    assert not leader.lives(session)
+
+
+def test_a_write_behind_the_attachment_does_not_end_the_longer_timeout() -> None:
+    """A client may send it without waiting for the answer, which may then be lost."""
+    leader = Leader()
+    leader.connect(1, 5 * TIMEOUT // MILLISECOND)
+    granted = decode_connect_response(leader.output[1][4:])
+    leader.replica.client_closed(1, leader.now)
+    leader.replica.client_opened(2, leader.now)
+    resume = ConnectRequest(0, TIMEOUT // MILLISECOND, granted.session_id, granted.password)
+    leader.say(2, framed(encode_connect_request(resume)) + encode_request(1, SetData("/", b"")))
+    leader.replica.client_closed(2, leader.now)
+    leader.wait(5 * TIMEOUT - SOON)
+    assert leader.lives(granted.session_id)
+    leader.wait(2 * SOON)
+    assert not leader.lives(granted.session_id)
 
 
 def test_a_ping_is_answered_while_the_writes_of_others_wait() -> None:

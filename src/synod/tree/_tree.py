@@ -433,9 +433,6 @@ class PlainTree(State):
             elif isinstance(item, CreateSession):
                 self._create_session(item, local, sink)
             elif isinstance(item, Attach):
-                if touched:
-                    sink.sessions_touched(touched)  # first, or they would pass for frames of the new connection
-                    touched = []
                 self._attach_session(item, local, sink)
             elif isinstance(item, Auth):
                 self._authenticate(item, local, touched, sink)
