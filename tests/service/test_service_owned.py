@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 from urllib.parse import quote
 
+import httpx
 import httpx2
 import pytest
 from peer_world import scripted
@@ -302,3 +303,46 @@ async def test_ids_reach_the_owner_of_their_key_whatever_is_in_them(cell, unique
         for sku in ("plain", "50%20off", "50%41off", "a%25b", "café", "a b", "x?y#z"):
             answer = await client.post(f"http://{unique}/items/{quote(sku, safe='')}")
             assert answer.text == str(shard_of(f"/items/{sku}", SHARDS) % 2), sku
+
+
+@pytest.mark.parametrize("is_first", [True, False], ids=["the first of its cell", "a later one"])
+async def test_a_service_is_found_that_starts_while_its_caller_looks_for_it(is_first, monkeypatch):
+    async with synod.local() as cell, scripted(answers("0")) as peer, contextlib.AsyncExitStack() as stack:
+        if not is_first:
+            await cell.create("/shards")
+        children = cell.children
+
+        async def overtaken(path, **options):
+            try:
+                return await children(path, **options)
+            finally:
+                monkeypatch.undo()
+                await stack.enter_async_context(listed(cell, "shop", peer))
+
+        services = _owned.OwnedServices(cell, "random", seed=0)
+        stack.push_async_callback(services.close)
+        monkeypatch.setattr(cell, "children", overtaken)
+        assert await services.find("shop") is None
+        assert await services.find("shop") is not None
+
+
+@pytest.mark.parametrize("library", [httpx, httpx2], ids=lambda library: library.__name__)
+async def test_a_stream_that_its_caller_leaves_ends_the_request(cell, unique, library):
+    """Else its instance would go on, and a write would keep its key."""
+    ended = asyncio.Event()
+
+    async def streams(reader, writer):
+        await reader.readuntil(b"\r\n\r\n")
+        writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n1")
+        with contextlib.suppress(OSError):
+            await reader.read()
+        ended.set()
+
+    async with (
+        scripted(streams) as peer,
+        listed(cell, unique, peer),
+        library.AsyncClient(transport=synod.Transport(cell), timeout=60.0) as client,
+    ):
+        response = await client.send(client.build_request("POST", f"http://{unique}/items/1"), stream=True)
+        await anext(response.aiter_raw())
+        await wait_until(ended.is_set, "the request ends")

@@ -292,6 +292,11 @@ class _Outgoing:
         self._stop_watching()
         await answer.aclose()
 
+    def leave(self, answer: Answer) -> None:
+        """End the request, and do not wait for the end of its upload."""
+        self._stop_watching()
+        answer.give_up("was left")
+
     def _stop_watching(self) -> None:
         if self._watch is not None:
             self._watch.stop()
@@ -327,10 +332,13 @@ def _stream_class(http: ModuleType) -> Any:  # noqa: ANN401 -- a class made for 
             try:
                 while part := await self._outgoing.part(self._answer):
                     yield part
-            except Broken as broken:
-                raise http.ReadError(str(broken)) from broken
-            except TimeoutError as late:
-                raise http.ReadTimeout("the answer has stopped before its end") from late
+            except BaseException as failure:
+                self._outgoing.leave(self._answer)  # as the libraries do: a caller that fails or stops need not close
+                if isinstance(failure, Broken):
+                    raise http.ReadError(str(failure)) from failure
+                if isinstance(failure, TimeoutError):
+                    raise http.ReadTimeout("the answer has stopped before its end") from failure
+                raise
 
         async def aclose(self) -> None:
             await self._outgoing.end(self._answer)
@@ -354,6 +362,7 @@ class OwnedServices:
         self._known: dict[str, OwnedService | None] = {}
         self._finding: dict[str, asyncio.Task[OwnedService | None]] = {}
         self._forgotten: set[str] = set()  # were no such service, before there were new ones
+        self._changes = 0  # of the list of services, as far as they were noticed
 
     def is_known(self, service: str) -> bool:
         """Whether `get` can tell."""
@@ -394,9 +403,13 @@ class OwnedServices:
 
     async def _find(self, service: str) -> OwnedService | None:
         service_path(service)
+        changes = self._changes
         name = await self._name_of(service)
         if name is None:
-            self._known[service] = None
+            if changes == self._changes:
+                self._known[service] = None
+            else:
+                self._forgotten.add(service)  # the watch may be used up, so no later change would be noticed
             return None
         owned = OwnedService(self._cell, name, self._policy, seed=self._seed)
         await owned.start()
@@ -410,7 +423,8 @@ class OwnedServices:
         except NoAuth:
             return None
         except NoNode:
-            await self._cell.exists(ROOT, watch=self._look_again)
+            if await self._cell.exists(ROOT, watch=self._look_again) is not None:
+                self._look_again(None)  # it was created between the two reads
             return None
         if service in names:
             return service
@@ -418,6 +432,7 @@ class OwnedServices:
 
     def _look_again(self, _event: object) -> None:
         """Forget what was no such service: there are new ones."""
+        self._changes += 1
         self._forgotten.update(name for name, owned in self._known.items() if owned is None)
         self._known = {name: owned for name, owned in self._known.items() if owned is not None}
 
