@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import contextvars
+import enum
 from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 
@@ -341,6 +342,42 @@ async def test_a_function_gets_the_arguments_of_its_call(local_hosts, unique):
     async with service:
         assert await reserve("a") == ["a", 1, [], {}]
         assert await reserve("a", 2, 3, 4, by="b") == ["a", 2, [3, 4], {"by": "b"}]
+
+
+@pytest.mark.parametrize("value", ["eu", 7])
+async def test_an_enum_has_the_key_of_its_value(local_hosts, unique, value):
+    """The function gets the value, and cannot tell the two calls apart."""
+    service = synod.Service(unique, cell=local_hosts)
+    region = enum.Enum("Region", {"EU": value}, type=type(value))
+
+    @service.writes(key="/regions/{name}")
+    async def add(name) -> str:
+        return synod.current_run().key
+
+    async with service:
+        assert await add(region.EU) == await add(value) == f"/regions/{value}"
+
+
+async def test_a_cancelled_call_ends_what_has_begun_and_begins_nothing(local_hosts, unique):
+    service = synod.Service(unique, cell=local_hosts)
+    steps, going = [], asyncio.Event()
+
+    @service.writes(key="/orders/{order}")
+    async def pay(order: str, call: str) -> None:
+        steps.append(f"{call} debits")
+        await going.wait()
+        steps.append(f"{call} credits")
+
+    async with service:
+        first = asyncio.create_task(pay("1", "first"))
+        await wait_until(lambda: steps, "the function begins")
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(pay("1", "second"), 0.05)
+        first.cancel()
+        await asyncio.wait([first])
+        going.set()
+        await pay("1", "third")
+    assert steps == ["first debits", "first credits", "third debits", "third credits"]
 
 
 async def test_an_owner_without_the_function_has_not_called_it(local_hosts, unique):

@@ -9,13 +9,14 @@ So it waits for its key, is forwarded and is refused as any other write. Read `K
 
 from __future__ import annotations
 
+import asyncio
 import functools
 import inspect
 import json
 import logging
 import re
 from collections import OrderedDict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from typing import Any, Final, Generic, ParamSpec, Protocol, TypeVar
 
 from synod.base import LockLost, NotApplied, OutcomeUnknown, SynodError, UserError
@@ -36,6 +37,7 @@ FAILED: Final = 500
 _PARAMETER: Final = re.compile(r"\{(\w+)\}")
 
 _log = logging.getLogger(__name__)
+_serving: set[asyncio.Task[None]] = set()  # the loop keeps only weak references
 
 
 class CallFailed(SynodError):
@@ -55,7 +57,7 @@ class CallFailed(SynodError):
 class Caller(Protocol):
     """Runs a request as if it had come from outside."""
 
-    async def request(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def request(self, scope: Scope, body: bytes, send: Send) -> None:
         """Serve a request of this process."""
         ...
 
@@ -102,7 +104,7 @@ class KeyedFunction(Generic[P, R]):
         return await self.function(*bound.args, **bound.kwargs)  # `*rest` and `**more` are one argument each
 
     async def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Call the function at the owner of the key.
+        """Call the function at the owner of the key. Once it has begun, it goes on even if this call is cancelled.
 
         Raises:
             NotApplied: the key was not free in time; the function has not run.
@@ -111,14 +113,15 @@ class KeyedFunction(Generic[P, R]):
         """
         bound = self._signature.bind(*args, **kwargs)
         bound.apply_defaults()
-        path = PREFIX + "/".join([self.name, *(_segment(bound.arguments[name]) for name in self._names)])
         try:
             body = json.dumps(bound.arguments).encode()
         except (TypeError, ValueError) as error:
             raise UserError(f"the arguments of {self.name} are sent as JSON; nothing was done: {error}") from error
-        answer = _Answer(body)
+        sent = json.loads(body)  # the key is made of what the function gets: for an enum, that is its value
+        path = PREFIX + "/".join([self.name, *(_segment(sent[name]) for name in self._names)])
+        answer = _Answer()
         try:
-            await self._caller.request(_scope(path), answer.receive, answer.send)
+            await self._caller.request(_scope(path), body, answer.send)
         except Broken as broken:  # in the middle of the answer
             raise OutcomeUnknown(f"{self.name} may have run, but its result was lost: {broken}") from broken
         return answer.result(self.name)  # type: ignore[no-any-return]  # what the function has returned, by JSON
@@ -152,18 +155,11 @@ def _scope(path: str) -> Scope:
 
 
 class _Answer:
-    """The two ends of a call inside this process: its arguments, and its result."""
+    """The result of a call inside this process."""
 
-    def __init__(self, body: bytes) -> None:
-        self._body: bytes | None = body
+    def __init__(self) -> None:
         self._status = 0
         self._parts: list[bytes] = []
-
-    async def receive(self) -> Message:
-        body, self._body = self._body, None
-        if body is None:
-            return await _never()
-        return {"type": "http.request", "body": body, "more_body": False}
 
     async def send(self, message: Message) -> None:
         if message["type"] == "http.response.start":
@@ -188,12 +184,26 @@ class _Answer:
         raise OutcomeUnknown(f"{name} may have run in part: {detail}")
 
 
-async def _never() -> Message:
-    """Wait until the request is over: the caller of a function does not disconnect."""
-    import asyncio
+async def as_request(serve: Callable[[Receive], Coroutine[Any, Any, None]], body: bytes) -> None:
+    """Serve a call in a task of its own, to which a cancelled caller is a client that has disconnected.
 
-    await asyncio.get_running_loop().create_future()
-    raise AssertionError
+    So a function that has begun is not cut off, whether its key is here or at another instance.
+    """
+    unread, is_left = [body], asyncio.Event()
+
+    async def receive() -> Message:
+        if unread:
+            return {"type": "http.request", "body": unread.pop(), "more_body": False}
+        await is_left.wait()
+        return {"type": "http.disconnect"}
+
+    task = asyncio.get_running_loop().create_task(serve(receive))
+    _serving.add(task)
+    task.add_done_callback(_serving.discard)
+    try:
+        await asyncio.shield(task)
+    finally:
+        is_left.set()
 
 
 class FunctionsApp:

@@ -32,7 +32,7 @@ from ._asgi import App, Scope, Send, writes_by_method
 from ._end import End
 from ._entry import service_path
 from ._forward import OUTSIDE
-from ._functions import PREFIX, FunctionsApp, KeyedFunction
+from ._functions import PREFIX, FunctionsApp, KeyedFunction, as_request
 from ._ids import chain_of, passing_on
 from ._joining import Joining
 from ._lifespan import Lifespan
@@ -298,20 +298,24 @@ class Service:
         scope["root_path"] = ""  # that of the service; `synod run` has none
         await Passage(self).lead(self._around, scope, receive, send)
 
-    async def request(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def request(self, scope: Scope, body: bytes, send: Send) -> None:
         """Serve a request of this process itself: a call of a function, from any event loop."""
         member = self._member
         if member is None or member.loop is None:
             raise UserError(f"the service {self.name} has not started; nothing was done: use `async with` or a server")
-        calling = self._call(member, scope, receive, send)
+        calling = self._call(member, scope, body, send)
         if member.loop is not asyncio.get_running_loop():  # such as that of `asyncio.run` in a handler's thread
             await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(calling, member.loop))
         else:
             await calling
 
-    async def _call(self, member: Member, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _call(self, member: Member, scope: Scope, body: bytes, send: Send) -> None:
+        async def serve(receive: Receive) -> None:
+            with member.calling():  # it may outlast its caller
+                await self._serve(scope, receive, send, is_inside=False)
+
         with member.calling():
-            await self._serve(scope, receive, send, is_inside=False)
+            await as_request(serve, body)
 
     async def _serve(self, scope: Scope, receive: Receive, send: Send, *, is_inside: bool) -> None:
         path = scope["path"]
