@@ -150,20 +150,21 @@ async def test_a_view_that_is_started_again_shows_the_present_state(local_hosts,
         await asyncio.wait_for(cache.wait_until(lambda view: view == {"a": b"3"}), 10)
 
 
-async def test_an_error_in_on_change_does_not_stop_the_updates(local_hosts, client, root):
+@pytest.mark.parametrize("kind", [ValueError, asyncio.CancelledError])
+async def test_an_error_in_on_change_does_not_stop_the_updates(local_hosts, client, root, kind):
     """Each error goes to the event loop's exception handler."""
     cell = await client(local_hosts)
     heard = []
     asyncio.get_running_loop().set_exception_handler(lambda _loop, context: heard.append(context["exception"]))
 
     def on_change(_view):
-        raise ValueError("a bug")
+        raise kind("a bug")
 
     async with Cache(cell, root, on_change=on_change) as cache:
         for names in ("a", "ab", "abc"):
             await cell.create(f"{root}/{names[-1]}", makepath=True)
             await asyncio.wait_for(cache.wait_until(lambda view, names=names: "".join(view) == names), 10)
-    assert [type(error) for error in heard] == [ValueError] * 4
+    assert [type(error) for error in heard] == [kind] * 4
 
 
 async def test_every_callback_may_be_a_coroutine_function(local_hosts, client, root):

@@ -380,6 +380,23 @@ async def test_a_cancelled_call_ends_what_has_begun_and_begins_nothing(local_hos
     assert steps == ["first debits", "first credits", "third debits", "third credits"]
 
 
+async def test_a_function_that_awaits_something_cancelled_has_failed(local_hosts, unique):
+    """Its caller was not cancelled. A key that could not be sent to another instance is refused here too."""
+    service = synod.Service(unique, cell=local_hosts)
+
+    @service.writes(key="/orders/{order}")
+    async def pay(order: str) -> None:
+        cancelled = asyncio.get_running_loop().create_future()
+        cancelled.cancel(order)
+        await cancelled
+
+    async with service:
+        with pytest.raises(CallFailed, match="CancelledError"):
+            await pay("1")
+        with pytest.raises(synod.UserError, match="UTF-8"):
+            await pay("\udc80")
+
+
 async def test_an_owner_without_the_function_has_not_called_it(local_hosts, unique):
     """In a rolling restart. Its application, which may answer every path, does not see the call."""
 

@@ -25,7 +25,7 @@ class Callbacks:
         """Call this, and report what it raises to the loop's exception handler."""
         try:
             self.finish(callback(*args), self._what)
-        except Exception as error:  # noqa: BLE001 - a bug in one listener must not affect the others
+        except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - the other listeners are not affected
             self._has_failed(self._what, error)
 
     def finish(self, result: object, what: str) -> None:

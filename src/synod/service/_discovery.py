@@ -150,5 +150,5 @@ class Discovery:
         if self._on_view is not None:
             try:
                 self._on_view(self.view)
-            except Exception:  # noqa: BLE001 - one caller's bug must not freeze the view
+            except (Exception, asyncio.CancelledError):  # noqa: BLE001 - the view must not freeze
                 _log.exception("on_view failed for a view of %d instances; the next one will be shown", len(self.view))

@@ -135,6 +135,10 @@ def _segment(value: object) -> str:
     text = str(value).replace("/", "%2F")
     if not text:
         raise UserError("an argument that is part of the key must not be empty; nothing was done")
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        raise UserError(f"{text!r} is part of the key and has no form in UTF-8; nothing was done") from None
     return text
 
 
@@ -234,7 +238,10 @@ class FunctionsApp:
         try:
             result = {"result": await self.functions[name].run(json.loads(body))}
             encoded = json.dumps(result).encode()
-        except Exception as error:
+        except (Exception, asyncio.CancelledError) as error:
+            task = asyncio.current_task()
+            if isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling():
+                raise  # else the function has awaited something that was cancelled
             run = current_run()
             if error is run.refusal or isinstance(error, RunCancelled) or (isinstance(error, LockLost) and run.lost):
                 raise  # the service answers for these

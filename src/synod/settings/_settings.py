@@ -314,7 +314,7 @@ class Settings(Generic[T]):
         if self._on_change is not None:
             try:
                 self._on_change(now)
-            except Exception:  # noqa: BLE001 -- the user's function must not end the following
+            except (Exception, asyncio.CancelledError):  # noqa: BLE001 -- the following must go on
                 _log.exception("settings: %s: on_change has failed", self._path)
 
     # -- without asyncio -------------------------------------------------------------------------------
