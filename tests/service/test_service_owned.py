@@ -16,6 +16,7 @@ from client.client_systems import wait_until
 from synod.service import AsyncDistributedSystem, Request, _gone, _owned
 from synod.service._connection import Broken, Connection, NotSent
 from synod.service._exchange import Exchange
+from synod.service._forward import forward
 from synod.shards import Instance
 from synod.shards._directory import Settings
 from synod.shards._table import Table, shard_of
@@ -25,11 +26,9 @@ SHARDS = 16
 
 
 @contextlib.asynccontextmanager
-async def listed(cell, service, *peers, fenced=False):
+async def listed(cell, service, *peers, fenced=False, template="/items/{sku}"):
     """Write the entries of a service whose instances, called 0, 1 and so on, own the shards in turn."""
-    await cell.create(
-        f"/shards/{service}/settings", Settings(SHARDS, ("/items/{sku}",), fenced).encode(), makepath=True
-    )
+    await cell.create(f"/shards/{service}/settings", Settings(SHARDS, (template,), fenced).encode(), makepath=True)
     owners = [str(shard % len(peers)) for shard in range(SHARDS)]
     await cell.create(f"/shards/{service}/table", Table.of(owners).encode())
     await cell.create(f"/shards/{service}/instances")
@@ -346,3 +345,36 @@ async def test_a_stream_that_its_caller_leaves_ends_the_request(cell, unique, li
         response = await client.send(client.build_request("POST", f"http://{unique}/items/1"), stream=True)
         await anext(response.aiter_raw())
         await wait_until(ended.is_set, "the request ends")
+
+
+async def answers_once_and_dies(reader, writer):
+    await reader.readuntil(b"\r\n\r\n")
+    writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
+    await reader.readuntil(b"\r\n\r\n")
+
+
+async def test_a_marked_get_is_not_sent_again_when_its_kept_connection_breaks(cell, unique):
+    """It is a write, such as a link that confirms an order."""
+    async with (
+        scripted(answers_once_and_dies) as peer,
+        listed(cell, unique, peer, template="GET /items/{sku}"),
+        httpx2.AsyncClient(transport=synod.Transport(cell), timeout=60.0) as client,
+    ):
+        await client.get(f"http://{unique}/items/1")
+        with pytest.raises(httpx2.ReadError):
+            await client.get(f"http://{unique}/items/1")
+        assert peer.connections == 1
+
+
+async def test_a_marked_get_is_not_passed_on_again_when_its_kept_connection_breaks():
+    async def pass_on():
+        messages = asyncio.Queue()
+        messages.put_nowait({"type": "http.request"})
+        scope = {"method": "GET", "path": "/items/1", "query_string": b"", "headers": []}
+        await forward(exchange, peer.peer, scope, messages.get, asyncio.Queue().put)
+
+    async with scripted(answers_once_and_dies) as peer, contextlib.aclosing(Exchange()) as exchange:
+        await pass_on()
+        with pytest.raises(Broken):
+            await pass_on()
+        assert peer.connections == 1

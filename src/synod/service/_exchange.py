@@ -70,6 +70,7 @@ class Exchange:
         body: bytes | AsyncIterable[bytes] | None = None,
         *,
         length: int | None = None,
+        is_write: bool = False,
         connect_s: float = CONNECT_S,
         answer_s: float | None = None,
         continue_s: float | None = None,
@@ -86,6 +87,7 @@ class Exchange:
             headers: names in lower case, without those that describe the connection or the body's length.
             body: all of it, or its parts, which are sent while the answer may already arrive.
             length: the total size of a body in parts; None sends it in chunks.
+            is_write: the request writes, whatever its method. So it is not sent again if it may have arrived.
             connect_s: maximum time for a new connection.
             answer_s: maximum time for which the peer neither begins to answer nor takes a part of the body; None is no limit.
             continue_s: for a body in parts: ask the peer for "100 Continue", and wait for it at most this long.
@@ -98,6 +100,7 @@ class Exchange:
         """
         pool = self._pools.get(peer) or self._pool(peer)
         head = _head(pool, method, target, headers, _framing(body, length, is_asking=continue_s is not None))
+        is_read = method in _READING and not is_write
         kept = pool.take()
         while True:
             connection = kept or await self._connect(pool, connect_s)
@@ -112,7 +115,7 @@ class Exchange:
                     )
             except BaseException as failure:
                 await answer.aclose()
-                if kept is None or answer.is_body_taken or not _can_repeat(method, failure):
+                if kept is None or answer.is_body_taken or not _can_repeat(failure, is_read=is_read):
                     raise
                 kept = None  # the others may be as old
             else:
@@ -211,10 +214,10 @@ def _only(certificate: str) -> ssl.SSLContext:
     return context
 
 
-def _can_repeat(method: str, failure: BaseException) -> bool:
+def _can_repeat(failure: BaseException, *, is_read: bool) -> bool:
     """Whether a request may go out again whose kept connection has ended."""
     if isinstance(failure, Broken):
-        return method in _READING and not failure.is_begun and not isinstance(failure.__cause__, TimeoutError)
+        return is_read and not failure.is_begun and not isinstance(failure.__cause__, TimeoutError)
     return isinstance(failure, NotSent)
 
 

@@ -68,8 +68,9 @@ async def forward(
     size: int | None = None,
     connect_s: float = CONNECT_S,
     answer_s: float | None = None,
+    looks_at_once: bool = False,
 ) -> None:
-    """Send a request to a peer, and its answer to the caller.
+    """Send a write to a peer, and its answer to the caller.
 
     If the caller disconnects, the connection to the peer is closed, and this returns.
 
@@ -83,6 +84,7 @@ async def forward(
         size: of the body, if it is known: middleware may have changed the body, and not the header with its length.
         connect_s: maximum time for a new connection.
         answer_s: maximum time for which the peer neither begins to answer nor takes a part of the body; None is no limit.
+        looks_at_once: watch whether the caller disconnects from the start, and not only after `LOOK_S`.
 
     Raises:
         Misdirected: the peer does not own the key. Nothing was sent to the caller.
@@ -98,7 +100,7 @@ async def forward(
     caller = _Caller(receive)
     try:
         async with asyncio.timeout(None) as presence:
-            caller.watch(lambda: presence.reschedule(0))
+            caller.watch(lambda: presence.reschedule(0), at_once=looks_at_once)
             first = b"" if is_asking else await caller.part()
             body: bytes | AsyncIterator[bytes] | None = first
             if not caller.is_over:
@@ -112,6 +114,7 @@ async def forward(
                 headers,
                 body,
                 length=length,
+                is_write=True,
                 connect_s=connect_s,
                 answer_s=answer_s,
                 continue_s=CONTINUE_S if is_asking else None,
@@ -168,10 +171,10 @@ class _Caller:
         while not self.is_over:
             yield await self.part()
 
-    def watch(self, left: Callable[[], None]) -> None:
+    def watch(self, left: Callable[[], None], *, at_once: bool = False) -> None:
         """Call `left` when the caller disconnects after its request."""
         self._left = left
-        self._timer = asyncio.get_running_loop().call_later(LOOK_S, self._look)
+        self._timer = asyncio.get_running_loop().call_later(0.0 if at_once else LOOK_S, self._look)
 
     def _look(self) -> None:
         if self.is_over:

@@ -127,7 +127,7 @@ class OwnedService:
                 tried.clear()
                 continue
             try:
-                answer = await outgoing.send(self.exchange, self._directory, lease.endpoint.name, key)
+                answer = await outgoing.send(self.exchange, self._directory, lease.endpoint.name, key, is_read=is_read)
             except NotSent as refused:
                 failure = http.ConnectError(str(refused), request=request)
                 lease.done(Outcome.REFUSED, now_micros())
@@ -235,7 +235,9 @@ class _Outgoing:
         async for part in self._body:
             yield part
 
-    async def send(self, exchange: Exchange, directory: Directory, name: str, key: str | None) -> Answer:
+    async def send(
+        self, exchange: Exchange, directory: Directory, name: str, key: str | None, *, is_read: bool
+    ) -> Answer:
         """Send the request to an instance, once. Call `end` with the answer afterwards.
 
         Args:
@@ -243,6 +245,7 @@ class _Outgoing:
             directory: of the service.
             name: of the instance.
             key: that the request writes to. An instance that does not own it passes the request on.
+            is_read: whether it changes nothing.
 
         Raises:
             NotSent: the instance has not processed it.
@@ -269,6 +272,7 @@ class _Outgoing:
                 headers,
                 self._parts() if self._is_streamed else self._body,
                 length=self._length if self._is_streamed else None,
+                is_write=not is_read,
                 connect_s=CONNECT_S if connect_s is None else min(connect_s, CONNECT_S),
                 answer_s=self._timeouts.get("read"),
                 on_sent=sent,

@@ -20,6 +20,7 @@ from ._asgi import LEFT, App, Scope, Send, run_with_token
 from ._connection import Broken, NotSent
 from ._end import End
 from ._forward import Misdirected, forward
+from ._functions import PREFIX
 from ._gone import GONE_S, Watch
 from ._http import ATTEMPTS_MAX
 from ._ids import chain_header, chain_of, ids_of
@@ -261,6 +262,7 @@ class Write:
                     send_noted,
                     more_headers=headers,
                     size=self._upload.left,
+                    looks_at_once=self._scope["path"].startswith(PREFIX),  # a call is often cancelled early
                 )
         except (Misdirected, NotSent) as unseen:
             return unseen
