@@ -37,7 +37,7 @@ sys.dont_write_bytecode = False
 for _number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT):
     if signal.getsignal(_number) == signal.SIG_IGN:
         # Under `nohup`, or behind `&` in a script: the commands that tests start would ignore it as well.
-        signal.signal(_number, signal.SIG_DFL)
+        signal.signal(_number, signal.default_int_handler if _number == signal.SIGINT else signal.SIG_DFL)
 
 for _name in ("CONFIG", "CELL", "CA", "CERT", "KEY", "USER", "TOKEN_FILE"):
     os.environ.pop(f"SYNOD_{_name}", None)  # the login of the person who runs the tests is not for them

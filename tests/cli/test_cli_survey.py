@@ -257,8 +257,12 @@ async def test_an_interrupted_backup_leaves_no_file(tmp_path, number):
 
 
 @pytest.mark.parametrize("number", [signal.SIGTERM, signal.SIGINT], ids=lambda n: n.name)
-def test_a_signal_that_arrives_in_a_finalizer_ends_the_command(number):
+def test_a_signal_that_arrives_in_a_finalizer_ends_the_command(number, request):
     """Python drops the exception of its handler there."""
+    before = signal.signal(
+        signal.SIGINT, signal.default_int_handler
+    )  # a command of an earlier test may have left its own
+    request.addfinalizer(lambda: signal.signal(signal.SIGINT, before))
 
     class Garbage:
         def __del__(self):
