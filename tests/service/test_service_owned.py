@@ -378,3 +378,20 @@ async def test_a_marked_get_is_not_passed_on_again_when_its_kept_connection_brea
         with pytest.raises(Broken):
             await pass_on()
         assert peer.connections == 1
+
+
+async def test_a_request_without_a_known_key_may_be_passed_on(cell, unique):
+    """Below the root path of its application, the instance finds a key that the caller does not see."""
+    heads = []
+
+    async def notes(reader, writer):
+        heads.append(await reader.readuntil(b"\r\n\r\n"))
+        writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
+
+    async with (
+        scripted(notes) as peer,
+        listed(cell, unique, peer),
+        httpx2.AsyncClient(transport=synod.Transport(cell), timeout=60.0) as client,
+    ):
+        await client.post(f"http://{unique}/api/items/1")
+    assert heads[0].count(b"synod-forward: yes") == 1

@@ -20,7 +20,7 @@ from starlette.routing import Mount, Route
 import synod
 from client.client_systems import wait_until
 from synod.base import ConnectionLoss
-from synod.service import AsyncDistributedSystem, CallFailed, _write
+from synod.service import AsyncDistributedSystem, CallFailed, _write, fencing_token
 from synod.service import Request as Item
 from synod.service._connection import Broken
 from synod.service._problems import Problem
@@ -395,6 +395,47 @@ async def test_a_function_that_awaits_something_cancelled_has_failed(local_hosts
             await pay("1")
         with pytest.raises(synod.UserError, match="UTF-8"):
             await pay("\udc80")
+
+
+async def test_the_innermost_of_runs_and_handlers_gives_the_token(local_hosts, unique):
+    """A store that a handler guards must see the tokens of the handler's lock alone."""
+    service = synod.Service(unique, cell=local_hosts)
+
+    @service.writes(key="/stock/{sku}")
+    async def count(sku: str) -> bool:
+        return fencing_token() == synod.current_run().token and bool(sku)
+
+    async def handler(request):
+        assert await count(request.key)
+        return fencing_token()
+
+    @service.writes(key="/orders/{order}")
+    async def pay(order: str) -> None:
+        written = await system.process_request(Item("write", order))
+        assert written.value == written.fencing_token != fencing_token()
+        assert (await system.process_request(Item("read", order))).value is None
+
+    async with service, AsyncDistributedSystem([handler], local_hosts) as system:
+        await pay(unique)
+
+
+async def test_a_late_function_does_not_cancel_its_caller(local_hosts, unique):
+    """Before Python 3.13, a TaskGroup that has failed leaves its task with one request to cancel too many."""
+    service = synod.Service(unique, cell=local_hosts)
+
+    async def fail():
+        raise ValueError
+
+    @service.writes(key="/orders/{order}", run_s=0.2)
+    async def pay(order: str) -> None:
+        with contextlib.suppress(ExceptionGroup):
+            async with asyncio.TaskGroup() as group:
+                group.create_task(fail(), name=order)
+        await asyncio.Event().wait()
+
+    async with service:
+        with pytest.raises(synod.OutcomeUnknown):
+            await pay("1")
 
 
 async def test_an_owner_without_the_function_has_not_called_it(local_hosts, unique):

@@ -209,6 +209,19 @@ def test_not_reentrant_unless_asked(system, unique):
     assert system.release_lock(unique) is False
 
 
+def test_a_handler_enters_the_lock_of_its_request_again(local_hosts, unique):
+    """The end of that block does not release it."""
+
+    def handler(request):
+        with system.get_lock(request.key, reentrant=True) as lock:
+            pass
+        return lock.is_held
+
+    with DistributedSystem([handler], local_hosts) as system:
+        assert system.process_request(Request("write", unique)).value is True
+        assert system.get_lock(unique, timeout=0) is not None
+
+
 def test_reentrancy_is_by_thread(system, unique):
     """`reentrant` does not help another thread, which is not the holder."""
     system.get_lock(unique)

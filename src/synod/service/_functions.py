@@ -206,6 +206,11 @@ async def as_request(serve: Callable[[Receive], Coroutine[Any, Any, None]], body
     task.add_done_callback(_serving.discard)
     try:
         await asyncio.shield(task)
+    except asyncio.CancelledError:
+        caller = asyncio.current_task()
+        if task.cancelled() and caller is not None and not caller.cancelling():
+            raise OutcomeUnknown("the function was cancelled, and may have run in part") from None
+        raise
     finally:
         is_left.set()
 

@@ -256,7 +256,8 @@ class _Outgoing:
             raise NotSent(f"{name} has left; nothing was sent")
         connect_s = self._timeouts.get("connect")
         headers = self._headers
-        if not self._is_streamed and key is not None and directory.owner_of(key) is not instance:
+        if not self._is_streamed and (key is None or directory.owner_of(key) is not instance):
+            # The instance may find a key that this caller does not see, as below the root path of its application.
             headers = [*headers, (FORWARD_HEADER, b"yes")]
 
         def sent(answer: Answer) -> None:

@@ -23,7 +23,7 @@ from typing import Any, Final, Self
 from synod.balance import Lease, NoEndpoint, Outcome
 from synod.base import NotApplied, OutcomeUnknown, SynodError, UserError
 from synod.client import BlockingCell, Cell, arguments, connect, find_credentials, threads, waiting
-from synod.shards import run_if_any
+from synod.shards import Run, run_if_any
 
 from ._default import DefaultCell, default_cell, release_default_cell
 from ._discovery import Discovery
@@ -43,7 +43,8 @@ LOCK_TIMEOUT_S: Final = 10.0
 
 FOREVER_S: Final = 1e9  # maximum timeout: a huge int would overflow a float
 
-_token: ContextVar[int | None] = ContextVar("synod_fencing_token", default=None)
+_token: ContextVar[tuple[int | None, Run | None]] = ContextVar("synod_fencing_token", default=(None, None))
+"""The token of a system's handler, and the run that has called that system."""
 
 
 def fencing_token() -> int | None:
@@ -52,7 +53,8 @@ def fencing_token() -> int | None:
     Pass it to every store that the handler writes to. The store must refuse a token lower than the highest it has seen.
     """
     run = run_if_any()
-    return _token.get() if run is None else run.token
+    token, outer_run = _token.get()
+    return token if run is None or run is outer_run else run.token  # the innermost of the two counts
 
 
 @dataclass(frozen=True, slots=True)
@@ -604,14 +606,16 @@ class DistributedSystem:
             The lock, which has a `fencing_token`; or None if it was not acquired in time, and then nothing is held.
         """
         locks, owner = self._locks, _this_task()
+        leave = partial(_leave, self._loop, asked=lambda: (locks, owner, ()))
         if reentrant and (again := locks.again(key, owner)) is not None:
+            again.leave = again.leave or leave  # the lock of a request has none
             return again
         seconds = self.lock_timeout if timeout is None else timeout
         taking = _Taking(locks)
         try:
             got = self._loop.run(taking.take(key, seconds, owner), undo=taking.undo)
             if isinstance(got, KeyLock):
-                got.leave = partial(_leave, self._loop, asked=lambda: (locks, owner, ()))
+                got.leave = leave
                 got.generators = threads.generators()
             return got if isinstance(got, KeyLock) else None
         except BaseException:
@@ -818,7 +822,7 @@ def _shut_down(
 
 @contextlib.contextmanager
 def _token_set(token: int | None) -> Iterator[None]:
-    before = _token.set(token)
+    before = _token.set((token, run_if_any()))
     try:
         yield
     finally:
