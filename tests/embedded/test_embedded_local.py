@@ -12,7 +12,7 @@ import threading
 import pytest
 
 import synod
-from client.client_systems import PATIENCE_S, interrupted, raised_at
+from client.client_systems import PATIENCE_S, interrupted, raised_at, wait_until
 from synod.base import SynodError
 from synod.client import BlockingCell, Cell
 from synod.recipes import Cache, Queue
@@ -203,3 +203,14 @@ def test_a_forgotten_generator_that_the_cells_thread_closes_does_not_stop_it(kin
             assert own.exists("/") is not None
     finally:
         own.close()
+
+
+async def test_a_cell_in_memory_does_not_keep_a_long_log():
+    """With the limit for disks, the process would need 600 MiB."""
+    local = synod.local()
+    async with local as cell:
+        await cell.create("/value")
+        for _ in range(80):
+            await cell.set("/value", bytes(1 << 18))
+        fs = local._server._fs
+        await wait_until(lambda: any("snap" in name for name in fs.list_dir("/local")), "a snapshot")

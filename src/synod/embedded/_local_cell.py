@@ -14,7 +14,7 @@ from typing import Any, Final, Self
 
 from synod.base import BY_CLOCK, Configuration, Member, UserError, call_locked, refuse_without_checks
 from synod.client import BlockingCell, Cell, arguments, connect, threads, waiting
-from synod.server import Address, Config, Server, event_loop, free_ports
+from synod.server import Address, Config, Limits, Server, event_loop, free_ports
 from synod.storage import (
     FileSystem,
     Identity,
@@ -28,6 +28,9 @@ from synod.storage import (
 from ._door import Door
 
 MEMORY_SEGMENT_BYTES: Final = 256 * 1024
+
+MEMORY_LOG_BYTES: Final = 16 << 20
+"""Growth of a log in memory after which a snapshot is taken. The process needs up to five times as much for the log."""
 
 _TURNS: Final = 10
 """Turns of the event loop after which the host has handled what the sockets had to tell."""
@@ -65,6 +68,7 @@ class LocalCell:
             http=None,
             peers=configuration.members,
             timeout_ms_min=session_timeout_ms_min,
+            limits=Limits(snapshot_log_bytes=MEMORY_LOG_BYTES) if directory is None else Limits(),
         )
         self._pid = os.getpid()
         self._mutex = threading.RLock()  # reentrant: a signal handler may use the cell while the interrupted code does
