@@ -353,7 +353,8 @@ async def answers_once_and_dies(reader, writer):
     await reader.readuntil(b"\r\n\r\n")
 
 
-async def test_a_marked_get_is_not_sent_again_when_its_kept_connection_breaks(cell, unique):
+@pytest.mark.parametrize("root_path", ["", "/api", "/api/v1"])
+async def test_a_marked_get_is_not_sent_again_when_its_kept_connection_breaks(cell, unique, root_path):
     """It is a write, such as a link that confirms an order."""
     async with (
         scripted(answers_once_and_dies) as peer,
@@ -362,7 +363,7 @@ async def test_a_marked_get_is_not_sent_again_when_its_kept_connection_breaks(ce
     ):
         await client.get(f"http://{unique}/items/1")
         with pytest.raises(httpx2.ReadError):
-            await client.get(f"http://{unique}/items/1")
+            await client.get(f"http://{unique}{root_path}/items/1")
         assert peer.connections == 1
 
 

@@ -109,8 +109,10 @@ class OwnedService:
         """
         loop = asyncio.get_running_loop()
         until = loop.time() + PATIENCE_S
-        key = self._directory.rules.key_of(request.method, unquote(request.url.raw_path.partition(b"?")[0].decode()))
-        is_read = is_read and (key is None or request.method not in SAFE_METHODS)  # a route with a mark writes
+        rules, path = self._directory.rules, unquote(request.url.raw_path.partition(b"?")[0].decode())
+        key = rules.key_of(request.method, path)
+        if is_read and request.method in SAFE_METHODS:  # a route with a mark writes
+            is_read = key is None and not rules.may_write_below_a_root(request.method, path)
         outgoing = await _Outgoing.of(http, request, needs_id=not is_read and self._is_checked(key))
         perhaps: Exception | None = None  # why an earlier attempt may have been applied
         tried = {name for name, until in self._avoided.items() if loop.time() < until}

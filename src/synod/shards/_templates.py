@@ -31,6 +31,9 @@ KEY_BYTES_MAX: Final = 1024
 
 SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE"})  # RFC 9110 s9.2.1
 
+ROOT_SEGMENTS_MAX: Final = 8
+"""Maximum number of segments at the start of a path that a caller considers as the root path of an application."""
+
 _TEMPLATE: Final = re.compile(r"(?:([A-Za-z]+) +)?(/.*?)(?: +key=(/.*))?")
 _PARAMETER: Final = re.compile(r"\{([A-Za-z_]\w*)(?::(\w+))?\}", re.ASCII)
 
@@ -91,15 +94,27 @@ class KeyRules:
         found = self.match(method, path)
         return None if found is None else found[1]
 
+    def may_write_below_a_root(self, method: str, path: str) -> bool:
+        """Whether a route that writes with a safe method would cover the path if its first segments were a root path."""
+        if SAFE_METHODS.isdisjoint(self._routes):
+            return False
+        segments = path.rstrip("/").split("/")
+        belows = (["", *segments[at:]] for at in range(2, min(len(segments), ROOT_SEGMENTS_MAX + 1) + 1))
+        return any(self._route_of(method, below) is not None for below in belows)
+
+    def _route_of(self, method: str, segments: list[str]) -> _Template | None:
+        routes = self._routes.get(method)
+        template = None if routes is None else routes.find(segments, 1)
+        if template is None and method == "HEAD" and "GET" in self._routes:
+            return self._routes["GET"].find(segments, 1)  # frameworks answer it with the function for GET
+        return template
+
     def match(self, method: str, path: str) -> tuple[str, str] | None:
         """Return the canonical text of the template that covers a request, and the key. See `key_of`."""
         segments = path.rstrip("/").split("/")
         if segments[0]:
             return None
-        routes = self._routes.get(method)
-        template = None if routes is None else routes.find(segments, 1)
-        if template is None and method == "HEAD" and "GET" in self._routes:
-            template = self._routes["GET"].find(segments, 1)  # frameworks answer it with the function for GET
+        template = self._route_of(method, segments)
         if template is None:
             if method in SAFE_METHODS:
                 return None
