@@ -20,7 +20,7 @@ def directory_of(cell: RealCell, number: int) -> Path:
 
 
 def last_value(directory: Path) -> tuple[str, int, int]:
-    """The position of the last slot's value in a log: file, offset and slot."""
+    """The position of the last slot's value in a log: file, offset and slot. The slot is 0 if the log is empty."""
     fs = RealFileSystem(read_only=True)
     identity = load_identity(fs, str(directory))
     log = Log(
@@ -34,10 +34,10 @@ def last_value(directory: Path) -> tuple[str, int, int]:
         draw_nonce=bytes,
         damage=[],
     )
-    slot = max(log._places)
-    place = log._places[slot]
+    slot = max(log._places, default=0)
+    place = log._places.get(slot)
     log.close()
-    return place.segment.path, place.row.offset + 8, slot
+    return ("", 0, 0) if place is None else (place.segment.path, place.row.offset + 8, slot)
 
 
 def damage_last_value(directory: Path) -> tuple[str, int]:
@@ -51,13 +51,19 @@ def damage_last_value(directory: Path) -> tuple[str, int]:
     return path, slot
 
 
-def kill_all_after_some_writes(cell: RealCell) -> None:
-    cell.wait_settled()
-    with BlockingCell(cell.hosts) as client:
-        for number in range(20):
-            wait_for(lambda n=number: comes_to_be(client, f"/n{n}", b"v" * 100), "a write")
-    for number in range(3):
-        cell.processes.kill(number)
+def kill_all_after_some_writes(cell: RealCell) -> int:
+    """Return the last slot of the first two logs. A slow disk may lack the last writes: then all is done again."""
+    for _ in range(20):
+        cell.wait_settled()
+        with BlockingCell(cell.hosts) as client:
+            for number in range(20):
+                wait_for(lambda n=number: comes_to_be(client, f"/n{n}", b"v" * 100), "a write")
+        for number in range(3):
+            cell.processes.kill(number)
+        first, second = (last_value(directory_of(cell, number))[2] for number in (0, 1))
+        if first == second:
+            return first
+    raise AssertionError("one log always lacks the last write")
 
 
 def test_the_damage_of_one_replica_is_reported_and_repaired(tmp_path):
@@ -85,13 +91,7 @@ def test_the_damage_of_one_replica_is_reported_and_repaired(tmp_path):
 def test_the_damage_of_a_majority_stops_the_cell_and_is_reported(tmp_path):
     """No leader is elected, and `/readyz`, `/status`, the logs and `verify` name file, record and slot."""
     with RealCell(tmp_path / "cell", settings=SETTINGS) as cell:
-        for _ in range(20):
-            kill_all_after_some_writes(cell)
-            slots = {last_value(directory_of(cell, number))[2] for number in (0, 1)}
-            if len(slots) == 1:  # otherwise one log lacked the last write
-                break
-        slot = slots.pop()
-        assert not slots
+        slot = kill_all_after_some_writes(cell)
         damaged = {number: damage_last_value(directory_of(cell, number)) for number in (0, 1)}
         for number, (path, _) in damaged.items():
             cell.processes.start(number)
