@@ -384,6 +384,8 @@ def test_a_key_has_one_owner_among_faults(seeds):
 
                 async def nobody() -> bool:
                     with contextlib.suppress(synod.SynodError):
+                        if await cell.exists(lock_path("k")) is None:
+                            return True  # the cell deletes the empty directory of a lock
                         names = await cell.children(lock_path("k"))
                         stats = [await cell.exists(f"{lock_path('k')}/{name}") for name in names]
                         return cell.session_id not in [stat.ephemeral_owner for stat in stats if stat]

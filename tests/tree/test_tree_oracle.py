@@ -140,6 +140,9 @@ class Pair:
         wanted = [self._plain(r, op, owners) for r in theirs]
         if op == 101:  # the oracle sends two events for a deleted znode, one per list
             got, wanted = list(dict.fromkeys(got)), list(dict.fromkeys(wanted))
+            # Ours has the zxid of the request, and not the latest one: see `Reader`.
+            (since,) = struct.unpack_from(">q", request, 12)
+            wanted[-1] = (wanted[-1][0], since, *wanted[-1][2:])
         assert got == wanted, request
         return ours[-1]
 

@@ -324,9 +324,8 @@ class Reader:
         """Set the watches of a reconnected client again. Those that have missed an event fire at once."""
         since = scanner.int64()
         if since < self._state.nodes[FEATURES].czxid:
-            since = (
-                -1
-            )  # a client that only reads comes from the cell before a restore, which may have undone any change
+            # A client that only reads comes from the cell before a restore, which may have undone any change.
+            since = -1
         kinds: list[list[bytes]] = []
         watched = 0
         for _ in range(5 if op == OP_SET_WATCHES2 else 3):
