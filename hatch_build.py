@@ -31,6 +31,7 @@ HOT_MODULES = (
     "server/_tls.py",
     "server/_peers.py",
     "server/_clients.py",
+    "server/_client_table.py",
     "server/_host.py",
 )
 

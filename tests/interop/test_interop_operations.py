@@ -429,7 +429,7 @@ def test_pipelined_requests_are_answered_in_order(zk: KazooClient) -> None:
     ]
 
 
-def test_what_is_reserved_is_there(connect: Callable[..., KazooClient]) -> None:
+def test_reserved_znodes_exist_and_cannot_be_deleted(connect: Callable[..., KazooClient]) -> None:
     """/zookeeper and its children exist, and cannot be deleted."""
     client = connect(chroot=False)
     assert set(client.get_children("/zookeeper")) == {"config", "quota"}

@@ -136,6 +136,12 @@ def test_a_client_that_has_seen_the_latest_zxid_is_accepted(wire: Wires, root: s
         assert exists(follower, f"{root}-{replica}")
 
 
+def has_ended(wire: Wires, replica: int, owner: Wire) -> bool:
+    """Try to resume a session. A ZooKeeper that learns of its end only during the try would close without an answer."""
+    wire(replica).ask(*BARRIER)
+    return wire(replica, session=owner.session, password=owner.password).session == 0
+
+
 def test_closing_ends_the_session_and_what_it_owned(wire: Wires, root: str) -> None:
     """The reply comes before the connection is closed, the ephemerals are deleted, and their watches fire."""
     owner, other = wire(0), wire(1)
@@ -147,8 +153,7 @@ def test_closing_ends_the_session_and_what_it_owned(wire: Wires, root: str) -> N
     owner.wait_closed()
     assert other.wait_event() == (DELETED, CONNECTED, root.encode())
     assert not exists(other, root)
-    after = wire(2, session=owner.session, password=owner.password)
-    assert after.session == 0
+    assert has_ended(wire, 2, owner)
 
 
 def test_a_ping_is_a_header(wire: Wires) -> None:
@@ -184,7 +189,7 @@ def test_pings_keep_a_session_and_silence_ends_it(wire: Wires, root: str) -> Non
         over.set()
         beating.join()
     assert exists(witness, f"{root}-alive")
-    assert wire(1, session=silent.session, password=silent.password).session == 0
+    assert has_ended(wire, 1, silent)
     silent.wait_closed()
 
 

@@ -108,6 +108,8 @@ def main() -> int:
     parser.add_argument("--jobs", type=int, default=2)
     arguments = parser.parse_args()
     patches = [p for p in sorted(HERE.glob("*.patch")) if not arguments.names or p.stem in arguments.names]
+    if unknown := set(arguments.names) - {patch.stem for patch in patches}:
+        parser.error(f"there is no mutant {min(unknown)!r}: see the patches in {HERE}")
     began = time.monotonic()
     # The copies keep the times of their files, so that the compiled files here are valid there, except for the patched one.
     compileall.compile_dir(ROOT / "src", quiet=2)

@@ -128,7 +128,7 @@ def test_kinds_are_distinct() -> None:
 
 
 @given(ANY)
-def test_what_is_encoded_comes_back(message: PaxosMessage) -> None:
+def test_a_message_survives_encoding_and_decoding(message: PaxosMessage) -> None:
     """decode(encode(m)) == m, and it is of the same class."""
     again = decode(encode(message))
     assert type(again) is type(message)

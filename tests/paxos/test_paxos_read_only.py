@@ -5,7 +5,7 @@ from __future__ import annotations
 from paxos_cell import Cell
 
 from synod.base import MILLISECOND, SECOND
-from synod.paxos import Heartbeat, HeartbeatAck
+from synod.paxos import Heartbeat, HeartbeatAck, PaxosOptions, Slots
 
 
 def test_a_cell_is_read_only_while_a_majority_has_no_room() -> None:
@@ -46,3 +46,22 @@ def test_a_leader_does_not_report_read_only_after_a_pause() -> None:
     cell.drain(1)
     told = cell.messages(Heartbeat, 1)
     assert [message.read_only for message in told if isinstance(message, Heartbeat)] == [False, False]
+
+
+def test_a_leader_whose_write_waits_for_room_hands_over_with_an_open_slot() -> None:
+    """One full disk does not stop the cell, although the open slot needs a follower that catches up from that disk."""
+    cell = Cell(options=PaxosOptions(ahead_bytes_max=100))
+    leader = cell.elect(1)
+    cell.lose = lambda a, b, message: (a, b) == (1, 3)
+    cell.propose(1, b"missed")
+    # The leader's log is not read in time, and later the reads wait behind the write without room.
+    cell.lose = lambda a, b, message: a == 1 and isinstance(message, Slots)
+    cell.propose(1, bytes(200))
+    cell.held.add(1)
+    cell.propose(1, b"open slot")
+    leader.abstain(True, cell.now)
+    assert not leader.at_rest, "replica 3 accepts no more until it has caught up"
+    cell.advance(3 * cell.options.election_timeout)
+    assert cell.up[2].serving
+    for i in (2, 3):
+        assert b"open slot" in cell.values(i)

@@ -55,6 +55,11 @@ class Driven:
     Its disk is durable at once unless `disk_hangs`. Replica 2 votes for it and accepts its proposals unless
     `peer_hangs`; then `peer_goes_on` sends the missing answers."""
 
+    cell = CELL
+    """The members, which a subclass may replace."""
+    wall_ms = 0
+    """The wall clock, which stands still."""
+
     def __init__(
         self, *log: Entry, id_: ReplicaId = 1, disk: int = 0, mark: Slot = 0, options: ReplicaOptions | None = None
     ) -> None:
@@ -81,7 +86,7 @@ class Driven:
         self._writing: list[int] = []
         self._step_unwritten = False  # of its snapshot
         self._fs = MemoryFileSystem()
-        format_directory(self._fs, "/data", Identity(id_, 1, CELL, disk))
+        format_directory(self._fs, "/data", Identity(id_, 1, self.cell, disk))
         if log:
             before = self._opened()
             before.append(promised=log[-1].ballot, chosen_mark=mark, entries=log)
@@ -102,18 +107,18 @@ class Driven:
         self.store = self._opened()
         self.replica = Replica(
             id=self.id,
-            configuration=CELL,
+            configuration=self.cell,
             disk=self.disk,
             options=self.options,
             recovered=replace(self.store.recovered, lost_upto=lost_upto),
-            tree=Tree(configuration=CELL.encode()),
+            tree=Tree(configuration=self.cell.encode()),
             boot=self.store.boot,
             rng=random.Random(1),
             draw_secret=bytes,
             now=self.now,
-            wall_ms=0,
+            wall_ms=self.wall_ms,
         )
-        self.replica.tick(self.now, 0)
+        self.replica.tick(self.now, self.wall_ms)
         self.drain()
 
     def meet(self, *peers: Hello) -> None:
@@ -122,9 +127,9 @@ class Driven:
             self.replica.peer_connected(self.replica.check_hello(encode_message(shown)), self.now)
             self.drain()
 
-    def lead(self) -> None:
-        """Meet both peers with an empty disk, and be elected."""
-        self.meet(hello(2), hello(3))
+    def lead(self, level: int = 1) -> None:
+        """Meet both peers, which have an empty disk and know this feature level, and be elected."""
+        self.meet(hello(2, feature_level=level), hello(3, feature_level=level))
         for peer in (3, 2):  # whatever they say, they welcome it
             self.take(peer, Heartbeat(Ballot(1, peer), 0, 1, quorum_connected=True, read_only=False))
         self.take(2, TakeOver(self.replica.paxos.ballot))
@@ -154,7 +159,7 @@ class Driven:
         until = self.now + micros
         while self.now < until:
             self.now = min(until, max(self.now + 1, self.replica.next_deadline()))
-            self.replica.tick(self.now, 0)
+            self.replica.tick(self.now, self.wall_ms)
             sent += self.drain()
         return sent
 

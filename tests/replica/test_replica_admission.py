@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import pytest
 from replica_driven import CELL, FIRST, Driven, entries, hello
 
-from synod.base import SECOND, Ballot, Change, Entry
+from synod.base import BALLOT_ZERO, SECOND, Ballot, Change, Entry, RemoteProtocolError
 from synod.paxos import (
     Accept,
     Accepted,
@@ -17,7 +18,7 @@ from synod.paxos import (
     Slots,
     TakeOver,
 )
-from synod.replica import Met, ReplicaOptions
+from synod.replica import CallAgain, Met, ReplicaOptions, decode_message, encode_message
 from synod.replica._founding import FOUNDER, MET_ALL
 from synod.replica._voting import LEARNS_MEMBERS_MAX
 
@@ -98,6 +99,84 @@ def test_a_late_first_voter_votes_once_it_hears_that_the_cell_has_begun() -> Non
     assert driven.replica.admitted
     driven.meet(hello(4, changes=1))
     assert votes(driven)
+
+
+def founder() -> Driven:
+    """A replica that has met all first voters, and has not voted."""
+    driven = Driven()
+    driven.meet(*(hello(peer, BALLOT_ZERO, disk=peer, founding=MET_ALL) for peer in (2, 3)))
+    for peer in (2, 3):
+        driven.take(peer, Met(MET_ALL))
+    assert driven.replica.is_founder
+    return driven
+
+
+@pytest.mark.parametrize("restarted", [False, True])
+def test_a_founder_says_so_once_it_has_voted(restarted: bool) -> None:
+    """Until then it accepts another disk of a peer, which would vote on the word of a founder."""
+    driven = founder()
+    if restarted:
+        driven.start()
+        driven.meet(hello(2, BALLOT_ZERO, disk=2, founding=MET_ALL))
+        driven.take(2, Met(MET_ALL))
+        driven.wait(SECOND)
+    assert decode_message(driven.replica.hello(3)).founding == MET_ALL
+    assert votes(driven)
+    assert decode_message(driven.replica.hello(3)).founding == MET_ALL | FOUNDER
+
+
+def test_a_founder_whose_first_promise_found_no_room_refuses_another_disk() -> None:
+    """Paxos takes that promise back. But it is written later, and then the replica says that it is a founder."""
+    driven = founder()
+    driven.disk_hangs = True
+    while not (probes := [message for _, message in driven.wait(SECOND // 10) if isinstance(message, Probe)]):
+        assert driven.now < 10 * SECOND
+    driven.take(2, ProbeAnswer(probes[-1].round, True, BALLOT_ZERO, 0))
+    assert driven.replica.paxos.ballot > BALLOT_ZERO
+    driven.replica.abstain(True, driven.now)
+    assert driven.replica.paxos.ballot == BALLOT_ZERO
+    with pytest.raises(RemoteProtocolError, match="another disk"):
+        driven.meet(hello(3, BALLOT_ZERO, disk=33, founding=0))
+
+
+def test_a_founder_that_meets_another_disk_votes_once_all_have_met_that_disk() -> None:
+    """Else the cell would begin without a founder, and the new disk would need every other replica."""
+    driven = founder()
+    new = hello(3, BALLOT_ZERO, disk=33, founding=0)
+    with pytest.raises(CallAgain):
+        driven.meet(new)
+    driven.drain()
+    driven.meet(new)
+    driven.wait(SECOND)
+    assert not votes(driven)
+    driven.take(3, Met(MET_ALL))
+    assert driven.replica.is_founder
+    assert votes(driven)
+
+
+@pytest.mark.parametrize("successor", [{"incarnation": 2, "disk": 2, "changes": 2}, {"disk": 22}])
+def test_the_word_of_a_founder_does_not_pass_to_its_successor(successor: dict[str, int]) -> None:
+    """The founder may have refused this disk, and the successor does not know the disk that has voted."""
+    driven = Driven()
+    of_founder = encode_message(hello(2, disk=2, founding=MET_ALL | FOUNDER))
+    if "incarnation" in successor:
+        driven.replica.check_hello(of_founder)
+    driven.meet(hello(2, founding=0, **successor))
+    if "incarnation" not in successor:
+        driven.replica.check_hello(of_founder, main=False)  # it comes late
+    driven.take(2, ProbeAnswer(0, False, BALLOT_ZERO, 0))
+    driven.wait(5 * SECOND)
+    assert not driven.replica.admitted
+
+
+def test_a_late_hello_does_not_take_the_word_of_a_founder_back() -> None:
+    """The hello of the bulk connection may be older than the last message of the main one, which is not repeated."""
+    driven = Driven()
+    driven.meet(hello(2, disk=2, founding=MET_ALL | FOUNDER))
+    driven.replica.check_hello(encode_message(hello(2, disk=2, founding=0)), main=False)
+    driven.take(2, ProbeAnswer(0, False, BALLOT_ZERO, 0))
+    driven.wait(SECOND)
+    assert driven.replica.admitted
 
 
 def test_a_first_voter_that_missed_the_beginning_votes_though_the_members_have_changed() -> None:

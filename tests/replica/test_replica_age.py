@@ -57,6 +57,13 @@ def test_the_age_survives_a_restart_if_the_wall_clock_has_gone_on() -> None:
     assert 61 * SECOND <= old <= 61 * SECOND + 2 * MILLISECOND
 
 
+def test_no_moment_before_1970_is_recorded() -> None:
+    """The record has no sign, and the clock of a device without a battery begins there."""
+    age = confirmed()
+    age.pass_time(NOW + SECOND, 0)
+    assert age.record(NOW + SECOND, 9) == (0, 9)
+
+
 def test_the_age_is_unknown_if_the_wall_clock_is_behind_the_record() -> None:
     """A device without a battery clock begins anywhere. Its state was up to date once, and plain reads go on."""
     after = StateAge((WALL_MS, 9), SECOND, WALL_MS - 1)
@@ -74,6 +81,26 @@ def test_a_clock_that_is_set_late_dates_the_record() -> None:
     never_current = StateAge(None, SECOND, 0)
     never_current.pass_time(2 * SECOND, WALL_MS)
     assert never_current.at_least(3 * SECOND, 9) == 2 * SECOND
+
+
+def test_a_clock_that_was_behind_tells_no_age_when_it_passes_the_record() -> None:
+    """A device began with a time that it had saved an hour before. An hour later its state looked new."""
+    after = StateAge((WALL_MS, 9), SECOND, WALL_MS - 3_600_000)
+    for passed_s in (3_599, 3_601, 7_200):
+        now = SECOND + passed_s * SECOND
+        after.pass_time(now, WALL_MS - 3_600_000 + passed_s * 1_000)
+        assert after.at(now, 9) is None
+    after.pass_time(now, WALL_MS + 9_000_000)
+    assert after.at(now, 9) == 9_000 * SECOND, "the clock is set"
+
+
+def test_a_record_of_a_clock_that_was_not_set_tells_no_age() -> None:
+    """Such a clock begins in 1970 at each start, however long the device was off."""
+    after = StateAge((30_000, 9), SECOND, 40_000)
+    assert after.at(SECOND, 9) is None
+    after.pass_time(2 * SECOND, WALL_MS)
+    assert after.at(2 * SECOND, 9) is None
+    assert after.at_least(2 * SECOND, 9) == SECOND, "plain reads go on"
 
 
 def test_a_record_is_due_once_a_minute() -> None:

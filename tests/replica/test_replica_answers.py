@@ -369,7 +369,7 @@ def test_answers_for_many_clients_come_in_portions() -> None:
     assert driven.most < 20 * LARGE
 
 
-def test_who_reads_much_does_not_keep_others_from_reading() -> None:
+def test_busy_readers_do_not_starve_other_clients() -> None:
     """Four busy clients could use up every turn, so that no other client would be answered."""
     driven = serving()
     for conn in range(2, 9):
@@ -528,7 +528,7 @@ def test_credentials_are_answered_in_order() -> None:
         assert [(xid, err) for xid, err, _ in answers(driven)] == [(1, 0), (XID_AUTH, 0), (2, 0), (XID_AUTH, refused)]
 
 
-def test_writes_under_way_are_bounded_whoever_sends_them(monkeypatch) -> None:
+def test_writes_in_flight_are_bounded_over_all_connections(monkeypatch) -> None:
     """When there is room again, only a part of the waiting writes is taken, and connections take turns."""
     sizes, seal = [0], Outbox.seal
 
@@ -658,7 +658,7 @@ def test_a_full_connection_has_its_reads_answered_when_it_has_room_again() -> No
 
 
 @pytest.mark.parametrize("cut_off", ["before", "after"])
-def test_an_attachment_that_nobody_waits_for_takes_no_session(cut_off: str) -> None:
+def test_an_abandoned_attachment_does_not_take_the_session(cut_off: str) -> None:
     """A replica was cut off, and its client attached elsewhere.
 
     When the replica is back, the session stays where it is.

@@ -79,7 +79,7 @@ class Slow(Driven):
             pass
 
 
-def test_what_waits_to_be_applied_is_bounded() -> None:
+def test_the_backlog_of_unapplied_slots_is_bounded() -> None:
     """Else a replica that has many watches to tell keeps all that the cell writes in memory."""
     slow = Slow()
     for _ in range(100):

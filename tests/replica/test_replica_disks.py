@@ -9,8 +9,9 @@ from replica_driven import CELL, FIRST, Driven, batch, entries, hello
 
 from synod.base import SECOND, Ballot, Change, Entry, RemoteProtocolError
 from synod.paxos import Accepted, Heartbeat, Prepare, Slots
-from synod.replica import Hello, Overtaken, RolledBackDisk, decode_message, encode_message
+from synod.replica import CallAgain, Hello, Overtaken, RolledBackDisk, decode_message, encode_message
 from synod.replica._peer_history import PeerHistory
+from synod.replica._peers import LATE_HELLOS_MAX
 from synod.sim import Plan, World
 from synod.tree import encode_create_session, encode_group
 
@@ -44,6 +45,12 @@ def test_a_disk_that_is_formatted_again_before_the_cell_begins_is_welcome() -> N
     """It has no votes to lose, and to refuse it would keep a new cell from beginning."""
     driven = Driven()
     driven.meet(hello(2, Ballot(0, 0), disk=5))
+    driven.disk_hangs = True
+    for hangs in (True, False):  # after a restart it would refuse a disk that it has accepted and not written down
+        with pytest.raises(CallAgain):
+            driven.meet(hello(2, Ballot(0, 0), disk=6))
+        driven.disk_hangs = hangs
+        driven.drain()
     driven.meet(hello(2, Ballot(0, 0), disk=6))
     driven.lead()
     assert refuses(driven, hello(2, HIGH, disk=7)), "now it has begun"
@@ -196,6 +203,30 @@ def test_a_replica_that_has_never_been_restarted_shows_a_new_peer_what_it_holds(
     shown = decode_message(driven.replica.hello(4))
     assert shown.promised > Ballot(0, 0)
     assert shown.last_slot >= 1
+
+
+def test_a_hello_for_another_member_is_no_sign_of_an_older_disk() -> None:
+    """The address of a new member led to the leader. Its followers called there, were refused as older disks, and stopped."""
+    caller, reached = Driven(*entries(1, 2), id_=2), Driven(*entries(1, 2))
+    reached.meet(reached.replica.check_hello(caller.replica.hello(1)))
+    reached.take(2, Accepted(FIRST, 5, 2, 0))
+    for _ in range(LATE_HELLOS_MAX + 1):
+        with pytest.raises(RemoteProtocolError, match="reached replica 1 at the address of replica 4") as refusal:
+            reached.replica.check_hello(caller.replica.hello(4))
+        assert not isinstance(refusal.value, RolledBackDisk)
+
+
+@pytest.mark.parametrize("main", [True, False])
+def test_a_hello_for_another_member_opens_no_connection(main: bool) -> None:
+    """It would take the place of the connection that stands, with each call."""
+    with pytest.raises(RemoteProtocolError, match="at the address of replica 3"):
+        Driven().replica.check_hello(Driven(id_=2).replica.hello(3), main)
+
+
+def test_a_hello_of_a_version_that_names_no_receiver_is_accepted() -> None:
+    """It ends before that byte."""
+    older = Driven(id_=2).replica.hello(1)[:-1]
+    assert Driven().replica.check_hello(older).to == 0
 
 
 # -- an earlier life in the log --------------------------------------------------------------------------

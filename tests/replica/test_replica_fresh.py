@@ -66,7 +66,7 @@ def test_a_disk_that_holds_nothing_votes_once_all_others_have_welcomed_it() -> N
     assert machine.replica.paxos.leader is not None
 
 
-def test_a_new_replica_that_clients_wait_for_is_welcomed_by_who_hears_of_it_late() -> None:
+def test_a_new_replica_that_clients_wait_for_is_welcomed_by_a_peer_that_hears_of_it_late() -> None:
     """A process that sends requests and has promised nothing has a wiped disk, so a new replica sends none."""
     world = begun(without=3, plan=Plan.calm(replicas=3, clients=6), seed=1)
     follower = next(m.id for m in world.machines.values() if m.replica and m.replica.paxos.role == "follower")
@@ -132,6 +132,22 @@ def test_an_emptied_disk_is_known_to_a_replica_that_had_voted_for_nothing() -> N
     world.run(world.now + 10_000_000)
     assert three.replica is not None
     assert not three.replica.admitted
+
+
+@pytest.mark.parametrize(("replicas", "again"), [(3, 1), (3, 2), (5, 2), (5, 4)])
+def test_disks_may_be_formatted_again_until_the_first_vote(replicas: int, again: int) -> None:
+    """All had met. No disk holds a vote, so the cell begins with the new disks, and no replica needs a restart."""
+    world = World(3, Plan.calm(replicas=replicas, clients=1))
+    machines = list(world.machines.values())
+    world.begin()
+    while not all(m.replica and m.replica.is_founder for m in machines):
+        world.run(world.now + 100)
+    assert all(m.replica.paxos.ballot == BALLOT_ZERO for m in machines)
+    for machine in machines[:again]:
+        machine.wipe()
+        machine.start()
+    world.run(world.now + 5_000_000)
+    assert all(m.replica.admitted and m.replica.tree.slot > 0 for m in machines)
 
 
 def test_a_first_voter_that_has_gone_is_not_counted_on() -> None:
@@ -232,7 +248,7 @@ def test_a_new_cell_begins_when_each_first_voter_has_met_each_other_one() -> Non
     assert all(m.replica.admitted for m in world.machines.values() if m.replica)
 
 
-def test_a_replica_whose_disk_was_rolled_back_is_told_by_whoever_noticed_and_stops_for_good() -> None:
+def test_a_replica_whose_disk_was_rolled_back_is_told_by_any_peer_that_noticed_and_stops_for_good() -> None:
     """Only the leader has seen the lost votes, and the third replica would have counted its vote."""
     world = World(9, CALM)
     world.begin()

@@ -86,7 +86,7 @@ def test_fewer_requests_than_before_wait_for_the_voter_that_has_not_answered() -
     assert len(leader.accepts) == 2
 
 
-def test_as_many_requests_as_before_wait_for_nobody() -> None:
+def test_a_batch_with_as_many_requests_as_before_is_not_delayed() -> None:
     """So a lone client never waits."""
     leader = Leader()
     leader.forward(2)
@@ -99,7 +99,7 @@ def test_as_many_requests_as_before_wait_for_nobody() -> None:
     assert len(leader.accepts) == 3
 
 
-def test_nobody_waits_long() -> None:
+def test_a_batch_is_proposed_at_the_end_of_its_delay() -> None:
     """The replica asks for a tick at the end of the delay, and proposes then."""
     leader = Leader()
     leader.forward(2)
@@ -112,7 +112,7 @@ def test_nobody_waits_long() -> None:
     assert len(leader.accepts) == 2
 
 
-def test_nobody_waits_for_a_voter_that_is_slow_or_gone() -> None:
+def test_a_batch_does_not_wait_for_a_slow_or_absent_voter() -> None:
     """It has not answered for the slot before either."""
     leader = Leader()
     leader.forward(3)
@@ -123,7 +123,7 @@ def test_nobody_waits_for_a_voter_that_is_slow_or_gone() -> None:
     assert len(leader.accepts) == 3
 
 
-def test_while_waiting_pays_all_who_were_under_way_are_waited_for() -> None:
+def test_a_batch_waits_for_all_active_clients_while_the_delay_pays() -> None:
     """These are the clients of the last slot, which are answered now, and those that waited behind it.
 
     The delay has a limit.
@@ -151,7 +151,7 @@ def test_while_waiting_pays_all_who_were_under_way_are_waited_for() -> None:
     assert len(leader.accepts) == 3
 
 
-def test_a_full_batch_waits_for_nobody() -> None:
+def test_a_full_batch_is_not_delayed() -> None:
     """Requests that did not fit count as waiting, so that their number could never be reached."""
     leader = Leader()
     leader.replica.leadership.batch_delay.active = True

@@ -91,7 +91,7 @@ def test_clients_that_come_back_at_once_become_one_crowd() -> None:
     assert sum(items == 16 for _, items, _ in cell.slots) > 0.8 * len(cell.slots)
 
 
-def test_nobody_waits_for_clients_that_take_their_time() -> None:
+def test_batches_are_not_delayed_for_slow_clients() -> None:
     """With one burst the cell would be idle until the clients send again. Two are better, and the trials show it."""
     rate = closed(back_after=900, tries=False).run(10)
     cell = closed(back_after=900)
@@ -101,7 +101,7 @@ def test_nobody_waits_for_clients_that_take_their_time() -> None:
 
 
 @pytest.mark.parametrize("rate", [1_000, 6_000])
-def test_who_comes_by_itself_hardly_ever_waits(rate: int) -> None:
+def test_independent_requests_are_rarely_delayed(rate: int) -> None:
     """A delay does not change how many requests come through, so there is only a trial now and then."""
     draw = random.Random(rate)
     arrivals = []
@@ -152,7 +152,7 @@ def burst(gathering: BatchDelay, now: Micros, seconds: float, slot: Micros = 1_0
 
 
 @pytest.mark.parametrize("part", range(8))
-def test_a_disk_that_stands_still_in_a_trial_makes_nobody_wait(part: int) -> None:
+def test_a_disk_stall_during_a_trial_does_not_turn_the_delay_on(part: int) -> None:
     """Then the trial proves nothing, and the next one does not count it."""
     gathering = BatchDelay(0)
     now = burst(gathering, 0, 0.017 + part * 0.02)

@@ -5,9 +5,10 @@ from __future__ import annotations
 import struct
 
 from replica_alone import new_replica
+from replica_driven import Driven
 
 from synod.base import MILLISECOND, SECOND, Ballot, Configuration, Member
-from synod.paxos import Heartbeat
+from synod.paxos import Heartbeat, TakeOver
 from synod.paxos import encode as encode_paxos
 from synod.replica import Hello
 from synod.tree import FEATURE_LEVEL, encode_batch, encode_digest_now
@@ -104,7 +105,7 @@ def test_a_follower_looks_after_what_waits() -> None:
     assert SECOND < closed_at < 4 * SECOND
 
 
-def test_without_a_leader_a_ping_wakes_nobody_again_and_again() -> None:
+def test_a_ping_without_a_leader_causes_no_busy_loop() -> None:
     """Only a message brings a leader: a deadline that is always due would use up the processor."""
     alone = Alone(members=3)
     alone.advance(3 * SECOND)
@@ -132,7 +133,7 @@ def test_a_replica_that_cannot_read_a_change_of_the_members_stops_and_says_why()
     assert alone.replica.tree.slot == before
 
 
-def test_what_is_due_goes_without_further_writes() -> None:
+def test_expired_znodes_are_deleted_without_further_writes() -> None:
     """The leader logs cell time for it, and not again while there is nothing to do."""
     alone = Alone()
     alone.advance(3 * SECOND)
@@ -156,3 +157,22 @@ def test_what_is_due_goes_without_further_writes() -> None:
     slot = tree.slot
     alone.advance(600 * SECOND)
     assert tree.slot == slot
+
+
+def test_a_time_to_live_ends_in_an_idle_cell_whose_leader_changes() -> None:
+    """The next leader knows only the cell time that was logged: the time must not begin again with each of them."""
+    made = Driven()
+    made.lead(FEATURE_LEVEL)
+    made.connect(1)
+    made.wait(SECOND)
+    short = struct.pack(">i", 21) + create("/short")[4:-4] + struct.pack(">iq", 5, 60_000)  # createTTL
+    made.say(1, struct.pack(">ii", len(short) + 4, 1) + short + struct.pack(">iii", 8, 2, -11))  # and closeSession
+    made.wait(55 * SECOND)
+    assert b"/short" in made.replica.tree.nodes
+    other = Ballot(made.replica.paxos.ballot.round + 1, 2)
+    made.take(2, Heartbeat(other, made.replica.tree.slot, 1, quorum_connected=True, read_only=False))
+    assert made.replica.leadership is None
+    made.take(2, TakeOver(other))
+    assert made.replica.paxos.serving
+    made.wait(16 * SECOND)
+    assert b"/short" not in made.replica.tree.nodes

@@ -89,7 +89,7 @@ def test_no_touch_is_acknowledged_while_a_silence_is_on_its_way_or_logged():
     assert deadlines.touch(7, 2, sessions, 3 * SECOND), "cancelled"
 
 
-def test_a_silence_is_cancelled_once_however_often_the_session_is_touched_meanwhile():
+def test_repeated_touches_cancel_a_silence_only_once():
     """Origins repeat their touches until they are answered.
 
     Without a quorum, a record for each would fill the memory.
@@ -119,7 +119,7 @@ def test_a_record_of_a_silence_that_a_write_ended_before_it_is_cancelled_at_once
     assert deadlines.take_clear_due() == (7,)
 
 
-def test_a_silence_that_a_write_has_ended_meanwhile_is_not_logged():
+def test_a_silence_that_a_write_has_ended_is_not_logged():
     """Its leader may die before it clears the record, and the next one would count from before the write."""
     sessions = {7: FakeSession()}
     deadlines = reigning(sessions)
@@ -146,7 +146,7 @@ def test_an_old_leader_logs_only_silences_that_the_living_do_not_reach():
     assert 8 * SECOND <= silent[0][1] <= 8 * SECOND + 250 * MILLISECOND
 
 
-def test_who_falls_silent_again_early_in_a_reign_is_noticed_as_soon():
+def test_a_second_silence_soon_after_an_election_is_noticed_as_quickly():
     """The record that ended its first silence says that it may have been heard at any time since."""
     sessions = {7: FakeSession(timeout_ms=30_000, silent_since_ms=0)}
     deadlines = reigning(sessions, 5 * SECOND)
@@ -169,7 +169,7 @@ def test_a_new_leader_grants_the_living_their_whole_timeout_and_the_silent_only_
     assert begin + 4 * SECOND <= when[1] <= begin + 4 * SECOND + 500 * MILLISECOND
 
 
-def test_a_new_leader_hears_who_can_reach_it_before_it_expires_anybody():
+def test_a_new_leader_waits_for_touches_before_it_expires_sessions():
     """However long the silences in the log are: touches that wait at the replicas are on their way to it."""
     sessions = {1: FakeSession(silent_since_ms=0), 2: FakeSession(silent_since_ms=0)}
     begin = 100 * SECOND
@@ -212,7 +212,7 @@ def test_an_expiry_does_not_wait_for_the_silences_of_others():
     assert len(silent) == len({session for session, _ in silent}) == 20_000
 
 
-def test_who_is_touched_before_its_silence_is_logged_is_answered_at_once():
+def test_a_touch_before_the_silence_is_logged_is_answered_at_once():
     """No record of the silence is on its way, and none is needed any more."""
     sessions = {id_: FakeSession() for id_ in range(3_000)}
     deadlines = reigning(sessions)
@@ -247,7 +247,7 @@ def test_cell_time_goes_on_from_leader_to_leader():
     assert clock.read(51 * SECOND + STEP) == 8 * SECOND + STEP
 
 
-def test_cell_time_stands_still_while_nobody_could_be_heard():
+def test_cell_time_stands_still_while_no_session_can_be_heard():
     """This is so without a leader for long, after a start of unknown length, and while a leader is paused."""
     clock = CellClock(7_000, OUTAGE, 50 * SECOND)
     assert clock.start(7_000, 51 * SECOND) == 7 * SECOND
@@ -320,3 +320,16 @@ def test_a_client_that_could_not_come_back_while_nothing_was_written_has_the_tim
     expired, _ = run(deadlines, sessions, 20 * SECOND, 30 * SECOND)
     assert [session for session, _ in expired] == [7]
     assert expired[0][1] >= 20 * SECOND + 4 * SECOND // 3
+
+
+def test_reconnects_do_not_prolong_a_timeout_that_a_session_had_earlier():
+    """It counts for as long as the client's lease of that time may last."""
+    sessions = {7: FakeSession(timeout_ms=60_000)}
+    deadlines = reigning(sessions)
+    deadlines.touch(7, 2, sessions, 0)
+    sessions[7].timeout_ms = 4_000
+    for now in (0, 50 * SECOND):
+        deadlines.attached(7, 4_000, now)
+    assert deadlines.touch(7, 2, sessions, 61 * SECOND)
+    expired, _ = run(deadlines, sessions, 61 * SECOND, 70 * SECOND)
+    assert [session for session, _ in expired] == [7]

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import secrets
 import struct
 from dataclasses import replace
 
@@ -130,6 +131,15 @@ def test_a_wrong_token_is_refused_and_an_unknown_name_is_no_login(cell: Cell) ->
         cell.comes(4)
         assert cell.told(4, auth(name + b":one") + get(1))[-1] == (1, ERR_SESSION_CLOSED_REQUIRES_SASL_AUTH)
         cell.replica.client_closed(4, cell.now)
+
+
+def test_the_name_of_a_removed_user_takes_passwords_and_no_tokens(cell: Cell) -> None:
+    """Its first token would prove its identity again. Clients with a password may have had the name before it."""
+    token = b"gone:" + secrets.token_urlsafe(32).encode()
+    record = user_record(digest_identity(token) or b"", [])
+    assert cell.told(1, made(3, USERS + b"/gone", record, b"digest", b"operators:-")) == [(3, 0)]
+    cell.comes(2, APP)
+    assert cell.told(2, auth(b"gone:password") + auth(token)) == [(XID_AUTH, 0), (XID_AUTH, ERR_AUTH_FAILED)]
 
 
 def test_a_certificate_is_a_login_and_an_identity(cell: Cell) -> None:

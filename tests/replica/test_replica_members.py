@@ -106,7 +106,7 @@ def test_the_vote_of_another_incarnation_counts_for_nothing() -> None:
         assert (host.replica.paxos.role == "leader") is leads
 
 
-def test_who_knows_later_members_is_listened_to() -> None:
+def test_a_peer_that_knows_later_members_is_listened_to() -> None:
     """A replica that was away for long may know none of the present members."""
     host = Host()
     host.meet(hello(9, changes=5))
@@ -114,7 +114,7 @@ def test_who_knows_later_members_is_listened_to() -> None:
     assert "`synod member add 9 ADDRESS` makes it one" in host.refuses(hello(9))
 
 
-def test_who_left_is_told_so() -> None:
+def test_a_removed_replica_is_told_so() -> None:
     """A replica that was removed, or replaced by a later incarnation, cannot come back."""
     assert "was removed from this cell" in Host(FIRST.removed(3)).refuses(hello(3, changes=1))
     assert "another disk has taken its place" in Host(FIRST.replaced(3, "127.0.0.1:3")).refuses(hello(3))
@@ -142,7 +142,7 @@ def test_replicas_that_were_made_from_different_backups_refuse_each_other() -> N
     it.check_hello(encode_message(replace(hello(2), configuration=replace(FIRST, backup="a0" * 16).digest())))
 
 
-def test_who_joins_lets_in_everybody_of_its_cell() -> None:
+def test_a_joining_replica_admits_every_peer_of_its_cell() -> None:
     """It knows only the first members, and perhaps none of them is left."""
     host = Host(id_=4, disk=44)
     for id_ in (1, 7, 9):
@@ -169,7 +169,7 @@ def test_boot_counts_of_a_later_incarnation_are_higher() -> None:
     assert Host(id_=4, incarnation=2).store.boot > Host(id_=4, incarnation=1).store.boot + 1_000_000
 
 
-def test_whose_word_counts_is_told_anew_when_a_disk_or_the_members_change() -> None:
+def test_the_peers_that_count_are_recomputed_when_a_disk_or_the_members_change() -> None:
     """The answer is cached, so the cache must be cleared at the right moments."""
     chance = random.Random(5)
     members = (FIRST, GROWN, PROMOTED, FIRST.removed(3), FIRST.replaced(3, "127.0.0.1:3"))

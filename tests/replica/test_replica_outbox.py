@@ -20,7 +20,7 @@ STEPS = st.lists(st.sampled_from(("seal", "send", "doubt", "apply", "skip")), ma
 
 
 @given(STEPS)
-def test_what_was_not_sent_to_the_present_leader_is_sent_and_nothing_else(steps: list[str]) -> None:
+def test_only_groups_not_yet_sent_to_the_present_leader_are_sent(steps: list[str]) -> None:
     """`has_unsent` says beforehand whether there is such a group."""
     outbox = Outbox(1, 1, bytes)
     outbox.seal([b"the first group is larger"], 0)
@@ -49,6 +49,26 @@ def test_what_was_not_sent_to_the_present_leader_is_sent_and_nothing_else(steps:
             outbox.skip_to((1, applied))
         assert outbox.has_unsent == (max(sent, applied) < sealed)
         assert len(outbox) == sealed - applied
+
+
+def test_groups_beyond_the_window_wait_until_others_are_applied() -> None:
+    """The writes on their way to the leader are bounded, since touches, reads and votes wait behind them."""
+    outbox = Outbox(1, 1, bytes)
+    outbox.seal([b"the first group is larger"], 0)
+    outbox.unsent(1)
+    outbox.applied(1, 0)
+    for _ in range(4):
+        outbox.seal([b"item"], 0)
+
+    def send() -> list[int]:
+        return [group_header(group)[2] for group in outbox.unsent(2 * SIZE)]
+
+    assert send() == [2, 3]
+    assert send() == []
+    outbox.applied(2, 0)
+    assert send() == [4]
+    outbox.send_again()
+    assert send() == [3, 4]
 
 
 @given(st.lists(st.sampled_from(("group", "again", "command", "take", "clear")), max_size=40), st.integers(1, 80))

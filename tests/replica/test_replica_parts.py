@@ -90,7 +90,7 @@ def test_the_memory_of_a_peer_survives_the_log():
         again.refusal(hello(Ballot(0, 0), 0))
 
 
-def test_a_higher_incarnation_begins_anew_and_a_lower_one_is_refused():
+def test_a_higher_incarnation_starts_over_and_a_lower_one_is_refused():
     """A replica is re-admitted with a new incarnation."""
     seen = PeerHistory()
     seen.observe(2, Ballot(5, 1), 40)
@@ -121,7 +121,7 @@ def test_a_download_is_given_up_when_the_snapshot_is_gone_or_another():
     assert not download.take(SnapshotChunk(10, 3, 6, b"def"))
 
 
-def test_a_download_does_not_begin_anew_for_an_answer_to_an_earlier_one():
+def test_an_answer_to_an_earlier_download_does_not_restart_the_present_one():
     """On a slow link several answers are under way, and snapshots change: it would start again each time."""
     download = Download(2, 1, 0)
     assert download.is_late(SnapshotChunk(8, 3, 6, b"def"))

@@ -2,21 +2,24 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import pytest
-from replica_driven import Driven
+from replica_driven import CELL, FIRST, Driven, batch, hello
 
-from synod.base import MILLISECOND, SECOND
-from synod.paxos import TakeOver
+from synod.base import MILLISECOND, SECOND, Member
+from synod.paxos import Accept, Heartbeat, HeartbeatAck, ReadAsk, ReadGrant, TakeOver
 from synod.replica import ReplicaOptions
 from synod.wire import (
     ACL,
+    ERR_AUTH_FAILED,
     ERR_NO_AUTH,
     ERR_NOT_READ_ONLY,
     ERR_TOO_OLD,
     ERR_UNIMPLEMENTED,
     EVENT_DATA_CHANGED,
+    OP_AUTH,
     OP_CLOSE_SESSION,
     OP_EXTENSION,
     OP_GET_DATA,
@@ -324,7 +327,7 @@ def test_a_client_that_ends_its_session_or_falls_silent_is_disconnected() -> Non
     assert not made.replica.tree.visitors
 
 
-def test_a_replica_that_was_never_up_to_date_serves_nobody() -> None:
+def test_a_replica_that_was_never_up_to_date_serves_no_client() -> None:
     """A wiped disk, or one whose cell has not voted yet, has nothing to show."""
     made = Site()
     made.begin(READER, READ_ONLY_ALWAYS)
@@ -345,6 +348,93 @@ def test_a_state_that_is_too_old_is_not_read() -> None:
     assert 28 * SECOND <= made.now - cut_at <= 32 * SECOND
     made.begin(3, READ_ONLY_ALWAYS)
     assert 3 in made.hung_up
+
+
+def test_a_voter_that_was_not_read_for_long_reads_on_when_it_is_cut_off() -> None:
+    """Its state is not too old only because no read has asked the leader."""
+    made = Site(options=ReplicaOptions(stale_max=20 * SECOND))
+    made.lead()
+    made.wait(25 * SECOND)
+    made.is_cut = True
+    made.wait(5 * SECOND)
+    made.begin(READER, READ_ONLY_IF_NEEDED)
+    assert made.hung_up == []
+    assert made.greeting(READER).session_id >= SESSION_FIRST
+
+
+def test_reads_go_on_while_the_replica_fetches_what_it_has_missed() -> None:
+    """Catching up may take minutes. A read with a maximum age must not delay later reads until then."""
+    made = Site()
+    made.meet(hello(2), hello(3))
+
+    def follow(micros: int, mark: int) -> None:
+        for _ in range(micros // (100 * MILLISECOND)):
+            sent = made.take(2, Heartbeat(FIRST, mark, 1, quorum_connected=True, read_only=False))
+            for _, message in sent + made.wait(100 * MILLISECOND):
+                if isinstance(message, ReadAsk):
+                    made.take(2, ReadGrant(message.id, mark))
+
+    made.take(3, HeartbeatAck(FIRST, 1, 0, accepts=True))  # whatever it says, it welcomes this replica
+    follow(SECOND, 0)
+    made.begin(READER, READ_ONLY_ALWAYS, timeout_ms=60_000)
+    made.greeting(READER)
+    follow(SECOND, 0)
+    follow(SECOND // 2, 1_000_000)
+    assert made.ask(READER, bounded(0, xid=1), encode_request(2, Exists("/", watch=False))) == []
+    follow(3 * SECOND, 1_000_000)
+    assert made.replica.can_read
+    assert [answer[:2] for answer in made.ask(READER)] == [(1, ERR_TOO_OLD), (2, 0)]
+
+
+class Observer(Site):
+    """An observer that follows replica 2."""
+
+    cell = replace(CELL, members=(*CELL.members, Member(4, "127.0.0.1:4", role="observer")))
+    wall_ms = 1_700_000_000_000
+
+    def __init__(self) -> None:
+        super().__init__(id_=4)
+        self.meet(*(replace(hello(peer), configuration=self.cell.digest()) for peer in (1, 2, 3)))
+        self.follow(SECOND)
+
+    def follow(self, micros: int, *, is_heard: bool = True) -> None:
+        """Hand in the heartbeats of an idle leader, and its answers if it hears this replica."""
+        for _ in range(micros // (100 * MILLISECOND)):
+            sent = self.take(2, Heartbeat(FIRST, 0, 1, quorum_connected=True, read_only=False))
+            for _, message in sent + self.wait(100 * MILLISECOND):
+                if is_heard and isinstance(message, ReadAsk):
+                    self.take(2, ReadGrant(message.id, 0))
+
+
+def test_reads_go_on_while_the_replica_hears_its_leader_and_gets_no_answer() -> None:
+    """A read with a maximum age is refused after an outage, and no longer delays the reads behind it."""
+    made = Observer()
+    made.begin(READER, READ_ONLY_ALWAYS, timeout_ms=60_000)
+    made.greeting(READER)
+    made.follow(SECOND // 2, is_heard=False)
+    assert made.ask(READER, bounded(0, xid=1), encode_request(2, Exists("/", watch=False))) == []
+    made.follow(4 * SECOND, is_heard=False)
+    assert made.replica.can_read
+    assert [answer[:2] for answer in made.ask(READER)] == [(1, ERR_TOO_OLD), (2, 0)]
+
+
+def test_an_observer_has_its_last_slot_after_a_restart_without_a_leader() -> None:
+    """Its clients have seen that slot. No later entry takes the chosen mark to the disk, so it needs its own write."""
+    made = Observer()
+    made.take(2, Accept(FIRST, 1, 0, 1, batch()))
+    made.take(2, Heartbeat(FIRST, 1, 1, quorum_connected=True, read_only=False))
+    assert made.replica.tree.slot == 1
+    made.wait(SECOND)
+    made.start()
+    assert made.replica.tree.slot == 1
+
+
+def test_a_read_only_session_has_no_more_identities_than_another() -> None:
+    """Each check of an access list searches them."""
+    made = site()
+    made.greeting(READER)
+    proofs = [frame(XID_AUTH, OP_AUTH, AuthRequest("digest", b"u%d:p" % n).encode()) for n in range(64)]
+    assert [err for _, err, _ in made.ask(READER, *proofs)] == [0] * 63 + [ERR_AUTH_FAILED]
 
 
 @pytest.mark.parametrize("length", [0, 1 << 30])

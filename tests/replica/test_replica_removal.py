@@ -81,7 +81,7 @@ def leads_without_3() -> Driven:
 def has_all(driven: Driven) -> None:
     """Have replica 2 show that it has every slot."""
     paxos = driven.replica.paxos
-    driven.take(2, HeartbeatAck(paxos.ballot, 0, paxos.chosen_mark, accepts=True))
+    driven.take(2, HeartbeatAck(paxos.ballot, 1, paxos.chosen_mark, accepts=True))
 
 
 @pytest.mark.parametrize("goes", ["replaced", "removed"])
@@ -111,7 +111,7 @@ def test_no_voter_goes_while_those_that_stay_lag(goes: str) -> None:
 
 
 @pytest.mark.parametrize("comes", [True, False])
-def test_a_change_waits_a_moment_for_the_last_slots_and_holds_up_nobody(comes: bool) -> None:
+def test_a_change_waits_briefly_for_the_last_slots_and_blocks_no_write(comes: bool) -> None:
     """While clients write, every replica lacks the last slots.
 
     If they do not arrive, the change is rejected, and may be repeated.

@@ -12,7 +12,8 @@ from replica_driven import FIRST, Driven, entries, hello
 
 from synod.base import MILLISECOND, SECOND, Configuration, Member, Micros
 from synod.paxos import Fetch, Heartbeat, PaxosOptions, Slots
-from synod.replica import ReplicaOptions, SnapshotAsk, SnapshotRead, SnapshotWrite
+from synod.replica import Ready, ReplicaOptions, SnapshotAsk, SnapshotRead, SnapshotWrite
+from synod.replica._loans import LOADING_MAX, Loans
 from synod.replica._snapshots import BUSY_PACES
 from synod.replica._transfer import HOPELESS_AFTER
 from synod.tree import Tree
@@ -86,6 +87,33 @@ def test_a_lone_writer_of_small_values_has_a_snapshot_when_its_log_has_grown() -
     blocks = LOG_BYTES // 4096
     assert blocks // 2 < writer.writes_until_snapshot(100) <= blocks
     assert Writer(log_block_bytes=0).writes_until_snapshot(100) > 100
+
+
+@pytest.mark.parametrize("hangs", [False, True])
+def test_a_write_that_waits_behind_a_step_of_a_snapshot_is_no_sign_of_a_hung_disk(hangs: bool) -> None:
+    """A cell writes while a sync takes less than three election timeouts, and a leader whose disk hangs steps down.
+
+    The sync of a step and that of the write take longer together. Each leader would step down until the snapshot is done.
+    """
+    writer = Writer()
+    assert writer.writes_until_snapshot(100) <= 100
+    replica, timeout = writer.replica, PaxosOptions().election_timeout
+
+    def wait(span: Micros) -> Ready:
+        writer.now += span
+        replica.tick(writer.now, 0)
+        return replica.ready()
+
+    replica.client_data(1, frame(1_000, OP_CREATE, Create("/late", b"", OPEN_ACL).encode()), writer.now)
+    ready = wait(10 * MILLISECOND)
+    assert ready.snapshot_writes
+    assert ready.writes or wait(10 * MILLISECOND).writes
+    wait(timeout * 3 // 4)
+    replica.disk_worked(writer.now)
+    wait(timeout * 3 // 4)
+    if hangs:
+        wait(timeout // 4 + MILLISECOND)
+    assert replica.paxos.serving is not hangs
 
 
 @pytest.mark.parametrize("writing", [True, False])
@@ -179,6 +207,18 @@ def test_a_snapshot_stays_while_a_peer_fetches_it() -> None:
     lent = next_snapshot(driven).slot
     driven.take(3, SnapshotAsk(0, 0))
     assert [next_snapshot(driven).keep for _ in range(3)] == [(lent,)] * 3
+
+
+def test_nothing_is_kept_for_a_peer_that_has_stopped_asking() -> None:
+    """A peer that is gone must not hold a snapshot and the log on this disk. Its last ask starts the wait."""
+    loans = Loans(1 << 17)
+    loans.serve(2, SnapshotAsk(0, 0), 7, 0, Ready())
+    loans.serve(2, SnapshotAsk(7, 4096), 7, SECOND, Ready())
+    loans.reads_log(3, 10, SECOND)
+    assert loans.slots(20, SECOND + HOPELESS_AFTER) == (7, 9)
+    assert loans.slots(20, SECOND + HOPELESS_AFTER + 1) == (7,)
+    assert loans.slots(20, SECOND + LOADING_MAX) == (7,)
+    assert loans.slots(20, SECOND + LOADING_MAX + 1) == ()
 
 
 def test_the_log_stays_while_a_peer_loads_the_snapshot_and_reads_on() -> None:

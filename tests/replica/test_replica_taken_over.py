@@ -6,7 +6,7 @@ import pytest
 from replica_driven import CELL, Driven, batch, hello
 
 from synod.base import SECOND, Ballot, Entry, ReplicaId, Slot
-from synod.paxos import Fetch, Heartbeat, Slots, encode
+from synod.paxos import Fetch, Heartbeat, Slots, TakeOver, encode
 from synod.replica import (
     Forward,
     ReplicaOptions,
@@ -18,6 +18,7 @@ from synod.replica import (
 )
 from synod.replica._front import Front
 from synod.replica._outbox import Outbox
+from synod.replica._transfer import HOPELESS_AFTER
 from synod.tree import Tree, encode_attach, encode_create_session, encode_group, encode_slice
 from synod.wire import Check, ConnectRequest, Multi, encode_connect_request, encode_request, framed
 
@@ -68,6 +69,35 @@ def test_a_late_part_of_another_snapshot_changes_nothing() -> None:
         assert driven.take(2, late) == []
     driven.take(2, SnapshotChunk(SNAPSHOT, 1, 2, b"!"))
     assert isinstance(driven.jobs.pop(), TransferRead)
+
+
+@pytest.mark.parametrize("is_full", [False, True])
+def test_a_full_disk_gets_back_the_room_of_a_download_from_a_dead_peer(is_full: bool) -> None:
+    """The replica takes part again by itself when there is room. With room the download waits for its peer."""
+    driven = Driven(entry(1), mark=1)
+    driven.meet(hello(2, OLD, LAST), hello(3, OLD, LAST))
+    driven.take(2, Heartbeat(OLD, LAST, 1, quorum_connected=True, read_only=False))
+    driven.take(2, Slots(2, LAST, True, ()))
+    driven.take(2, SnapshotChunk(SNAPSHOT, 0, 2, b"!"))
+    driven.replica.peer_closed(2, driven.now)
+    driven.replica.abstain(is_full, driven.now)
+    driven.replica.tick(driven.now + HOPELESS_AFTER, 0)
+    deleted = [(part.offset, part.data) for part in driven.replica.ready().transfer_writes]
+    assert deleted == ([(0, b"")] if is_full else [])
+
+
+def test_a_leader_that_serves_takes_no_snapshot_that_it_asked_for_as_a_follower() -> None:
+    """The deadlines of its sessions belong to its tree. No tick comes between the log and the late answer."""
+    driven = Driven(entry(1), mark=1)
+    driven.meet(hello(2, OLD, 2), hello(3, OLD, 2))
+    driven.take(2, Heartbeat(OLD, 2, 1, quorum_connected=True, read_only=False))
+    assert (2, SnapshotAsk(0, 0)) in driven.take(2, Slots(2, 2, True, ()))
+    driven.take(3, Heartbeat(NEW, 2, 1, quorum_connected=True, read_only=False))
+    driven.take(3, Slots(2, 2, False, (entry(2),)))
+    driven.take(3, TakeOver(NEW))
+    assert driven.replica.paxos.serving
+    driven.take(2, SnapshotChunk(SNAPSHOT, 0, 1, b"!"))
+    assert not any(isinstance(job, TransferRead) for job in driven.jobs)
 
 
 def test_a_snapshot_is_fetched_from_another_peer_when_the_first_one_hangs() -> None:
@@ -288,7 +318,7 @@ def follow_another_leader(driven: Driven) -> None:
     driven.take(3, Slots(2, LAST, False, tuple(map(entry, range(2, LAST + 1)))))
 
 
-def test_what_is_learned_while_a_snapshot_is_loaded_is_applied_after_it() -> None:
+def test_slots_learned_while_a_snapshot_loads_are_applied_after_it() -> None:
     """If these slots were dropped, the next one would leave a gap, and the replica would stop."""
     driven = fetching()
     replica = driven.replica
@@ -302,7 +332,7 @@ def test_what_is_learned_while_a_snapshot_is_loaded_is_applied_after_it() -> Non
     assert replica.tree.slot == LAST
 
 
-def test_a_snapshot_that_the_log_has_overtaken_is_offered_to_peers_all_the_same() -> None:
+def test_a_snapshot_that_the_log_has_overtaken_is_still_offered_to_peers() -> None:
     """The disk has it, and may have deleted the log behind it, so a peer must be able to fetch it."""
     driven = fetching()
     follow_another_leader(driven)

@@ -209,6 +209,7 @@ def test_without_a_majority_nothing_hangs_and_nothing_is_half_done(cell, root, s
         assert http(cell.http_ports[alone], "/healthz")[0] == 200
         assert four_letter_word(cell.ports[alone], b"isro") == "null"
         assert "not currently serving" in four_letter_word(cell.ports[alone], b"srvr")
+        assert "not currently serving" in four_letter_word(cell.ports[alone], b"conf")
         began = time.monotonic()
         with pytest.raises((OutcomeUnknown, NotApplied)), BlockingCell(host(cell, alone), timeout=1.0) as late:
             late.create(f"{root}/late")

@@ -2,11 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+
+import pytest
 
 from _cells import wait_for
 from synod.base import Ballot, Configuration, Entry, Member
-from synod.replica import DiskWrite, SnapshotInstall, SnapshotWrite, TransferWrite
+from synod.replica import DiskWrite, SnapshotInstall, SnapshotWrite, TransferRead, TransferWrite
 from synod.server._disk import Disk
 from synod.storage import Identity, MemoryFileSystem, Store, StoreOptions, format_directory
 
@@ -17,13 +19,24 @@ class Events:
     def __init__(self) -> None:
         self.persisted_ids: list[int] = []
         self.steps = 0
+        self.syncs = 0
         self.saved: list[int] = []
         self.rooms: list[bool] = []
         self.failures: list[str] = []
         self.refused: list[tuple[int, int, bool]] = []
+        self.chunks: Iterator[bytes] = iter(())
 
     def persisted(self, write_id: int, seconds: float, writes: int) -> None:
         self.persisted_ids.append(write_id)
+
+    def disk_worked(self) -> None:
+        self.syncs += 1
+
+    def transfer_read(self, slot: int, chunks: Iterator[bytes]) -> None:
+        self.chunks = chunks
+
+    def snapshot_installed(self, slot: int) -> None:
+        pass
 
     def snapshot_written(self) -> None:
         self.steps += 1
@@ -106,7 +119,7 @@ def test_the_log_is_written_between_the_steps_of_a_snapshots_commit() -> None:
 
     def call(report: Callable[..., None], *arguments: object) -> None:
         report(*arguments)
-        if report.__name__ == "_returned":
+        if report.__name__ in ("_returned", "_worked"):
             return
         order.append(report.__name__.strip("_"))
         if len(order) < 3:  # submitted during the commit
@@ -219,6 +232,98 @@ def test_a_peers_snapshot_without_room_is_deleted_before_the_log_needs_room() ->
     assert events.refused == [(9, 90_000, True)]
     assert events.persisted_ids == [5]
     assert events.rooms == []
+
+
+def test_each_sync_is_reported_before_the_next_one_begins() -> None:
+    """A cell writes while each sync is quick enough, however many syncs a job takes."""
+    fs = MemoryFileSystem()
+    store = opened(fs)
+    file = peers_snapshot(9, 5_000)
+    events = Events()
+    heard: list[int] = []  # the number of reports before each sync
+
+    def note(operation: str, path: str) -> None:
+        if operation == "sync":
+            heard.append(events.syncs + len(events.persisted_ids))
+
+    fs.fail = note
+    thread = Disk(store, events, lambda report, *arguments: report(*arguments))
+    thread.submit(SnapshotWrite(3, bytes(1 << 20), first=True, last=True))
+    for slot in (4, 5, 6):  # they need two new segments
+        thread.submit(DiskWrite(slot, Ballot(2, 1), 3, (Entry(slot, Ballot(2, 1), b"x" * 40_000),), b""))
+    thread.submit(TransferWrite(9, 0, file))
+    thread.submit(TransferRead(9))
+    thread.submit(SnapshotInstall(9, Ballot(2, 1)))
+    thread.start()
+    thread.stop()
+    assert (events.failures, store.snapshot_slot) == ([], 9)
+    assert len(heard) > 15
+    assert heard == sorted(set(heard))
+
+
+def test_an_ordinary_write_is_reported_only_once() -> None:
+    """A second call from the thread to the event loop would delay every write."""
+    events = Events()
+    thread = Disk(opened(MemoryFileSystem()), events, lambda report, *arguments: report(*arguments))
+    thread.submit(DiskWrite(7, Ballot(2, 1), 3, (), b""))
+    thread.start()
+    thread.stop()
+    assert (events.persisted_ids, events.syncs) == ([7], 0)
+
+
+def test_a_write_without_room_takes_that_of_a_part_of_a_peers_snapshot() -> None:
+    """The job that gives the download up would wait behind the write forever, and the replica would abstain."""
+    fs = MemoryFileSystem()
+    store = opened(fs)
+    fs.bytes_max = fs.used_bytes() + 140_000
+    events = Events()
+    thread = Disk(store, events, lambda report, *arguments: report(*arguments))
+    thread.submit(TransferWrite(9, 0, peers_snapshot(9, 200_000)[:130_000]))
+    for slot in (4, 5, 6):
+        thread.submit(DiskWrite(slot, Ballot(2, 1), 3, (Entry(slot, Ballot(2, 1), b"x" * 40_000),), b""))
+    thread.start()
+    thread.stop()
+    assert events.failures == []
+    assert events.persisted_ids == [6]
+    assert events.refused == [(9, 130_000, True)]
+
+
+@pytest.mark.parametrize("then", [SnapshotInstall(9, Ballot(2, 1)), TransferWrite(9, 0, b"")])
+def test_a_write_without_room_takes_that_of_a_peers_snapshot_that_is_loaded(
+    then: SnapshotInstall | TransferWrite,
+) -> None:
+    """The job that installs or deletes the snapshot would wait behind the write forever, and the replica would abstain."""
+    fs = MemoryFileSystem()
+    store = opened(fs)
+    fs.bytes_max = fs.used_bytes() + 140_000
+    file = peers_snapshot(9, 130_000)
+    events = Events()
+    thread = Disk(store, events, lambda report, *arguments: report(*arguments))
+    thread.submit(TransferWrite(9, 0, file))
+    thread.submit(TransferRead(9))
+    for slot in (10, 11, 12):
+        thread.submit(DiskWrite(slot, Ballot(2, 1), 3, (Entry(slot, Ballot(2, 1), b"x" * 40_000),), b""))
+    thread.submit(then)
+    thread.start()
+    thread.stop()
+    assert events.failures == []
+    assert events.persisted_ids == [12]
+    assert events.refused[0] == (9, len(file), True)
+    assert store.snapshot_slot == 0
+    assert b"".join(events.chunks) == bytes(130_000), "the event loop reads on until it hears of the refusal"
+
+
+def test_a_snapshot_that_is_abandoned_for_a_peers_is_deleted() -> None:
+    """It would keep its room until the next one if the peer's snapshot holds no valid state, and is not installed."""
+    fs = MemoryFileSystem()
+    thread = Disk(opened(fs), Events(), lambda report, *arguments: report(*arguments))
+    thread.submit(SnapshotWrite(3, bytes(900), first=True, last=False))
+    thread.submit(TransferWrite(9, 0, peers_snapshot(9, 5_000)))
+    thread.submit(TransferRead(9))
+    thread.submit(TransferWrite(9, 0, b""))
+    thread.start()
+    thread.stop()
+    assert not fs.exists("/data/snapshot-writing.tmp")
 
 
 def test_a_damaged_snapshot_is_refused_by_its_slot() -> None:

@@ -76,6 +76,7 @@ class Loop:
     def __init__(self) -> None:
         self.calls: queue.SimpleQueue[tuple[Callable[..., object], tuple[object, ...]]] = queue.SimpleQueue()
         self.told: list[object] = []
+        self.syncs = 0
         self.failures: list[str] = []
 
     def call(self, what: Callable[..., object], *arguments: object) -> None:
@@ -92,6 +93,9 @@ class Loop:
 
     def persisted(self, write_id: int, seconds: float, writes: int) -> None:
         self.told.append(write_id)
+
+    def disk_worked(self) -> None:
+        self.syncs += 1
 
     def log_read(self, request: LogRead, entries: list[Entry]) -> None:
         self.told.append(("read", [entry.slot for entry in entries]))
@@ -273,8 +277,9 @@ def test_a_disk_that_hangs_does_not_block_stopping(disk, loop, ring):
     disk.submit(write(2))
     disk.submit(write(3))
     disk.stop()
+    while not loop.calls.empty():
+        loop.turn()
     assert loop.told == []
-    assert loop.calls.empty()
 
 
 @pytest.mark.requires("pure")
@@ -356,3 +361,16 @@ class Watched(Store):
 
     def snapshot_write(self, chunk):
         return self._enter("snapshot_write", lambda: super(Watched, self).snapshot_write(chunk))
+
+
+def test_a_sync_beside_a_write_of_the_ring_does_not_hide_that_it_hangs(disk: Disk, loop: Loop, ring: HandRing) -> None:
+    """A leader whose disk hangs steps down within an election timeout of its write, which did not wait for the thread."""
+    disk.submit(write(2))
+    loop.until(lambda: bool(ring.started))
+    before = loop.syncs
+    disk._synced()  # as a step of preparing the next segment does
+    while not loop.calls.empty():
+        loop.turn()
+    assert loop.syncs == before
+    ring.finish()
+    disk.written()

@@ -7,7 +7,7 @@ import struct
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import cast
+from typing import ClassVar, cast
 
 import pytest
 from bench.peers import format_replica
@@ -82,6 +82,7 @@ async def test_a_refusal_of_a_late_hello_is_ignored(*, learned: bool) -> None:
 
     class Host:
         replica = Replica()
+        greeted_on: ClassVar = {}
         forgotten = staticmethod(lambda peer, reason: judged.append((peer, reason)))
         peer_refused = staticmethod(lambda connection, reason: None)
 

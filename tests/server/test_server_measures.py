@@ -336,6 +336,20 @@ def test_a_follower_that_hangs_is_reported_as_silent(cell) -> None:
 
 
 @pytest.mark.slow
+def test_the_time_as_leader_is_no_gap_between_heartbeats(cell) -> None:
+    """Else each hand-over would raise the alert for late heartbeats."""
+    leader = cell.wait_settled()
+    first = scrape(cell, leader)
+    led_since = cell.status(leader)["uptime_ms"]
+    wait_for(lambda: cell.status(leader)["uptime_ms"] > led_since + 5_000, "a long time as leader")
+    assert synod("transfer-leader", cell=cell.hosts).returncode == 0
+    count, short = "synod_heartbeat_gap_seconds_count", "synod_heartbeat_gap_seconds_bucket{5.0}"
+    wait_for(lambda: scrape(cell, leader)[count] > first[count], "a heartbeat of the next leader")
+    last = scrape(cell, leader)
+    assert last[count] - last[short] == first[count] - first[short]
+
+
+@pytest.mark.slow
 def test_reasons_stalls_and_gaps_are_counted(cell) -> None:
     """Elections after a kill, a pause and a transfer are counted by their reason, and a paused process counts a stall."""
     counted = itertools.chain.from_iterable

@@ -171,6 +171,7 @@ def test_the_config_of_a_joining_replica_names_first_and_present_members(backup:
     template.write_text(
         f'id = 1\ncell_id = "{first.cell_id}"\ndata_dir = "data"\nreads = "sequential"\n'
         '[listen]\nclient = "127.0.0.1:1"\npeer = "127.0.0.1:7001"\n[session]\ntimeout_ms_min = 1_500\n'
+        "[limits]\nconnections = 77\n"
         '[[peers]]\nid = 1\naddress = "127.0.0.1:7001"\n'
     )
     member = now.member(4)
@@ -185,6 +186,7 @@ def test_the_config_of_a_joining_replica_names_first_and_present_members(backup:
     assert config.configuration == first
     assert (config.id, config.incarnation, str(config.peer)) == (4, 1, "127.0.0.1:7004")
     assert (config.reads, config.timeout_ms_min) == ("sequential", 1_500)
+    assert config.limits.connections == 77
     assert {m.id: m.address for m in config.known_members} == {
         1: "127.0.0.1:7001",
         2: "127.0.0.1:7102",

@@ -28,6 +28,7 @@ class Plain:
     def __init__(self, address: str = "127.0.0.1:1") -> None:
         self.names = Names()
         self.unreached = Unreached()
+        self.greeted_on: dict[int, _peers.PeerConnection] = {}
         self._address = address
 
     def addresses(self) -> dict[int, str]:
@@ -143,6 +144,7 @@ class Replica:
 
 class Host:
     replica = inputs = Replica
+    greeted_on = {}
     peer_met = staticmethod(lambda connection: print("met", flush=True))
     peer_lost = staticmethod(lambda connection: print("lost", flush=True))
 
@@ -234,7 +236,7 @@ async def test_a_disk_is_not_judged_by_a_hello_that_may_arrive_late(
             judged.append((data, main))
             return self
 
-    class Host:
+    class Host(Plain):
         replica = inputs = Replica()
 
         def peer_met(self, connection: _peers.PeerConnection) -> None:

@@ -303,6 +303,25 @@ async def test_a_start_waits_for_certificates_that_are_being_copied(tmp_path, mo
         await _renewal.first_certificate(config)
 
 
+async def test_a_start_that_stood_still_reads_the_files_again(tmp_path, monkeypatch) -> None:
+    """They were half copied when it read them, and have long been whole when it judges."""
+    config = load_config(written(tmp_path))
+    whole = config.tls.cert.read_text()
+    config.tls.cert.write_text(whole[:300])
+    real, copied_at = _renewal.Security, [time.time() + 1]
+
+    def reads_and_stands_still(config):
+        try:
+            return real(config)
+        finally:
+            config.tls.cert.write_text(whole)
+            copied_at[0] -= 60
+
+    monkeypatch.setattr(_renewal, "Security", reads_and_stands_still)
+    monkeypatch.setattr(_renewal, "_changed_at", lambda _path: copied_at[0])
+    assert (await _renewal.first_certificate(config)).identity.names
+
+
 async def test_a_start_with_a_slow_clock_fails_with_a_reason(tmp_path, monkeypatch) -> None:
     """Files with a time in the future are not being copied, so the start does not wait for them."""
     config = load_config(written(tmp_path))

@@ -20,6 +20,7 @@ from _certificates import authority
 from _tls import TlsCell, client_context, user_files
 from synod.base import LoginRequired, NotApplied, OutcomeUnknown
 from synod.client import BlockingCell, connect
+from synod.torment import why_no_namespaces
 
 pytestmark = pytest.mark.slow
 
@@ -102,6 +103,7 @@ def test_a_client_without_a_login_gets_no_data(cell, user) -> None:
     assert ("x509", "CN=app,O=prod") in asyncio.run(known())
 
 
+@pytest.mark.skipif(why_no_namespaces() is None, reason="tests/deploy/test_deploy_tls.py runs zkCli on four machines")
 @pytest.mark.requires("zookeeper")
 def test_the_java_client_connects(cell, user, tmp_path) -> None:
     """The commands of the guide for `zkCli` work as they stand, with the files of `synod certs user`."""
@@ -212,21 +214,25 @@ def test_a_cell_changes_to_tls_and_back_without_stopping(tmp_path, user) -> None
                 cell.wait_settled()
                 writer.goes_on()
 
+        def reload_all(*lines: str, accepted: str) -> None:
+            for number in range(3):
+                cell.use_tls(number + 1, *lines)
+                cell.processes.running[number].send_signal(signal.SIGHUP)
+                wait_for(
+                    lambda n=number: f"in plain text from now on: {accepted}" in cell.whole_output(n),
+                    "a config read anew",
+                )
+
         cell.wait_settled()
         with Writer(cell.hosts, None) as writer:
             restart_all('accept_plain = ["peers", "clients"]\n', tls=True)
             assert plain(cell, "peers") == [0, 0, 0]
             assert sum(plain(cell, "clients")) == 1
         with Writer(cell.hosts, client_context(user)) as writer:
-            for number in range(3):
-                cell.use_tls(number + 1)
-                cell.processes.running[number].send_signal(signal.SIGHUP)
-                wait_for(
-                    lambda n=number: "in plain text from now on: nothing" in cell.whole_output(n), "a config read anew"
-                )
+            reload_all(accepted="nothing")
             assert synod("ls", "/", "--cell", cell.hosts, "--timeout", "1").returncode == 3
             writer.goes_on()
-            restart_all('accept_plain = ["peers", "clients"]\n', tls=True)
+            reload_all('accept_plain = ["peers", "clients"]\n', accepted="peers and clients")
         with Writer(cell.hosts, None) as writer:
             restart_all(tls=False)
             assert plain(cell, "peers") == []

@@ -61,14 +61,15 @@ def main() -> None:
     # There is no such package but for the finder of a moment ago, which a checker of types does not run.
     import pure.replica._peer_history as peer_history  # type: ignore[import-not-found]
     import pure.replica._peers as peers  # type: ignore[import-not-found]
+    import pure.replica._replica as replica  # type: ignore[import-not-found]
     from pure.replica import Replica as PureReplica  # type: ignore[import-not-found]
     from pure.sim._machine import Machine as PureMachine  # type: ignore[import-not-found]
 
-    from synod.replica import Departed, Overtaken, RolledBackDisk
+    from synod.replica import CallAgain, Departed, Overtaken, RolledBackDisk
 
     assert hasattr(PureReplica.step, "__code__"), "this one is compiled too"
-    for error in (Departed, RolledBackDisk, Overtaken):  # the errors between machines that are not of `base`
-        for module in (peer_history, peers):
+    for error in (CallAgain, Departed, RolledBackDisk, Overtaken):  # the errors between machines that are not of `base`
+        for module in (peer_history, peers, replica):
             setattr(module, error.__name__, error)
     made = {"compiled": 0, "pure": 0}
 

@@ -167,7 +167,7 @@ def test_a_session_that_only_pings_outlives_any_number_of_leaders(way: Way, reig
     assert churn.world.counts.get("session lost", 0) == 0
 
 
-def test_who_reaches_a_new_leader_within_an_election_timeout_keeps_its_session() -> None:
+def test_a_client_that_reaches_a_new_leader_within_an_election_timeout_keeps_its_session() -> None:
     """By the log, the session has been silent for too long. The new leader must listen for an election timeout first."""
     churn = Churn(6_000, 2 * ELECTION, hand_over)
     world = churn.world

@@ -170,6 +170,20 @@ def test_a_restart_during_a_cut_keeps_the_state_and_its_age(seed: int) -> None:
     assert ledger.latest_age < 3
 
 
+def test_a_restart_with_a_clock_that_is_behind_makes_no_state_young() -> None:
+    """The clock passes the last known moment during the cut. Reads that demand a young state are still refused."""
+    world, ledger = begun(0)
+    cut(world, told=True)
+    world.run(world.now + 4 * SECOND)
+    site(world).kill(power_cut=False)
+    site(world).wall_offset_ms -= 15_000
+    site(world).start()
+    world.run(world.now + 4 * SECOND)
+    refused = ledger.refused
+    assert reads_in(world, ledger, 6) == 0, "no read has a known age"
+    assert ledger.refused > refused + 30
+
+
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_site_that_was_away_for_hours_catches_up_while_it_is_read(seed: int) -> None:
     """What it misses is only in a snapshot. Its clients read the old state until that is loaded."""
@@ -289,3 +303,23 @@ def test_no_client_feels_connected_when_its_lock_has_passed_on(seed: int, one_wa
             world.network.cut[peer, lonely] = None
     world.run(world.now + 10 * SECOND)
     assert taken.passed
+
+
+def test_a_site_that_hears_its_leader_and_is_not_heard_reads_on() -> None:
+    """A read that demands a young state is refused, and does not hold up the reads behind it."""
+    world, ledger = begun(0)
+    replica = site(world).replica
+    assert replica is not None
+    for _ in range(10):
+        for other in (1, 2, 3):
+            world.network.cut[SITE, other] = None
+        world.run(world.now + SECOND)
+        if replica.can_read:
+            break
+        mend(world)  # a message was in flight, so the cut has closed the connection to the leader
+        world.run(world.now + 3 * SECOND)
+    world.run(world.now + 6 * SECOND)
+    refused = ledger.refused
+    assert reads_in(world, ledger, 3) > 6
+    assert replica.can_read, "the site still hears its leader"
+    assert ledger.refused > refused

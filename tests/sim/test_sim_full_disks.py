@@ -128,7 +128,7 @@ def test_a_leader_without_room_stays_when_the_others_are_no_quorum() -> None:
         assert read_only(world) == [not room] * 3
 
 
-def test_with_a_majority_full_whoever_was_not_heard_for_a_while_is_answered_again() -> None:
+def test_with_a_majority_full_a_client_is_answered_again_after_a_silence() -> None:
     """While nothing can be written, no silence is logged, since its end could not be logged."""
     world = World(11, CALM)
     world.begin()

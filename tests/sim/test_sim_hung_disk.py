@@ -39,8 +39,8 @@ def test_a_leader_whose_disk_hangs_is_replaced_and_follows_when_it_goes_on() -> 
     world.judge()
 
 
-def test_whoever_hears_a_quorum_learns_from_those_whose_disks_work() -> None:
-    """The replica whose disk hangs answers first each time, and never with the missing slots."""
+def test_a_replica_that_hears_a_quorum_learns_from_peers_whose_disks_work() -> None:
+    """It becomes the leader, although one of its peers never sends the missing slots."""
     world = World(3, replace(Plan.calm(replicas=5, clients=3), small=True))  # little is kept in memory
     machines, network = world.machines, world.network
     world.begin()

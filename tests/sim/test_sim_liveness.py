@@ -67,7 +67,7 @@ def of_five(world: World) -> tuple[int, int, int, int, int]:
 
 
 @pytest.mark.parametrize("told", [True, pytest.param(False, marks=pytest.mark.thorough)])
-def test_a_leader_that_lost_its_quorum_gives_way_to_whoever_has_one(told: bool) -> None:
+def test_a_leader_that_lost_its_quorum_gives_way_to_a_replica_that_has_one(told: bool) -> None:
     """Quorum loss: all but one hear only that one, the old leader too: it alone can lead, and it does.
 
     Ref: Ng, Haridi & Carbone 2023 s2 (quorum-loss scenario).
@@ -87,7 +87,7 @@ def test_a_leader_that_lost_its_quorum_gives_way_to_whoever_has_one(told: bool) 
 
 
 @pytest.mark.parametrize("told", [False, pytest.param(True, marks=pytest.mark.thorough)])
-def test_who_was_behind_is_elected_when_only_it_hears_a_quorum(told: bool) -> None:
+def test_a_lagging_replica_is_elected_when_only_it_hears_a_quorum(told: bool) -> None:
     """Constrained election: the leader is gone, and the only one that hears a quorum has missed the last slots."""
     world = begun()
     leader, hub, *rest = of_five(world)
@@ -162,7 +162,7 @@ def away_from(world: World, machine: Machine) -> None:
     assert all(client.conn and client.machine != machine.id for client in world.clients.values())
 
 
-def test_a_leader_whose_disk_hangs_hands_over_and_expires_nobody_when_it_comes_back() -> None:
+def test_a_leader_whose_disk_hangs_hands_over_and_expires_no_session_afterwards() -> None:
     """Its heartbeats stop when its oldest write is older than the election timeout (etcd #15247)."""
     world = begun()
     leader = leader_of(world)
@@ -179,7 +179,7 @@ def test_a_leader_whose_disk_hangs_hands_over_and_expires_nobody_when_it_comes_b
 
 
 @pytest.mark.parametrize("clock", ["runs on", pytest.param("stands still", marks=pytest.mark.thorough)])
-def test_a_leader_that_was_paused_expires_nobody(clock: str) -> None:
+def test_a_leader_that_was_paused_expires_no_session(clock: str) -> None:
     """It wakes with deadlines that are long over; its expiries are void, and it moves every deadline by the gap."""
     world = begun()
     leader = leader_of(world)
@@ -200,7 +200,7 @@ def test_a_leader_that_was_paused_expires_nobody(clock: str) -> None:
 
 
 @pytest.mark.parametrize("seed", range(3))
-def test_a_cell_of_one_that_was_paused_expires_nobody(seed: int) -> None:
+def test_a_cell_of_one_that_was_paused_expires_no_session(seed: int) -> None:
     """It wakes as the leader, and reads what its clients have sent before it judges whether a session was silent."""
     world = begun(Plan.calm(replicas=1, clients=12), seed)
     machine = world.machines[1]

@@ -106,7 +106,7 @@ def knock(zxid: int, outcome: AccessOutcome, aversion: int = -1, *, client: int 
         ([CLOSED, knock(9, "no auth")], "and was refused at zxid 9"),  # by a list that came later
         ([CLOSED, knock(11, "done", 1, client=1)], ""),
         ([CLOSED, knock(11, "no auth", client=1)], "and was refused at zxid 11"),  # it is its own
-        ([CLOSED, knock(11, "done", 1, client=1, known=False)], "nobody to the cell, asked to read and got it"),
+        ([CLOSED, knock(11, "done", 1, client=1, known=False)], "not logged in, asked to read and got it"),
         ([CLOSED, knock(11, "no auth", client=1, known=False)], ""),  # it has not said who it is
         ([MAYBE_CLOSED, knock(15, "no auth"), knock(16, "done", 0)], "and was refused at zxid 15"),
         ([MAYBE_CLOSED, knock(15, "no auth")], ""),
@@ -128,7 +128,7 @@ def knock(zxid: int, outcome: AccessOutcome, aversion: int = -1, *, client: int 
         ([OPENED, knock(15, "done", 2)], "the list has version 2 at zxid 15"),  # before it was set
     ],
 )
-def test_the_judge_of_lists_knows_who_may_enter(history: list[Access], wrong: str) -> None:
+def test_the_judge_checks_each_answer_against_the_access_list_in_force(history: list[Access], wrong: str) -> None:
     """The list in force where an answer stands decides, and no other."""
     found = admitted(history)
     assert wrong in (found or "")

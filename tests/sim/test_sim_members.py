@@ -118,7 +118,7 @@ def test_a_copy_from_when_the_cell_had_one_voter_does_not_lead_beside_the_others
     end(world)
 
 
-def test_who_takes_part_is_not_replaced_until_it_is_stopped() -> None:
+def test_an_active_replica_is_not_replaced_until_it_is_stopped() -> None:
     """Two replicas that are there, replaced one after the other, would leave one voter and one disk."""
     world = busy()
     leader = leader_of(world)
@@ -132,7 +132,7 @@ def test_who_takes_part_is_not_replaced_until_it_is_stopped() -> None:
     assert other.id not in world.members.voters
 
 
-def test_a_leader_hands_over_to_nobody_who_hangs(monkeypatch) -> None:
+def test_a_leader_does_not_hand_over_to_a_replica_that_hangs(monkeypatch) -> None:
     """It would stand for election when it wakes, and depose the leader of that time."""
     world = busy()
     leader = leader_of(world)
@@ -157,7 +157,7 @@ def test_a_leader_hands_over_to_nobody_who_hangs(monkeypatch) -> None:
     assert set(told) == {other.id}
 
 
-def test_a_first_member_that_comes_after_a_change_is_to_be_readmitted() -> None:
+def test_a_first_member_that_starts_after_a_change_must_be_readmitted() -> None:
     """Its empty disk may have voted for members that it does not know."""
     world = World(7, CALM)
     late = world.machines[3]
@@ -183,7 +183,7 @@ def test_a_first_member_that_comes_after_a_change_is_to_be_readmitted() -> None:
     assert late.replica.paxos.votes
 
 
-def test_a_promoted_replica_that_is_wiped_votes_no_more_whoever_remembers_it() -> None:
+def test_a_promoted_replica_that_is_wiped_votes_no_more_whichever_peer_remembers_it() -> None:
     """Its disk is not the one that was promoted. Every replica can see that, even one that has never met it."""
     world = busy()
     machine = join(world, 4)
@@ -318,13 +318,13 @@ def test_two_changes_at_once_are_one_after_the_other() -> None:
     one = world.members.added(4, "127.0.0.1:7004")
     two = world.members.added(5, "127.0.0.1:7005")
     ask(world, one)
-    with pytest.raises(ConfigError, match=r"under way|changed meanwhile"):
+    with pytest.raises(ConfigError, match=r"under way|changed since this request"):
         ask(world, two)
     world.run(world.now + 2 * SECOND)
     assert world.members == one
     leader = leader_of(world)
     assert leader.replica is not None
-    with pytest.raises(ConfigError, match="changed meanwhile"):
+    with pytest.raises(ConfigError, match="changed since this request"):
         leader.replica.change_members(Change(two, world.first.digest(), bytes(16)), leader.now())
 
 
@@ -343,7 +343,7 @@ def test_an_operator_hears_of_a_change_whose_leader_hands_over(wait_us: int) -> 
     assert leader.replica.change_status(change) == ("applied" if is_made else "rejected")
 
 
-def test_whoever_asked_learns_what_became_of_it() -> None:
+def test_the_caller_learns_the_outcome_of_its_member_change() -> None:
     """It was made, or it never will be, because another value took its slot."""
     world = busy()
     leader = leader_of(world)
@@ -430,7 +430,7 @@ def test_a_lock_outlives_the_member_that_served_its_holder() -> None:
     end(world)
 
 
-def test_an_observer_sees_everything_and_is_no_quorum_with_anybody() -> None:
+def test_an_observer_sees_everything_and_counts_in_no_quorum() -> None:
     """It follows, and the cell stands still without a quorum of voters."""
     world = busy()
     make(world, world.members.added(4, "127.0.0.1:7004", "observer"))
@@ -485,7 +485,7 @@ def test_a_member_moves_while_it_is_down_and_while_it_leads() -> None:
     end(world)
 
 
-def test_a_cell_that_may_have_an_older_member_moves_nobody(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_cell_that_may_have_an_older_member_refuses_a_move(monkeypatch: pytest.MonkeyPatch) -> None:
     """The older version could not read the change, and would stop."""
     monkeypatch.setattr("synod.sim._machine.FEATURE_LEVEL", 1)
     world = busy()

@@ -134,7 +134,7 @@ def test_a_watch_ends_at_the_last_value() -> None:
     check(scenario, seeds=range(4), plan=replace(CALM, crashes=True, client_cuts=True, resets=True))
 
 
-def test_a_killed_process_does_nothing_more_and_begins_anew() -> None:
+def test_a_killed_process_runs_no_cleanup_and_starts_over() -> None:
     """As after SIGKILL: no `finally` runs; its connection closes, its session stays until it times out."""
 
     def scenario(world: Simulation) -> None:
@@ -208,7 +208,7 @@ def test_a_paused_process_stands_still_while_time_goes_on() -> None:
         ("threads", "NotImplementedError"),
     ],
 )
-def test_what_goes_wrong_in_a_process_is_found(main: str, sentence: str) -> None:
+def test_a_failure_in_a_process_is_reported(main: str, sentence: str) -> None:
     """An exception, a process that never ends, a violation of the user's own, a thread."""
 
     def scenario(world: Simulation) -> None:

@@ -9,6 +9,7 @@ from test_sim_members import CALM, ask, busy, join, leader_of, make
 
 from _cases import in_one_test
 from synod.base import SECOND, Change, ConfigError, Configuration, Member
+from synod.replica._member_change import CHANGES_REMEMBERED
 from synod.replica._reconfig import wanted
 from synod.sim import World
 from synod.sim._clients import Client  # a test of the simulator may open its clients
@@ -17,10 +18,12 @@ from synod.wire import (
     ERR_BAD_ARGUMENTS,
     ERR_BAD_VERSION,
     ERR_NO_AUTH,
+    ERR_NO_NODE,
     ERR_OPERATION_TIMEOUT,
     OP_AUTH,
     XID_AUTH,
     AuthRequest,
+    Delete,
     GetData,
     Reader,
     Reconfig,
@@ -30,9 +33,9 @@ from synod.wire import (
 )
 
 
-def new_cell() -> World:
+def new_cell(replicas: int = 3) -> World:
     """A cell whose replicas all know the message by which a follower has the leader change the members."""
-    world = World(5, replace(CALM, session_timeout_ms=30_000))
+    world = World(5, replace(CALM, replicas=replicas, session_timeout_ms=30_000))
     for machine in world.machines.values():
         machine.level = LEVEL_NEW
     world.begin()
@@ -88,11 +91,12 @@ def test_a_client_removes_and_adds_members(at_the_leader: bool) -> None:
     assert world.members.member(9) == Member(9, "127.0.0.1:7009", 1, "observer")
 
 
-def test_a_learner_that_has_caught_up_is_promoted() -> None:
+@pytest.mark.parametrize("asked", ["leader", "learner"])
+def test_a_learner_that_has_caught_up_is_promoted(asked: str) -> None:
     """Its disk is the one that is connected."""
     world = busy()
     learner = join(world, 4)
-    operator = Operator(world, leader_of(world).id)
+    operator = Operator(world, leader_of(world).id if asked == "leader" else learner.id)
     assert operator.ask(Reconfig(joining="4=127.0.0.1:7004:8004:participant"))[0] == 0
     assert world.members.member(4) == Member(4, "127.0.0.1:7004", 1, "voter", learner.disk)
 
@@ -114,7 +118,7 @@ def test_only_an_operator_may_and_requests_stay_in_order() -> None:
     assert operator.told[0] == operator.told[1]
 
 
-def test_what_is_not_possible_is_answered_too() -> None:
+def test_an_impossible_reconfig_is_answered_too() -> None:
     """The leader is not removed. A change that would stop the cell is refused, and a follower only sees it time out."""
     world = new_cell()
     leader = leader_of(world)
@@ -131,6 +135,19 @@ def test_what_is_not_possible_is_answered_too() -> None:
 
 
 OBSERVER = Reconfig(joining="server.9=127.0.0.1:7009:8009:observer")
+
+
+def test_a_write_behind_a_reconfig_waits_for_its_answer() -> None:
+    """Threads share a connection. Their writes before and behind the request must not make it fail."""
+    world = new_cell()
+    operator = Operator(world, next(id_ for id_ in world.members.voters if id_ != leader_of(world).id))
+    world.run(world.now + SECOND)  # until it has logged in
+    operator.send(Delete("/missing", -1))
+    operator.send(OBSERVER)
+    operator.send(Delete("/missing", -1))
+    world.run(world.now + SECOND)
+    assert [err for err, _ in operator.told] == [ERR_NO_NODE, 0, ERR_NO_NODE]
+    assert world.members.member(9) is not None
 
 
 def test_a_change_that_is_still_open_is_not_reported_as_refused() -> None:
@@ -153,7 +170,7 @@ def test_the_second_of_two_equal_changes_is_refused() -> None:
     late = Change(after, world.members.digest(), bytes(16))
     make(world, after)
     leader = leader_of(world)
-    with pytest.raises(ConfigError, match="have changed meanwhile"):
+    with pytest.raises(ConfigError, match="have changed since this request"):
         leader.replica.change_members(late, leader.now())
 
 
@@ -176,6 +193,63 @@ def test_a_change_is_reported_as_made_though_another_one_has_followed_it() -> No
     assert [err for err, _ in operator.told] == [0]
 
 
+@pytest.mark.parametrize("at_the_leader", [True, False])
+def test_a_reconfig_is_done_only_when_a_quorum_knows_it(at_the_leader: bool) -> None:
+    """A dead voter of six is removed, and only the leader and the client's replica learn that the change was chosen.
+
+    If these two failed now, the other three would count six voters and stand still, although they are a quorum of five.
+    """
+    world = new_cell(replicas=6)
+    leader = leader_of(world)
+    dead, follower, *others = (m for m in world.machines.values() if m is not leader)
+    operator = Operator(world, leader.id if at_the_leader else follower.id)
+    dead.kill(power_cut=False)
+    world.run(world.now + SECOND)
+    operator.send(Reconfig(leaving=str(dead.id)))
+    while dead.id in leader.replica.paxos.voters:
+        world.run(world.now + 10)
+    for other in others:
+        world.network.cut[leader.id, other.id] = world.network.cut[follower.id, other.id] = None
+    world.run(world.now + SECOND // 2)
+    assert all(dead.id in other.replica.paxos.voters for other in others)
+    assert not operator.told
+    world.network.heal()
+    world.run(world.now + 2 * SECOND)
+    assert [err for err, _ in operator.told] == [0]
+
+
+def test_a_reconfig_that_waits_for_a_quorum_outlasts_many_other_changes() -> None:
+    """The client's replica hears only the leader, so it applies each change and cannot learn that a quorum knows it."""
+    world = new_cell(replicas=5)
+    leader = leader_of(world)
+    follower, *others = (m for m in world.machines.values() if m is not leader)
+    operator = Operator(world, follower.id)
+    world.run(world.now + SECOND)  # until it has logged in
+    for other in others:
+        world.network.cut[follower.id, other.id] = None
+    operator.send(OBSERVER)
+    world.run(world.now + SECOND // 10)
+    for number in range(CHANGES_REMEMBERED):
+        ask(world, world.members.moved(9, f"127.0.0.1:{7100 + number}"), moves=True)
+        world.run(world.now + SECOND // 10)
+    world.network.heal()
+    world.run(world.now + 2 * SECOND)
+    assert [err for err, _ in operator.told] == [0]
+
+
+def test_a_client_that_removes_its_own_replica_is_disconnected() -> None:
+    """The change is made, and the client is not told that it was refused."""
+    world = new_cell()
+    gone = next(id_ for id_ in world.members.voters if id_ != leader_of(world).id)
+    operator = Operator(world, gone)
+    world.run(world.now + SECOND)  # until it has logged in
+    headers: list[ReplyHeader | None] = []
+    operator.client.ask(Reconfig(leaving=str(gone)), lambda header, _reader: headers.append(header))
+    world.run(world.now + SECOND)
+    assert world.members.member(gone) is None
+    assert headers == [None]
+
+
 CELL = Configuration("c" * 32, tuple(Member(i, f"127.0.0.1:{i}") for i in (1, 2, 3))).added(4, "127.0.0.1:4")
 
 
@@ -187,6 +261,7 @@ CELL = Configuration("c" * 32, tuple(Member(i, f"127.0.0.1:{i}") for i in (1, 2,
         (Reconfig(joining="5=a:1:2:observer", leaving="1"), "one at a time"),
         (Reconfig(new_members="server.1=a:1:2"), "one at a time"),
         (Reconfig(leaving="x"), "no id"),
+        (Reconfig(leaving="9" * 5_000), "no id"),
         (Reconfig(leaving="9"), "there is no replica 9"),
         (Reconfig(joining="5=[::1]:1:2"), r"synod member add 5 \[::1\]:1`"),
         (Reconfig(joining="5=a:1:2:participant;2181"), "synod member add 5 a:1`"),
@@ -200,7 +275,7 @@ CELL = Configuration("c" * 32, tuple(Member(i, f"127.0.0.1:{i}") for i in (1, 2,
         (Reconfig(joining="5=db5.example.com:1:2:observer"), "another machine"),
     ],
 )
-def test_what_is_no_single_step_names_the_right_command(request_: Reconfig, why: str) -> None:
+def test_a_reconfig_of_several_steps_names_the_right_command(request_: Reconfig, why: str) -> None:
     """The log has the reason, since ZooKeeper's protocol has only a number for it."""
     with pytest.raises(ConfigError, match=why):
         wanted(request_, CELL, lambda _: 44)

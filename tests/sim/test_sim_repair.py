@@ -72,7 +72,7 @@ def test_a_damaged_value_on_one_disk_is_fetched_and_written_again() -> None:
     assert not machine.replica.paxos.unknown, "it was written again"
 
 
-def test_lost_snapshots_on_one_disk_are_fetched_and_meanwhile_it_does_not_vote() -> None:
+def test_a_replica_that_lost_its_snapshots_does_not_vote_until_it_has_fetched_one() -> None:
     """Its file's name says how far its votes reached: it is silent until it has learned so far again."""
     world = trimmed()
     machine = next(m for m in world.machines.values() if m is not leader_of(world))

@@ -70,6 +70,27 @@ def test_a_cell_whose_disks_are_slow_keeps_its_leader_and_elects_another_one(
     world.judge()
 
 
+def test_a_write_that_waits_behind_other_syncs_is_no_sign_of_a_hung_disk() -> None:
+    """Each sync takes less than three election timeouts. A new segment, or a snapshot's commit, takes several syncs."""
+    world = World(1, CALM)
+    world.begin()
+    world.run(world.now + 3 * SECOND)
+    for machine in world.machines.values():
+        machine.sync_takes = 1_400 * MILLISECOND
+    world.run(world.now + 40 * SECOND)  # at first each disk seems to hang
+    leader = leader_of(world)
+    assert leader is not None
+    assert leader.replica is not None
+    ballot, mark = leader.replica.paxos.ballot, leader.replica.paxos.chosen_mark
+    world.run(world.now + 90 * SECOND)
+    assert leader_of(world) is leader
+    assert leader.replica.paxos.ballot == ballot
+    assert leader.replica.paxos.chosen_mark > mark + 5
+    leader.hangs_until = world.now + 30 * SECOND
+    world.run(world.now + 4 * SECOND)
+    assert leader_of(world) is not leader
+
+
 def writes_on(world: World, within: Micros) -> bool:
     """Whether, after this time, the cell has a leader that stays and has slots chosen."""
     world.run(world.now + within)
@@ -118,7 +139,7 @@ def test_a_disk_that_was_slow_for_a_large_write_hangs_as_soon_as_ever_with_a_sma
     assert leader_of(world) is not leader
 
 
-def test_what_waits_for_a_disk_that_hangs_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_backlog_of_a_hanging_disk_is_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     """Else a follower keeps all that the cell writes in memory, for as long as its disk hangs."""
     options = Plan.options
 

@@ -125,7 +125,7 @@ def test_nothing_below_an_installed_snapshot_is_reported_as_chosen() -> None:
     assert [one.slot for one in store.read(TAKEN + 1, 1 << 20)] == [10, 11, 12]
 
 
-def test_what_is_read_ends_at_what_is_chosen() -> None:
+def test_reading_ends_at_the_last_chosen_slot() -> None:
     """Reading stops at the slot that the caller knows to be chosen, else at the chosen mark of the log."""
     store = voted(memory(), own=0)
     assert [one.slot for one in store.read(1, 1 << 20)] == [1, 2, 3]

@@ -14,6 +14,7 @@ import re
 import struct
 import zlib
 from collections.abc import Callable
+from dataclasses import replace
 
 import pytest
 from storage_world import (
@@ -40,6 +41,7 @@ from storage_world import (
 
 from synod.base import Ballot, Configuration, Corruption, DataDirError, Member, NoSpace
 from synod.storage import Identity, MemoryFileSystem, Store, _store, format_directory, load_identity, verify_directory
+from synod.storage._identity import write_identity
 
 GROUPS = (
     Group(Ballot(1, 1), 0, (entry(1, size=700), entry(2)), b"a"),
@@ -403,7 +405,7 @@ def without_state() -> MemoryFileSystem:
     return fs
 
 
-def test_two_damaged_snapshots_are_named_and_what_they_held_is_to_be_learned_again() -> None:
+def test_two_damaged_snapshots_are_named_and_their_state_must_be_learned_again() -> None:
     """A snapshot has only chosen values: the replica has lost no vote, and asks its peers for the state."""
     fs = without_state()
     held = open_store(fs).recovered
@@ -539,7 +541,7 @@ def test_a_damaged_snapshot_of_a_peer_changes_nothing() -> None:
     assert list(store.snapshot_chunks()) == snapshot_of(20)
 
 
-def test_what_does_not_continue_a_transfer_is_refused() -> None:
+def test_a_piece_that_does_not_continue_the_transfer_is_refused() -> None:
     """After a missing piece, a piece of another slot or of a finished transfer, the transfer can start again."""
     source = open_store(memory())
     write_snapshot(source, 20)
@@ -615,6 +617,17 @@ def at_two_times() -> dict[str, MemoryFileSystem]:
         if slot in (9, 18):
             seen["older" if slot == 9 else "newer"] = fs.copy()
     return seen
+
+
+def test_a_snapshot_without_its_log_is_refused_in_a_directory_of_the_first_release() -> None:
+    """Its identity does not say that there was a log."""
+    fs = at_two_times()["newer"]
+    write_identity(fs, DIRECTORY, replace(load_identity(fs, DIRECTORY), has_log=False))
+    for name in fs.list_dir(DIRECTORY):
+        if name.endswith(".seg"):
+            fs.unlink(f"{DIRECTORY}/{name}")
+    with pytest.raises(Corruption, match="there is a snapshot of slot 17, and the log"):
+        open_store(fs)
 
 
 @pytest.mark.parametrize("log", TIMES)

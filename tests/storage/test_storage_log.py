@@ -74,7 +74,7 @@ def test_an_empty_directory_has_promised_nothing(place: tuple[FileSystem, str]) 
     store.close()
 
 
-def test_what_was_appended_and_synced_is_given_back(place: tuple[FileSystem, str]) -> None:
+def test_synced_records_survive_a_restart(place: tuple[FileSystem, str]) -> None:
     """The promise, entries, chosen mark and peers' record survive a restart, and the boot count rises."""
     fs, directory = place
     store = open_store(fs, directory)
@@ -137,7 +137,7 @@ def test_a_promise_never_goes_back() -> None:
     assert (again.recovered.promised, again.recovered.chosen_mark) == (Ballot(9, 2), 5)
 
 
-def test_what_was_not_synced_may_be_gone_after_a_power_cut() -> None:
+def test_unsynced_records_may_be_lost_in_a_power_cut() -> None:
     """Check the test setup: the simulated file system loses unsynced data."""
     fs = memory()
     store = open_store(fs)
@@ -258,7 +258,7 @@ def test_reading_stops_at_a_gap_and_at_the_bound_but_gives_at_least_one() -> Non
     assert store.read(7, 1 << 20, ALL) == []
 
 
-def test_what_was_not_synced_yet_can_be_read() -> None:
+def test_entries_can_be_read_before_they_are_synced() -> None:
     """A leader can send entries to its followers before its own sync is done."""
     store = open_store(memory())
     Group(Ballot(1, 1), 0, (entry(1, size=1000),)).append_to(store)
@@ -595,7 +595,7 @@ def demand_a_cache(directory: Path) -> None:
         pytest.skip("this file system keeps its files in memory")
 
 
-def test_what_is_durable_and_old_leaves_the_kernels_cache(tmp_path: Path) -> None:
+def test_old_durable_entries_leave_the_page_cache(tmp_path: Path) -> None:
     """Old parts of a large log take no memory: only the end stays in the cache, for peers that fetch it."""
     demand_a_cache(tmp_path)
     fs = RealFileSystem()

@@ -100,7 +100,7 @@ def test_a_file_that_is_not_a_history_is_refused(tmp_path, content: str | None, 
         (("--network", "namespaces", "--faults", "delay"), "--network namespaces is impossible here"),
         (("--network", "namespaces", "--cell", "127.0.0.1:1"), "a cell that torment starts itself"),
         (("--tls", "--cell", "127.0.0.1:1"), "your login says whether one of yours uses TLS"),
-        (("--seconds", "1", "--history", "/nowhere/h"), "the history /nowhere/h cannot be written: No such file"),
+        (("--seconds", "1", "--history", "/dev/null/h"), "the history /dev/null/h cannot be written: Not a dir"),
     ],
 )
 def test_a_usage_error_is_one_sentence(arguments: tuple[str, ...], says: str) -> None:

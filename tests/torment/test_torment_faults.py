@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import contextlib
 import json
+import os
 import select
+import signal
 import socket
 import subprocess
 import sys
 import threading
 import time
 from collections.abc import Iterator
+from pathlib import Path
 
 import pytest
 
@@ -18,6 +22,7 @@ from _cells import wait_for
 from synod.torment import CLIENTS, FAULTS, FaultProxy, draw_plan
 from synod.torment import _clocked as clocked
 from synod.torment import _named as named
+from synod.torment._processes import wait_paused
 
 QUIET_S = 0.3
 """Wait after which data counts as blocked. Data that is not blocked arrives within a thousandth of this time."""
@@ -339,3 +344,37 @@ def test_the_replaced_clock_can_jump_while_the_process_runs(tmp_path) -> None:
         assert passed <= 2 * (time.monotonic_ns() - began)
         assert last[3] == pytest.approx(last[2] / 1e9, abs=60)
         process.stdin.close()
+
+
+# -- pauses --------------------------------------------------------------------------------------------------
+
+# The caller of posix_spawn cannot be stopped until its child has opened the pipe: it stands for a slow disk.
+IN_A_SYSTEM_CALL = """
+import os, sys
+os.posix_spawn("/bin/true", ["true"], {}, file_actions=[(os.POSIX_SPAWN_OPEN, 0, sys.argv[1], os.O_RDONLY, 0)])
+sys.stdin.read()
+"""
+
+
+def has_child(pid: int) -> bool:
+    for status in Path("/proc").glob("[0-9]*/status"):
+        with contextlib.suppress(OSError):
+            if f"PPid:\t{pid}\n" in status.read_text():
+                return True
+    return False
+
+
+def test_a_process_counts_as_paused_only_after_its_system_call(tmp_path) -> None:
+    """A disk is not copied while its replica still deletes a snapshot."""
+    os.mkfifo(pipe := tmp_path / "pipe")
+    with subprocess.Popen([sys.executable, "-c", IN_A_SYSTEM_CALL, pipe], stdin=subprocess.PIPE) as process:
+        try:
+            wait_for(lambda: has_child(process.pid), "the system call")
+            process.send_signal(signal.SIGSTOP)
+            early = asyncio.run(wait_paused(process.pid, 0.05))
+            os.close(os.open(pipe, os.O_WRONLY))
+            assert not early
+            assert asyncio.run(wait_paused(process.pid, 30))
+        finally:
+            process.kill()
+    assert not asyncio.run(wait_paused(process.pid, 30))

@@ -145,7 +145,7 @@ def test_a_replica_that_takes_anothers_place_has_no_address_until_it_says_it() -
 
 
 @pytest.mark.parametrize("path", [CONFIG, SYNOD])
-def test_from_level_two_on_nobody_writes_what_the_cell_reads(path: bytes) -> None:
+def test_from_level_two_on_no_client_can_write_the_znodes_that_the_cell_reads(path: bytes) -> None:
     """Not even an operator, nor a client after an operator has opened the access list."""
     w = world()
     operator, session = w.connect(1), w.connect(2)

@@ -247,7 +247,7 @@ def test_a_restored_tree_goes_on_serving() -> None:
     restored.tree.check()
 
 
-def test_what_was_deleted_at_the_slot_of_a_snapshot_is_told_by_whoever_begins_with_it() -> None:
+def test_a_replica_that_starts_from_a_snapshot_reports_deletions_at_its_slot() -> None:
     """After the trim, a client that moves here with its watch still gets the event (etcd #19179)."""
     world = World()
     owner, watcher = world.connect(1), world.connect(2)

@@ -197,7 +197,7 @@ def test_delete(world: World, me: int) -> None:
 
 
 @pytest.mark.parametrize("path", [b"/", b"/zookeeper", b"/zookeeper/quota", b"/zookeeper/config", b"", b"x", b"/\0"])
-def test_what_may_not_be_deleted(world: World, me: int, path: bytes) -> None:
+def test_reserved_znodes_and_malformed_paths_cannot_be_deleted(world: World, me: int, path: bytes) -> None:
     """The root and ZooKeeper's own znodes stay, and malformed paths are refused."""
     assert world.one(me, delete(1, path)).err == -8
 

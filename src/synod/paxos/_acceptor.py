@@ -119,5 +119,5 @@ class Acceptor:
 
     def check(self) -> None:
         """Assert the invariants that cost little."""
-        invariant(self.bytes >= len(self.entries) * ENTRY_OVERHEAD_BYTES, "the cost of what is held is known")
-        invariant(not self.unknown or self.unknown.isdisjoint(self.entries), "what is held is known")
+        invariant(self.bytes >= len(self.entries) * ENTRY_OVERHEAD_BYTES, "the byte count covers all held entries")
+        invariant(not self.unknown or self.unknown.isdisjoint(self.entries), "no slot is both held and unknown")

@@ -126,7 +126,7 @@ class Gate:
     Invariant: a consequence waits only for changes that were put in before it.
     """
 
-    __slots__ = ("_dirty", "_entries", "_next", "_persisted_at", "_times", "_waiting", "_writing")
+    __slots__ = ("_dirty", "_entries", "_next", "_persisted_at", "_times", "_waiting", "_worked_at", "_writing")
 
     def __init__(self) -> None:
         self._next = 1
@@ -135,6 +135,7 @@ class Gate:
         self._waiting: list[Consequence] = []  # for the next write
         self._writing: list[Writing] = []
         self._persisted_at: Micros = 0  # when the disk finished a write last
+        self._worked_at: Micros = 0  # when it finished other work last
         self._times = DiskTimes()
 
     def touch(self) -> None:
@@ -185,6 +186,10 @@ class Gate:
         self._persisted_at = now
         return out
 
+    def disk_worked(self, now: Micros) -> None:
+        """Note that the disk has finished other work than a write. A write that has waited behind it begins only now."""
+        self._worked_at = now
+
     def forget(self, peer: ReplicaId) -> None:
         """Send nothing of what waits for a peer: it belongs to a connection that is lost."""
         for waiting in (self._waiting, *(writing.waiting for writing in self._writing)):
@@ -200,15 +205,18 @@ class Gate:
         return len(self._writing) + self._dirty
 
     def stalled(self, now: Micros, patience: Micros) -> bool:
-        """Whether the disk hangs: it has had a write for longer than `patience`, and has finished none in that time.
+        """Whether the disk hangs: it has had a write for longer than `patience`, and has finished nothing in that time.
 
         A disk that was slow before may take longer: see `DiskTimes`. If those of a quorum are, as on one machine with much
         else to write, then no replica could lead otherwise.
         """
-        if not self._writing or self._writes_for(now) <= patience:
+        if not self._writing:
+            return False
+        busy_for = min(self._writes_for(now), now - self._worked_at)
+        if busy_for <= patience:
             return False
         size = sum([writing.size for writing in self._writing])  # the host may sync them all at once
-        return self._writes_for(now) > self._times.allowed(size, patience)
+        return busy_for > self._times.allowed(size, patience)
 
     def _writes_for(self, now: Micros) -> Micros:
         """How long the disk has been busy with the oldest write, without its wait for the one before it."""
@@ -226,4 +234,6 @@ class Gate:
     def check(self) -> None:
         """Assert the invariants."""
         invariant(not self._writing or self._writing[-1].id == self._next - 1, "ids are in order")
-        invariant(self._dirty or not self._waiting, "what waits for the next write waits for a change")
+        invariant(
+            self._dirty or not self._waiting, "outputs wait for the next write only if there is a change to write"
+        )

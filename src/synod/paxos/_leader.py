@@ -531,6 +531,6 @@ class Reign:
 
     def check(self, mark: Slot) -> None:
         """Assert the invariants."""
-        invariant(len(self.open) == self.next_slot - mark - 1, "what is proposed and not chosen is open")
+        invariant(len(self.open) == self.next_slot - mark - 1, "every proposed slot past the mark is open")
         invariant(not self.open or mark + 1 in self.open, "the first open slot follows the mark")
         self.confirmations.check()

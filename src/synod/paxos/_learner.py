@@ -217,9 +217,11 @@ class Learner:
 
     def check(self) -> None:
         """Assert the invariants that cost little."""
-        invariant(self.log_start <= self.delivered, "the log begins at or before what is handed out")
-        invariant(self.delivered <= self.mark, "what is handed out is chosen")
-        invariant(self.mark <= self.target, "what is known here is known to be chosen")
-        invariant(self.floor <= self.delivered, "only what is handed out leaves the memory")
-        invariant(self.chosen_bytes >= 0, "the cost of what is kept is known")
-        invariant(self.mark == self.floor or self.mark in self._acceptor.entries, "what is chosen here is held here")
+        invariant(self.log_start <= self.delivered, "the log begins at or before the last delivered slot")
+        invariant(self.delivered <= self.mark, "only chosen slots are delivered")
+        invariant(self.mark <= self.target, "the mark does not pass the highest slot known to be chosen")
+        invariant(self.floor <= self.delivered, "only delivered slots leave the memory")
+        invariant(self.chosen_bytes >= 0, "the byte count of chosen entries is not negative")
+        invariant(
+            self.mark == self.floor or self.mark in self._acceptor.entries, "the acceptor holds the entry at the mark"
+        )

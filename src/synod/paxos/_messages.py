@@ -62,7 +62,7 @@ class Prepare:
     from_slot: Slot
 
     def __post_init__(self) -> None:
-        _require(self.ballot > BALLOT_ZERO, "a Prepare needs a ballot that somebody raised")
+        _require(self.ballot > BALLOT_ZERO, "a Prepare needs a ballot above zero")
         _require(self.from_slot > 0, "slots begin at 1")
 
 
@@ -86,7 +86,7 @@ class Promise:
     unknown: tuple[Slot, ...]
 
     def __post_init__(self) -> None:
-        _require(self.ballot > BALLOT_ZERO, "a Promise needs a ballot that somebody raised")
+        _require(self.ballot > BALLOT_ZERO, "a Promise needs a ballot above zero")
         _require(self.from_slot > 0, "slots begin at 1")
         first = max(self.from_slot, self.mark + 1)
         _require(self.next_slot == 0 or self.next_slot > first, "a chunk of a Promise covers at least one slot")
@@ -109,7 +109,7 @@ class Accept:
     value: Final[bytes]
 
     def __init__(self, ballot: Ballot, slot: Slot, mark: Slot, seq: int, value: bytes) -> None:
-        _require(ballot > BALLOT_ZERO, "an Accept needs a ballot that somebody raised")
+        _require(ballot > BALLOT_ZERO, "an Accept needs a ballot above zero")
         _require(slot > mark >= 0, "an Accept is for a slot past the mark")
         self.ballot = ballot
         self.slot = slot

@@ -233,6 +233,11 @@ class Parts:
         reign = self._reign
         return reign is not None and peer in self._connected and peer in reign.able(self._now)
 
+    def remembers(self, voter: ReplicaId) -> bool:
+        """Whether another voter has told this leader last that it knows all its votes: no record of its log is damaged."""
+        progress = None if self._reign is None else self._reign.progress.get(voter)
+        return progress is not None and progress.confirms
+
     @property
     def quorum_connected(self) -> bool:
         """Whether the leader, this or the one that is heard, is answered by a quorum."""
@@ -306,9 +311,13 @@ class Parts:
         return self._votes and not self.repairing and not self._stalled()
 
     def _accepts(self) -> bool:
-        """Whether this replica can write what it accepts. A learner must, too, or it could never become a voter."""
+        """Whether this replica can write what it accepts. A learner must, too, or it could never become a voter.
+
+        A learner with a damaged record says no: as a voter it would not count for that slot in the next election.
+        """
         return self._able() or (
             self.me not in self.voters
+            and not self._acceptor.unknown
             and not (self._only_learns or self.abstaining or self.repairing or self._stalled())
         )
 

@@ -12,6 +12,7 @@ from synod.tree import Tree, UnknownCommand
 from ._age import JUMP_MS
 from ._backup import Backup
 from ._clock import CellClock
+from ._connection import Connection
 from ._liveness import Deadlines
 from ._login import USERS, digest_identity, proved, token_hash, user_record
 from ._member_change import ChangeStatus, Lagging
@@ -33,7 +34,7 @@ from ._messages import (
     encode_message,
 )
 from ._options import GROUP_BYTES_MAX, ReadMode, ReplicaOptions
-from ._peer_history import Departed, Overtaken, RolledBackDisk
+from ._peer_history import CallAgain, Departed, Overtaken, RolledBackDisk
 from ._ready import DiskWrite, Ready, SnapshotInstall, SnapshotRead, SnapshotWrite, TransferRead, TransferWrite
 from ._recovered import Recovered
 from ._replica import Replica
@@ -46,9 +47,11 @@ __all__ = [
     "PEER_PROTOCOL_VERSION",
     "USERS",
     "Backup",
+    "CallAgain",
     "CellClock",
     "ChangeAsk",
     "ChangeStatus",
+    "Connection",
     "Deadlines",
     "Departed",
     "DigestAsk",

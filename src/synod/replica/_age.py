@@ -9,7 +9,7 @@ shows it, by a jump forward. After a restart the age rests on the wall clock alo
 behind the last known moment, the age is unknown until the clock is set.
 
     knows the age     since a question was answered, and its slot applied
-    unknown           before that, if the disk has no record, or the wall clock is behind it
+    unknown           before that, if the disk has no record, or the wall clock was behind it at the start
 """
 
 from __future__ import annotations
@@ -20,6 +20,9 @@ from synod.base import MILLISECOND, SECOND, Micros, Slot
 
 ASK_EVERY: Final = SECOND
 """Time between two questions of a replica that watches its age."""
+
+UNWATCHED_MAX: Final = 60 * SECOND
+"""Maximum age at which any other replica asks. When it is cut off, it can no longer find out that its state is young."""
 
 RECORD_EVERY: Final = 60 * SECOND
 """Time between two records on the disk: a write each, also in an idle cell."""
@@ -75,9 +78,15 @@ class StateAge:
             self._recall(now, wall_ms)
 
     def _recall(self, now: Micros, wall_ms: int) -> None:
-        """Date the record of an earlier process, unless the wall clock is behind it."""
-        if self._recorded is not None and wall_ms >= self._recorded[0]:
-            self._recalled_at = now + self._slept - (wall_ms - self._recorded[0]) * MILLISECOND
+        """Date the record of an earlier process, unless the wall clock is wrong, or was then.
+
+        The record is older than this process. A clock that says otherwise is behind, although it may have passed the record.
+        """
+        if self._recorded is None or self._recorded[0] < NOT_SET_MS:
+            return
+        passed = (wall_ms - self._recorded[0]) * MILLISECOND
+        if passed >= now - self._started_at:
+            self._recalled_at = now + self._slept - passed
 
     # -- asking ------------------------------------------------------------------------------------------
 
@@ -121,4 +130,4 @@ class StateAge:
             return None
         self._recorded_at = confirmed_at
         age_ms = (now + self._slept - confirmed_at) // MILLISECOND + 1
-        return self._offset_ms + now // MILLISECOND - age_ms, applied
+        return max(0, self._offset_ms + now // MILLISECOND - age_ms), applied  # a clock that is not set begins at 0

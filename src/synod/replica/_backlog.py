@@ -41,7 +41,7 @@ class Backlog:
     Invariant: `_bytes` is the size of the slots past `began_with`.
     """
 
-    __slots__ = ("_began_with", "_bytes", "_bytes_max", "_patience", "_slots", "is_late")
+    __slots__ = ("_began_with", "_bytes", "_bytes_max", "_patience", "_slots", "has_slots", "is_late")
 
     def __init__(self, bytes_max: int, patience: Micros, began_with: Slot) -> None:
         self._bytes_max = bytes_max
@@ -49,11 +49,10 @@ class Backlog:
         self._began_with = began_with
         self._slots: deque[tuple[Entry, Micros]] = deque()  # with the time at which each was known to be chosen
         self._bytes = 0
+        self.has_slots = False
+        """Whether any slot waits. Each turn of the replica asks, and mostly none does."""
         self.is_late = False
         """Whether clients should move elsewhere, as of the last `judge`."""
-
-    def __bool__(self) -> bool:
-        return bool(self._slots)
 
     @property
     def first(self) -> Entry:
@@ -83,10 +82,12 @@ class Backlog:
         for entry in chosen:
             self._slots.append((entry, now))
             self._bytes += self._size(entry)
+            self.has_slots = True
 
     def applied(self) -> None:
         """Remove the first slot."""
         self._bytes -= self._size(self._slots.popleft()[0])
+        self.has_slots = bool(self._slots)
 
     def forget_upto(self, slot: Slot) -> None:
         """Remove the slots up to this one: a snapshot has their state."""
@@ -97,6 +98,7 @@ class Backlog:
         """Remove all slots."""
         self._slots.clear()
         self._bytes = 0
+        self.has_slots = False
 
 
 class LagPatience:

@@ -14,7 +14,7 @@ from synod.base import MILLISECOND, Micros
 from synod.tree import READ_BYTES, Tree
 from synod.wire import (
     ERR_NOT_READ_ONLY,
-    ERR_RECONFIG_IN_PROGRESS,
+    ERR_OPERATION_TIMEOUT,
     ERR_TOO_OLD,
     OP_EXISTS,
     OP_GET_DATA,
@@ -44,6 +44,13 @@ TRUST_SHARE: Final = 3
 """A client that the leader has not acknowledged for two of so many shares of its session timeout gets no answer from the
 state here, and one that has waited for one share is disconnected. So it knows before its locks can pass to others."""
 
+ROUNDS_PER_TIMEOUT: Final = 10
+"""Minimum number of rounds of touches that fit into the shortest session timeout. A ping may wait for one interval."""
+
+LOOKS_PER_TIMEOUT: Final = 20
+"""Minimum number of looks for connections to close in the shortest session timeout, while no leader answers. A third of
+the timeout until the next ping, one interval, a wait of half the timeout and one look are less than the timeout."""
+
 LIGHT_READS_MAX: Final = 256
 """Maximum number of such reads whose answers are not weighed: all of them fit into `ANSWER_BYTES_MAX`."""
 
@@ -63,7 +70,9 @@ class ClientReads(ClientOutput):
         self.tree = tree
         tree.shares = True
         self._sequential = options.reads == "sequential"
-        self.touches = Touches(options.touch_interval, options.paxos.election_timeout, boot)
+        timeout_min = options.session_timeout_ms_min * MILLISECOND
+        interval = min(options.touch_interval, timeout_min // ROUNDS_PER_TIMEOUT)
+        self.touches = Touches(interval, options.paxos.election_timeout, boot)
         # Rounds of reads: new reads join the round `reading`; those up to `_confirmed` may be served.
         self.reading = 1
         self.reads_gathered = False
@@ -73,7 +82,9 @@ class ClientReads(ClientOutput):
         self.now: Micros = 0
         """The time of the last input, set by whoever hands it in."""
         self._soon = options.paxos.election_timeout
-        self._wait_min = min(self._soon, options.session_timeout_ms_min * MILLISECOND // 2)
+        self._wait_min = min(self._soon, timeout_min // 2)
+        self._look_every = timeout_min // LOOKS_PER_TIMEOUT
+        self._look_at: Micros = 0  # when to look for overdue connections again
 
     def serve_from(self, tree: Tree) -> None:
         """Answer reads from this state from now on."""
@@ -182,8 +193,10 @@ class ClientReads(ClientOutput):
     def _answer(self, c: Connection, reads: Reads, bytes_max: int) -> bool:
         """Answer reads in order until the answers of this turn reach a limit. True if none is left."""
         out, tree, session, conn = c.out, self.tree, c.session, c.id
-        if reads.round < CONFIRMED or reads.round == PENDING:  # the latter if a write behind it is applied first
-            err = ERR_RECONFIG_IN_PROGRESS if reads.round == PENDING else ERR_NOT_READ_ONLY
+        if reads.round < CONFIRMED or reads.round == PENDING:  # the latter if an identity is logged behind it
+            err = ERR_NOT_READ_ONLY
+            if reads.round == PENDING:
+                err, c.changes_members = ERR_OPERATION_TIMEOUT, False  # the change may still be made
             for frame in reads.frames:
                 c.read_bytes -= len(frame)
                 _, xid, op = HEAD.unpack_from(frame)
@@ -238,7 +251,7 @@ class ClientReads(ClientOutput):
 
     def pong(self, session: int) -> None:
         """The leader has acknowledged the touch of a session: the pings that went with it may be answered."""
-        if self._sequential and (client := self._by_session.get(session)) is not None:
+        if (client := self._by_session.get(session)) is not None:
             self._trust(client, self.touches.reported_at(session))
         waiting = self.touches.take_pings(session)
         for c in dict.fromkeys(waiting):
@@ -262,21 +275,53 @@ class ClientReads(ClientOutput):
     # -- clients for which no leader vouches ------------------------------------------------------------
 
     def _trust(self, c: Connection, heard_at: Micros) -> None:
-        """Answer reads from the state here for a while: a leader knows that the client lived at this time."""
-        timeout = c.timeout_ms * MILLISECOND
-        c.serves_until = max(c.serves_until, heard_at + timeout - timeout // TRUST_SHARE)
+        """Note that a leader knows that the client lived at this time. Its session lasts for a timeout from then."""
+        c.vouched_at = max(c.vouched_at, heard_at)
+        if self._sequential:
+            timeout = c.timeout_ms * MILLISECOND
+            c.serves_until = c.vouched_at + timeout - timeout // TRUST_SHARE
+
+    def close_timed_out(self, now: Micros) -> None:
+        """Close connections that no leader has acknowledged for their whole session timeout.
+
+        This is for a replica that is behind: the end of such a session may be in a slot that it has not applied.
+        """
+        for c in list(self._by_session.values()):
+            if now - c.vouched_at >= c.timeout_ms * MILLISECOND:
+                self.close(c, "the session may have ended in a part of the log that this replica has not applied")
+
+    def _probe_for_overdue(self, now: Micros) -> None:
+        """Keep asking for a leader's answer while a connection is overdue: its pings may be unread, dropped or refused."""
+        if now >= self._look_at:
+            first = min((c.overdue_at for c in self._by_session.values()), default=now + self._soon)
+            self.touches.probes = first <= now and not self.read_only
+            self._look_at = first if first > now else now + self._soon
+
+    def next_close_at(self, looked_at: Micros) -> Micros | None:
+        """When `close_untrusted` is due after its call at `looked_at`. None while this replica waits for no leader."""
+        since = self.touches.waits_since
+        if since is None or self.read_only or not self._by_session:
+            return None
+        return max(since + self._wait_min, looked_at + self._look_every)
 
     def close_untrusted(self, now: Micros) -> None:
-        """Close connections whose clients have spoken for a third of their session timeout without an acknowledgement.
+        """Close connections that have waited for a third of their session timeout, unless a leader answers.
 
-        The cell may end such a session soon. Its client must not feel connected when another one gets its locks. If the
-        timeout is short, an election has time to finish. While the cell is read-only no session ends, and the client
-        could not come back.
+        The cell may end such a session soon. Its client must not feel connected when another one gets its locks. A
+        connection waits at the latest from when its next ping was due, a third of the timeout after `vouched_at`. So
+        it does not matter what became of that ping.
+
+        If the timeout is short, an election has time to finish. While the cell is read-only no session ends, and the
+        client could not come back. After a pause of this process, the leader has half an election timeout to answer.
         """
+        self._probe_for_overdue(now)
         since = self.touches.waits_since
         if since is None or self.read_only or now - since < self._wait_min:
             return
+        if now - self.touches.resumed_at < self._soon // 2:
+            return
         for c in list(self._by_session.values()):
             timeout = c.timeout_ms * MILLISECOND
-            if now - since >= max(timeout // TRUST_SHARE, min(timeout // 2, self._soon)):
+            share = timeout // TRUST_SHARE
+            if now - min(since, c.vouched_at + share) >= max(share, min(timeout // 2, self._soon)):
                 self.close(c, "no leader has acknowledged this client for a third of its session timeout")

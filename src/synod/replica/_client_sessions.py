@@ -196,8 +196,8 @@ class ClientSessions(ReadOnlySessions):
         c.session, c.attach_epoch, c.timeout_ms = session, attach_epoch, timeout_ms
         c.slice_owner = slice_owner(session, attach_epoch)
         self._by_session[session] = c
-        if self._sequential:
-            self._trust(c, c.opened_at)
+        self._trust(c, c.opened_at)
+        self._look_at = min(self._look_at, c.overdue_at)
         c.out.append(framed(encode_connect_response(timeout_ms, session, c.password, read_only_field(c))))
         c.password = b""
         self._mark(c)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-from synod.base import Micros
+from synod.base import MILLISECOND, Micros
 
 NEW: Final = 0
 """Only a connect request is expected."""
@@ -58,6 +58,7 @@ class Connection:
         "attachment",
         "awaits_round",
         "buffer",
+        "changes_members",
         "connect_frame",
         "dirty",
         "full",
@@ -87,6 +88,7 @@ class Connection:
         "state",
         "subject",
         "timeout_ms",
+        "vouched_at",
         "weight",
     )
 
@@ -103,6 +105,7 @@ class Connection:
         self.slices = 0
         self.outstanding = 0
         self.paused = False
+        self.changes_members = False  # a `reconfig` in `queue` has no answer yet
         self.looked = 0  # the first bytes of `buffer` that have no ping, while writes wait
         self.progress = False  # a request was answered since the client was last taken for heard
         self.full = False  # the socket has no room for answers
@@ -123,6 +126,7 @@ class Connection:
         self.is_local = False  # its session is a read-only one of this replica: see `_read_only`
         self.heard_at = now  # last, if it is
         self.opened_at = now
+        self.vouched_at: Micros = 0  # the last sign of life that a leader has acknowledged
         self.serves_until: Micros = 0  # its reads are answered without asking the leader until then
         self.subject = b""  # of the certificate that it has shown
         self.operator = False  # every access list lets it pass
@@ -132,6 +136,11 @@ class Connection:
     def awaits_log(self) -> bool:
         """Whether it waits for something to be written: a write of its own, or its session."""
         return self.slices > 0 or self.state == ATTACHING
+
+    @property
+    def overdue_at(self) -> Micros:
+        """When half of its session timeout has passed without an acknowledgement. Clients ping after a third."""
+        return self.vouched_at + self.timeout_ms * MILLISECOND // 2
 
     @property
     def greeted(self) -> bool:

@@ -84,8 +84,8 @@ class Forwarder:
         # this process and by that of the age.
         self._read_asks: deque[tuple[int, int, Micros, Micros]] = deque()
         self._ask_took: Micros = 0  # the time of the latest answer to one
-        # The slot that must be applied before a round of reads, the round, and when it was asked for.
-        self._granted: deque[tuple[Slot, int, Micros]] = deque()
+        # The slot that must be applied before a round of reads, the round, when it was asked for, and when answered.
+        self._granted: deque[tuple[Slot, int, Micros, Micros]] = deque()
         self._led_at = now  # when reads could be served last
         self._written_at = now  # when the cell could write last
 
@@ -161,23 +161,30 @@ class Forwarder:
         """A quorum has answered: everything that was chosen before the ask is at or below this slot."""
         if self._read_asks and ask == self._read_asks[0][0]:
             _, round_, left_at, asked_at = self._read_asks.popleft()
-            self._granted.append((slot, round_, asked_at))
+            self._granted.append((slot, round_, asked_at, now))
             self._ask_took = now - left_at
 
     def serve_reads(self, applied: Slot) -> None:
         """Serve the rounds of reads whose slot is applied."""
         while self._granted and self._granted[0][0] <= applied:
-            _, round_, asked_at = self._granted.popleft()
+            _, round_, asked_at, _ = self._granted.popleft()
             self._age.confirm(asked_at)
             self._front.confirm(round_)
+
+    def is_behind(self, now: Micros) -> bool:
+        """Whether this replica has waited for an outage to apply a slot that the leader named, or for the leader's answer.
+
+        The latter happens if this replica hears its leader and is not heard.
+        """
+        if self._read_asks and now - self._read_asks[0][2] >= self._outage + 2 * min(self._ask_took, self._outage):
+            return True
+        return bool(self._granted) and now - self._granted[0][3] >= self._outage
 
     # -- touches -----------------------------------------------------------------------------------------
 
     def touch(self, leadership: Leadership | None, tree: Tree, now: Micros, out: Ready) -> None:
-        """Start a round of touches if there is anything to say, and a leader that hears it."""
+        """Start a round of touches if a leader hears it; there is something to say."""
         touches = self._front.touches
-        if not touches.has_news(now):
-            return
         touches.note_wait(now)
         if not self._is_heard(leadership):
             return
@@ -198,6 +205,8 @@ class Forwarder:
         for session in touches.answered(round_, refused, now):
             self._front.pong(session)
         touches.refuse([session for session in refused if session in tree.sessions], now)
+        if touches.probes and (self._paxos.behind or tree.slot < self._paxos.chosen_mark):
+            self._front.close_timed_out(now)
 
     def next_touch_at(self, leadership: Leadership | None) -> Micros | None:
         """When the next round of touches starts. None while no leader hears it: no clock makes one come."""
@@ -245,6 +254,6 @@ class Forwarder:
                 continue
             if can_read:
                 if c.awaits_log and now - c.opened_at >= limit:
-                    self._front.close(c, f"{READ_ONLY}; what is outstanding may or may not happen")
+                    self._front.close(c, f"{READ_ONLY}; requests in flight may or may not be applied")
             elif now - max(c.opened_at, self._led_at) >= limit:
-                self._front.close(c, f"this replica {why}; what is outstanding may or may not happen")
+                self._front.close(c, f"this replica {why}; requests in flight may or may not be applied")

@@ -5,10 +5,16 @@
     has met all others     each of them has accepted its hello, and so knows its disk
     is a founder           it has met all others, all are connected and have said the same of themselves, and it knows the
                            disks of which they said it
+    says that it is one    its disk has that, and a vote
+    is none any more       it meets another disk of a peer before its own first vote
 
-No replica votes before there is a founder, and a founder refuses any other disk in the place of one that it knows. So
-every founder knows every disk that has ever voted, even if links were down and replicas restarted in between. An empty
-disk may therefore vote when a founder accepts it.
+No replica votes before there is a founder, and a replica that has voted refuses any other disk in the place of one that
+it knows. So a replica that says that it is a founder knows every disk that has ever voted, even if links were down and
+replicas restarted in between. An empty disk may therefore vote when such a replica accepts it.
+
+A founder without a vote accepts another disk, because an operator may format a replica again before the cell begins.
+It writes the new disk down first: after a restart it would else refuse a disk that has voted with its consent. Then it
+waits like an empty disk, until all first voters have met the new one. A replica that has voted refuses it.
 
 It is not enough that a replica has met all others. Assume that 1 has met all and begins with 2, that 4 has never met 5
 and hears from 1 that the cell has begun, and that 5 votes and loses its disk. Then 4 would accept the emptied disk, as
@@ -30,31 +36,39 @@ UNKNOWN: Final = -1
 """Flags of a replica whose version does not know this rule: it counts as one that has met all others."""
 
 
+def vouches(flags: int) -> bool:
+    """Whether a replica that says this of itself knows every disk that has ever voted."""
+    return flags != UNKNOWN and flags & FOUNDER != 0
+
+
 class Founding:
     """Track which first voters have met each other, for a first voter that still has its first disk.
 
     Args:
         others: the other first voters.
         disks: the known disks of the peers, and whether this replica is a founder.
+        has_voted: whether this replica's disk holds a vote.
     """
 
-    __slots__ = ("_disks", "_met_all", "_others", "_says", "accepters", "told")
+    __slots__ = ("_disks", "_met_all", "_says", "accepters", "others", "told", "vouches")
 
-    def __init__(self, others: Iterable[ReplicaId], disks: PeerHistory) -> None:
-        self._others = tuple(others)
+    def __init__(self, others: Iterable[ReplicaId], disks: PeerHistory, *, has_voted: bool) -> None:
+        self.others = tuple(others)
         self._disks = disks
         self.accepters: dict[ReplicaId, None] = {}
         """The first voters that have accepted the hello of this process."""
         self._met_all: dict[ReplicaId, int] = {}  # the disk of which a peer has said it
-        self._says: dict[ReplicaId, int] = {}
+        self._says: dict[ReplicaId, int] = {}  # on the main connection
         self.told = 0
         """The value of `flags` that the connected peers were sent last."""
+        self.vouches = disks.is_founder and has_voted
+        """Whether this replica's disk holds a vote, and says that it is a founder. That never ends."""
 
     @property
     def flags(self) -> int:
-        """What this replica says of itself. A founder says so when its disk has it."""
-        met = self._disks.is_founder or all(other in self.accepters for other in self._others)
-        return met * MET_ALL | self._disks.is_durably_founder * FOUNDER
+        """What this replica says of itself."""
+        met = self._disks.is_founder or all(other in self.accepters for other in self.others)
+        return met * MET_ALL | self.vouches * FOUNDER
 
     def is_complete(self, connected: Container[ReplicaId]) -> bool:
         """Whether this replica is a founder, or may be one from now on."""
@@ -66,14 +80,14 @@ class Founding:
         All must be connected: one that has gone may be about to be formatted again, and would be refused permanently.
         """
         missing = self.missing
-        return tuple(other for other in self._others if other in missing or other not in connected)
+        return tuple(other for other in self.others if other in missing or other not in connected)
 
     @property
     def missing(self) -> tuple[ReplicaId, ...]:
         """The first voters that have not accepted this disk, or not met all others, as far as is known."""
         return tuple(
             other
-            for other in self._others
+            for other in self.others
             if other not in self.accepters
             or other not in self._met_all
             or self._disks.disk_of(other) is None
@@ -92,5 +106,4 @@ class Founding:
 
     def is_founder(self, peer: ReplicaId) -> bool:
         """Whether a peer has said so last."""
-        flags = self._says.get(peer, 0)
-        return flags != UNKNOWN and flags & FOUNDER != 0
+        return vouches(self._says.get(peer, 0))

@@ -135,8 +135,8 @@ class Front(ClientSessions):
             self._parse_login(c, now)
             return
         # Then writes wait, and reads and pings in front of them do not. A cell that is read-only refuses writes
-        # instead.
-        overloaded = self.overloaded and not self.read_only
+        # instead. They also wait behind a request to change the members, which they would overtake.
+        overloaded = (self.overloaded and not self.read_only) or c.changes_members
         data = c.buffer
         size: i64 = len(data)
         at: i64 = 0
@@ -172,6 +172,7 @@ class Front(ClientSessions):
                 self._other(c, xid, op, data[at:end])
                 if c.state != OPEN:
                     return
+                overloaded = overloaded or c.changes_members
                 run = end
             at = end
         if requests:
@@ -279,6 +280,7 @@ class Front(ClientSessions):
             self._auth(c, xid, frame)
         elif op == OP_RECONFIG:
             c.add_read(frame, PENDING)
+            c.changes_members = True
             self.reconfigs.append((c, frame))
         elif op == OP_EXTENSION:
             self._bounded(c, frame)
@@ -314,6 +316,9 @@ class Front(ClientSessions):
         self._answered(c, 1)
         self._serve(c)
         self._await_round(c)
+        c.changes_members = False
+        if c.buffer:
+            self.later[c.id] = c
 
     def seal(self, now: Micros) -> None:
         """Make groups of the requests of this turn."""

@@ -11,7 +11,7 @@ from collections import deque
 from collections.abc import Iterable
 from typing import Final
 
-from synod.base import MILLISECOND, Ballot, Micros, ReplicaId, Slot
+from synod.base import MILLISECOND, SECOND, Ballot, Micros, ReplicaId, Slot
 from synod.paxos import Paxos
 from synod.tree import (
     PROPOSER_LEVEL,
@@ -44,6 +44,10 @@ BATCH_DELAY_MAX: Final = 4 * MILLISECOND
 keeps up has not answered for that slot. A slot costs as much for one request as for forty. A leader that runs ahead of
 its slower follower fills slots with half of what is on its way (measured: 38 instead of 30 requests in a slot at 64:1).
 Where a round trip is longer than this, nothing waits."""
+
+TTL_LOG_EVERY: Final = 5 * SECOND
+"""Maximum time between two batches while there are znodes with a time to live. The next leader goes on from the cell time
+that was logged: so a change of the leader makes them live longer by at most this much, and the time without a leader."""
 
 HEARTBEATS_AWAY: Final = 4
 """Number of heartbeats after which a peer that is heard again was away, with the touches of its clients."""
@@ -282,12 +286,15 @@ class Leadership:
     def _time_is_due(self, tree: Tree, now: Micros) -> bool:
         """Whether cell time must be logged although there is nothing else to propose.
 
-        While a session is silent, the next leader must know for how long. And empty containers, and znodes whose time to
-        live is over, are deleted when cell time passes a mark, at the same slot on every replica.
+        The next leader must know for how long a session was silent, and how much of a time to live is over. And empty
+        containers, and znodes whose time to live is over, are deleted when cell time passes a mark, at the same slot on
+        every replica.
         """
         if self.deadlines is None:
             return False
         if self.deadlines.silent and now - self._clock.logged_at >= self._options.paxos.election_timeout:
+            return True
+        if tree.ttls.count and now - self._clock.logged_at >= TTL_LOG_EVERY:
             return True
         if not tree.idle and not tree.ttls.count:
             return False

@@ -1,7 +1,7 @@
 """Users of a cell who log in with a name and a token, and what their tokens prove.
 
 A user is a znode below `USERS`, where only operators may write and read: the identity that access lists hold, and the
-hashes of the tokens that are valid now. So users are replicated, and part of every backup. A token is 256 random bits:
+hashes of the tokens that are valid now, of which a removed user has none. So users are replicated, and part of every backup. A token is 256 random bits:
 its hash needs no salt and no slow function, and guesses need no delay.
 """
 
@@ -10,6 +10,7 @@ from __future__ import annotations
 import base64
 import hashlib
 import hmac
+import re
 from typing import Final
 
 from synod.tree import Tree
@@ -20,6 +21,9 @@ USERS: Final = b"/zookeeper/synod/users"
 USER_BYTES_MAX: Final = 256
 """Maximum length of a user's name. It stands in the session, and up to 16,384 times in an ACL that is made from it:
 both must fit into a record of a snapshot."""
+
+_TOKEN: Final = re.compile(rb"[A-Za-z0-9_-]{43}")
+"""The form of the tokens that `synod user` issues: 256 bits in base64."""
 
 
 def user_record(identity: bytes, hashes: list[str]) -> bytes:
@@ -50,6 +54,8 @@ def proved(tree: Tree, scheme: str, credentials: bytes) -> tuple[bytes | None, b
     if node is None:
         return digest_identity(credentials), False
     identity, *hashes = (node.data or b"").split(b"\n")
+    if not hashes and _TOKEN.fullmatch(token) is None:
+        return digest_identity(credentials), False  # the name of a removed user is free for passwords again
     shown = token_hash(token).encode()
     is_user = any(hmac.compare_digest(shown, known) for known in hashes)
     return identity if is_user else None, is_user

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final, Literal
 
 from synod.base import MOVE_LEVEL, Change, ConfigError, Configuration, Micros, Slot
@@ -13,7 +14,7 @@ from ._peers import Peers
 from ._ready import Ready
 
 CHANGES_REMEMBERED: Final = 16
-"""Number of changes whose slot is remembered: an operator looks at a change as soon as it was asked for."""
+"""Number of latest changes whose slot is remembered: an operator looks at a change as soon as it was asked for."""
 
 ChangeStatus = Literal["pending", "applied", "rejected", "unknown"]
 """Of a change of members: not decided yet, in effect, never to take effect, or passed while this replica was behind."""
@@ -29,11 +30,12 @@ class MemberChange:
     Args:
         peers: the members, and the connections to them.
         paxos: proposes the change.
+        configuration: the members in the state from which this replica starts.
         disk: the number of this replica's disk.
         patience: how long a change waits for a replica that has fallen behind since it was asked for.
     """
 
-    def __init__(self, peers: Peers, paxos: Paxos, *, disk: int, patience: Micros) -> None:
+    def __init__(self, peers: Peers, paxos: Paxos, configuration: bytes, *, disk: int, patience: Micros) -> None:
         self._peers = peers
         self._paxos = paxos
         self._disk = disk
@@ -44,10 +46,10 @@ class MemberChange:
         self._asked_for: Change | None = None
         self._proposed: Slot = 0  # where the change that was asked for last was proposed, if it was
         self._made: dict[bytes, Slot] = {}  # by the ids of changes
-        self._configuration = b""  # after the last change that was applied here
+        self._configuration = configuration  # of the state that is applied here
         self._known: Slot = 0  # the last change of which a quorum was found to know
-        self.installed_upto: Slot = 0
-        """The slot of the latest snapshot of a peer that was taken over: changes before it were not seen."""
+        self._awaited: Slot = 0  # the last change that was made for a client of this replica
+        self._installed_upto: Slot = 0  # the last snapshot that was taken over: changes before it were not seen
 
     def ask(self, change: Change, *, level: int, mark: Slot | None, now: Micros) -> None:
         """See `Replica.change_members`.
@@ -87,6 +89,12 @@ class MemberChange:
         """Whether this replica has applied this very change, and it has taken effect."""
         return change.id in self._made
 
+    def is_known(self, change: Change) -> bool:
+        """Whether a quorum knows a change that `is_made` for a client. Until then `ask_who_knows` asks the voters."""
+        made = self._made[change.id]
+        self._awaited = max(self._awaited, made)
+        return made <= self._known or self._paxos.known(made)
+
     def change_status(self, change: Change, applied: Slot) -> ChangeStatus:
         """Whether a change that this replica was asked to propose has been applied.
 
@@ -102,22 +110,33 @@ class MemberChange:
             return "rejected"
         if applied < self._proposed:
             return "pending"
-        return "unknown" if self._proposed <= self.installed_upto else "rejected"
+        return "unknown" if self._proposed <= self._installed_upto else "rejected"
 
-    def applied(self, change: Change, slot: Slot, configuration: bytes) -> None:
-        """A change was applied; it took effect if the state has its members now, and not by an equal change before it."""
+    def state_replaced(self, slot: Slot, configuration: bytes) -> None:
+        """Go on from a peer's snapshot, which has these members."""
+        self._installed_upto, self._configuration = slot, configuration
+
+    def applied(self, change: Change, slot: Slot, configuration: bytes, of_clients: Iterable[Change]) -> None:
+        """A change was applied; it took effect if the state has its members now, and not by an equal change before it.
+
+        Old changes are forgotten, except those that an operator or a client waits for: they would count as refused.
+        """
         is_new, self._configuration = configuration != self._configuration, configuration
-        if is_new and change.configuration.encode() == configuration:
-            self._made[change.id] = slot
-            if len(self._made) > CHANGES_REMEMBERED:
-                del self._made[next(iter(self._made))]
+        if not is_new or change.configuration.encode() != configuration:
+            return
+        self._made[change.id] = slot
+        awaited = {one.id for one in (self._asked_for, *of_clients) if one is not None}
+        for id_ in list(self._made)[:-CHANGES_REMEMBERED]:
+            if id_ not in awaited:
+                del self._made[id_]
 
     def ask_who_knows(self, out: Ready) -> None:
-        """Ask the voters whether they know the change that this replica has proposed, since it leads no longer.
+        """Ask the voters whether they know the last change that an operator or a client has asked of this replica.
 
-        The operator who asked for it waits for that, and only a leader hears it without asking.
+        The answer to that request waits for it, and only a leader hears it without asking.
         """
         made = 0 if self._asked_for is None else self._made.get(self._asked_for.id, 0)
+        made = max(made, self._awaited)
         if made <= self._known:
             return
         if self._paxos.known(made):
@@ -160,22 +179,22 @@ class MemberChange:
             )
         after = peers.configuration.after(change.encode())
         if after is peers.configuration or after != new:
-            return "the members have changed meanwhile; look at `synod member list`, and ask again"
+            return "the members have changed since this request was made; check `synod member list`, and try again"
         if not new.votes(peers.me, peers.incarnation, self._disk):
             return f"replica {peers.me} leads: another one must lead before it is removed or replaced"
         for member in new.members:
             old = peers.configuration.member(member.id)
             if old is not None and old.incarnation < member.incarnation and paxos.takes_part(member.id):
                 return (
-                    f"replica {member.id} is there and takes part: to be replaced is one that lost its disk, or is "
-                    f"stopped; stop it first"
+                    f"replica {member.id} is there and takes part: only one that is stopped or has lost its disk "
+                    f"can be replaced; stop it first"
                 )
             if member.role != "voter" or member.id in peers.configuration.voters:
                 continue
             if member.id not in peers.connected or paxos.lag(member.id) is None:
                 return f"replica {member.id} is not connected: start it, and promote it when it has caught up"
             if not peers.counts(member.id) or peers.hellos[member.id].disk != member.disk:
-                return f"replica {member.id} has another disk than the one that is to be promoted"
+                return f"replica {member.id} does not run on the disk that this promotion names"
         return self.no_quorum(new)
 
     def _too_early(self, new: Configuration, upto: Slot) -> str | None:
@@ -201,15 +220,31 @@ class MemberChange:
                     if lag is None
                     else f"{lag:,} slots behind"
                     if lag
-                    else "writing nothing to its disk"
+                    else "damaged, or writing nothing to its disk"
                 )
                 return f"replica {voter} is {where}: promote it when it has caught up"
         gone = [voter for voter in old if voter not in new.voters]
         if not gone or is_quorum([voter for voter in new.voters if voter not in late], new.voters):
-            return None
+            return self._needs_damaged(new)
         return (
             f"too few of the voters that stay have all that was chosen: wait until {listed(late)} caught up (`synod member "
             f"list` shows how far they are) before replica {gone[0]} goes"
+        )
+
+    def _needs_damaged(self, new: Configuration) -> str | None:
+        """Why the election after a change would fail: its quorum has a voter whose record of an open slot is damaged.
+
+        Phase 1 could not decide that slot, and without a leader no write would repair the record.
+        """
+        paxos, me = self._paxos, self._peers.me
+        able = [voter for voter in new.voters if voter == me or paxos.takes_part(voter)]
+        old = self._peers.configuration.voters
+        damaged = [voter for voter in able if voter != me and voter in old and not paxos.remembers(voter)]
+        if not damaged or is_quorum([voter for voter in able if voter not in damaged], new.voters):
+            return None
+        return (
+            f"the next election would need replica {damaged[0]}, whose log has a damaged record: "
+            f"write to the cell until `synod status` shows no damage, and try again"
         )
 
     def no_quorum(self, new: Configuration) -> str | None:

@@ -51,6 +51,7 @@ class Hello:
         http: `host:port` of its HTTP; the same.
         founding: whether the sender has met the other first voters: see `_founding`; -1 from 0.1.0, which lacks it.
         changes_chosen: how many changes of members the sender knows to be chosen, its own promotion perhaps.
+        to: the replica for which the hello is meant; 0 if the sender does not say.
     """
 
     oldest: int
@@ -71,6 +72,7 @@ class Hello:
     http: str = ""
     founding: int = -1
     changes_chosen: int = 0
+    to: ReplicaId = 0
 
 
 @dataclass(init=False, slots=True)
@@ -158,6 +160,7 @@ _HELLO: Final = struct.Struct(">BHH16s16sBIQHHQBQQI")
 _HELLO_CHOSEN: Final = struct.Struct(">Q")
 """The addresses follow it, each behind a byte with its length."""
 _HELLO_MET: Final = struct.Struct(">BI")
+"""A byte with `to` follows it."""
 
 ADDRESS_BYTES_MAX: Final = 255
 _FORWARD: Final = struct.Struct(">BI")
@@ -223,8 +226,10 @@ def encode_message(message: ReplicaMessage) -> bytes:
                 message.changes,
             )
             addresses = map(_encode_address, (message.client, message.http))
-            met = b"" if message.founding < 0 else _HELLO_MET.pack(message.founding, message.changes_chosen)
-            return head + _HELLO_CHOSEN.pack(message.chosen) + b"".join(addresses) + met
+            head += _HELLO_CHOSEN.pack(message.chosen) + b"".join(addresses)
+            if message.founding < 0:
+                return head
+            return head + _HELLO_MET.pack(message.founding, message.changes_chosen) + bytes((message.to,))
 
 
 def decode_message(data: bytes) -> ReplicaMessage:
@@ -297,7 +302,8 @@ def _decode_hello(data: bytes) -> Hello:
     if at == len(data):
         return hello
     founding, changes_chosen = _HELLO_MET.unpack_from(data, at)
-    return replace(hello, founding=founding, changes_chosen=changes_chosen)
+    at += _HELLO_MET.size
+    return replace(hello, founding=founding, changes_chosen=changes_chosen, to=data[at] if at < len(data) else 0)
 
 
 def _encode_address(address: str) -> bytes:

@@ -27,7 +27,8 @@ class ReplicaOptions:
         batch_bytes_max: a batch closes here, but takes at least one group.
         outstanding_requests_max: per connection; further frames wait in the socket.
         outbox_bytes_max: forwarded and not yet applied; beyond it connections are paused.
-        touch_interval: shortest time between two messages that touch sessions; gathers the pings of many.
+        touch_interval: shortest time between two messages that touch sessions; gathers the pings of many. A tenth of
+            `session_timeout_ms_min` counts if that is shorter.
         resend_after: time after which a group that was not applied is forwarded again.
         client_ahead_wait: how long a client that has seen more than this replica may wait for it.
         snapshot_log_bytes: a snapshot is taken when the log on the disk grew by this size.
@@ -45,7 +46,6 @@ class ReplicaOptions:
             may have.
         login_required: whether the requests of a client without a certificate or a user's token are refused.
         reconfig: whether clients may change the members, as ZooKeeper's do by `reconfig`.
-        checks: assert the invariants around every step.
         client_address: `host:port` where it serves clients, for the commands that ask its peers for all members.
         http_address: `host:port` of its HTTP, for the commands that ask its peers for the leader.
     """
@@ -71,6 +71,5 @@ class ReplicaOptions:
     first_wait: Micros = 0
     login_required: bool = False
     reconfig: bool = False
-    checks: bool = True
     client_address: str = ""
     http_address: str = ""

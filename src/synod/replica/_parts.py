@@ -173,8 +173,16 @@ class Parts:
         self._unapplied = Backlog(options.unapplied_bytes_max, options.paxos.election_timeout, self.paxos.chosen_mark)
         self._lag_patience = LagPatience()
         self.digest_board = DigestBoard(id, self.configuration.voters)
-        self.member_change = MemberChange(self.peers, self.paxos, disk=disk, patience=options.paxos.election_timeout)
-        self.reconfigs = Reconfigs(self.front, self.peers.disk_of, self.member_change.is_made, self._note_members)
+        self.member_change = MemberChange(
+            self.peers, self.paxos, tree.configuration, disk=disk, patience=options.paxos.election_timeout
+        )
+        self.reconfigs = Reconfigs(
+            self.front,
+            self.disk_of,
+            is_made=self.member_change.is_made,
+            is_known=self.member_change.is_known,
+            note=self._note_members,
+        )
         outage = OUTAGE_TIMEOUTS * options.paxos.election_timeout
         self.clock = CellClock(tree.cell_time_ms, outage, now)
         self.forwarder = Forwarder(
@@ -229,6 +237,7 @@ class Parts:
                 http=self.options.http_address,
                 founding=0 if self.voting.founding is None else self.voting.founding.flags,
                 changes_chosen=self.paxos.configuration.generation,
+                to=to,
             )
         )
 
@@ -255,8 +264,8 @@ class Parts:
         return self.member_change.no_quorum(new)
 
     def disk_of(self, peer: ReplicaId) -> int | None:
-        """The number of a connected peer's disk."""
-        return self.peers.disk_of(peer)
+        """The number of a connected peer's disk, or of this replica's."""
+        return self._disk_number if peer == self.id else self.peers.disk_of(peer)
 
     @property
     def configuration(self) -> Configuration:

@@ -54,8 +54,12 @@ class RolledBackDisk(RemoteProtocolError):
     """A peer's disk shows less than it has shown before: refuse the peer, and tell it why."""
 
 
-class Overtaken(RemoteProtocolError):
-    """A peer has said hello on two connections, and the earlier hello came last: it must call again."""
+class CallAgain(RemoteProtocolError):
+    """A hello cannot be judged now: close the connection without a word, and the peer calls again."""
+
+
+class Overtaken(CallAgain):
+    """A peer has said hello on two connections, and the earlier hello came last."""
 
 
 class Departed(RemoteProtocolError):
@@ -83,10 +87,10 @@ class PeerHistory:
         "changed",
         "current",
         "has_news",
-        "is_durably_founder",
         "is_founder",
         "members_changed",
         "refused_by",
+        "replaced",
     )
 
     def __init__(self, remembered: bytes = b"") -> None:
@@ -97,6 +101,9 @@ class PeerHistory:
         """Whether the disk of a peer was seen for the first time, which must be written down soon."""
         self.refused_by: dict[ReplicaId, None] = {}
         """The peers that refuse this replica's own disk, which holds nothing."""
+        self.replaced: dict[ReplicaId, int] = {}
+        """The peers that were formatted again before this replica's first vote, until their new disks are written down:
+        the id of that write, or 0 before it is made."""
         self.members_changed = False
         """Whether this replica's own disk holds nothing, and the members have changed since it was formatted."""
         self.current: tuple[int, Slot] | None = None
@@ -118,7 +125,6 @@ class PeerHistory:
             elif not incarnation:
                 disks_of_founder = slot
         self.is_founder = disks == disks_of_founder
-        self.is_durably_founder = self.is_founder
 
     def encode(self) -> bytes:
         """For the next sync group. At a follower nothing changes from one to the next."""
@@ -144,7 +150,7 @@ class PeerHistory:
         return encoded
 
     def founds(self) -> None:
-        """This replica is a founder: what it knows of disks stays."""
+        """This replica is a founder, unless it meets another disk of a peer before its own first vote."""
         self.is_founder = self.changed = self.has_news = True
 
     def refuses(self, peer: ReplicaId) -> None:
@@ -179,6 +185,13 @@ class PeerHistory:
         """The number of a peer's disk; None when it has not shown any."""
         shown = self._seen.get(peer)
         return None if shown is None else shown.disk
+
+    def is_about(self, hello: Hello) -> bool:
+        """Whether the history of a peer is that of the incarnation and the disk in this hello."""
+        shown = self._seen.get(hello.id)
+        if shown is None:
+            return True
+        return shown.incarnation == hello.incarnation and (shown.disk == hello.disk or not (shown.disk and hello.disk))
 
     def observe(self, peer: ReplicaId, promised: Ballot, slot: Slot) -> None:
         """A peer's Promise or Accepted says that its disk holds this much."""
@@ -218,9 +231,8 @@ class PeerHistory:
             boot: the latest start of the peer whose requests are applied here. Later starts count higher, and a replica
                 sends no request before its first promise is durable.
             main: whether the hello came on the main connection: only that one says what its sender's disk holds now.
-            begun: whether this replica has promised or accepted anything, or is a founder. Before that, another disk
-                means that the peer was formatted again before the cell began: every founder knows a disk that has
-                voted.
+            begun: whether this replica has promised or accepted anything. Before that, it accepts another disk, as the
+                peer may have been formatted again before the cell began. It is then no founder: see `_founding`.
 
         Raises:
             RolledBackDisk: the disk was certainly rolled back. Or the hello is a late one of a process that has ended,
@@ -239,11 +251,14 @@ class PeerHistory:
         if hello.incarnation < shown.incarnation:
             return _outdated(hello, shown.incarnation)
         if hello.disk != shown.disk and hello.disk:
-            if shown.disk and begun:
+            if shown.disk and (begun or ballot > BALLOT_ZERO):
                 raise RolledBackDisk(
                     f"replica {hello.id} has another disk than it had: it may have forgotten what it had promised or "
                     f"accepted, and it must not vote until it is re-admitted"
                 )
+            if shown.disk:
+                self.is_founder = False
+                self.replaced[hello.id] = 0
             shown.disk = hello.disk
             self.changed = self.has_news = True
         if hello.promised < ballot or hello.last_slot < slot:

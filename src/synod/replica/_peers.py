@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from synod.base import Configuration, Micros, RemoteProtocolError, ReplicaId, Slot
+from synod.base import Ballot, Configuration, Micros, RemoteProtocolError, ReplicaId, Slot
 from synod.tree import Tree
 
 from ._levels import level_refusal
@@ -100,6 +100,7 @@ class Peers:
             )
         reason = (
             self._why_no_member(hello, mark)
+            or self._why_misdirected(hello)
             or self._why_rolled_back(hello, tree, main=main, has_data=has_data)
             or level_refusal(hello, tree.feature_level, tree.supported_level)
         )
@@ -135,6 +136,19 @@ class Peers:
             return f"replica {id_} is no member of this cell yet; `synod member add {id_} ADDRESS` makes it one"
         return None  # a member, or a peer that knows later members than this replica does
 
+    def _why_misdirected(self, hello: Hello) -> str | None:
+        """Why a hello is not for this replica: the address of another member leads here.
+
+        Such a hello says nothing of its sender's disk. It may show only what the disk held at the start, and this replica
+        may have seen more. Its connection must not take the place of the one that stands, either.
+        """
+        if hello.to in (0, self.me):
+            return None
+        return (
+            f"replica {hello.id} has reached replica {self.me} at the address of replica {hello.to}: check the addresses "
+            f"in `synod member list`"
+        )
+
     def _why_rolled_back(self, hello: Hello, tree: Tree, *, main: bool, has_data: bool) -> str | None:
         """Why a peer's disk has lost something, or may have.
 
@@ -155,7 +169,7 @@ class Peers:
         known = hello.id in self.connected and met is not None and (met.boot, met.disk) == (hello.boot, hello.disk)
         boot = tree.origins.get(hello.id, (0, 0))[0]
         try:
-            return self.history.refusal(hello, boot, main=main, begun=has_data or self.history.is_founder)
+            return self.history.refusal(hello, boot, main=main, begun=has_data)
         except RolledBackDisk as proof:
             late = self._late_hellos.get(hello.id, 0)
             if not known or late >= LATE_HELLOS_MAX:
@@ -197,6 +211,15 @@ class Peers:
         gap = now - heard.at
         heard.at = now
         return gap
+
+    def observe(self, peer: ReplicaId, promised: Ballot, slot: Slot) -> None:
+        """Note what a message shows of a connected peer's disk, unless the history is that of its successor by now.
+
+        A connection that only exchanges hellos can introduce a successor, and leaves the old main connection open.
+        """
+        hello = self.hellos.get(peer)
+        if hello is None or self.history.is_about(hello):
+            self.history.observe(peer, promised, slot)
 
     def counts(self, peer: ReplicaId) -> bool:
         """Whether a connected peer is the incarnation that is a member: only then its votes count."""

@@ -20,7 +20,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from synod.base import MILLISECOND, SECOND, Micros, RemoteProtocolError
-from synod.tree import NO_ZXID, SUPER, X509, X509_LEVEL, int32_at
+from synod.tree import IDENTITIES_MAX, NO_ZXID, SUPER, X509, X509_LEVEL, int32_at
 from synod.wire import (
     ERR_AUTH_FAILED,
     ERR_SESSION_CLOSED_REQUIRES_SASL_AUTH,
@@ -91,7 +91,8 @@ class ReadOnlySessions(ClientReads):
         self.isolated = False
         """Whether this replica has heard no leader for an outage, and has not caught up since."""
         self.is_alone = False
-        """Whether that is so, and no leader is heard yet. Until then what must ask a leader waits, as an election may do."""
+        """Whether that is so and no leader is heard yet, or this replica is far behind its leader. Else what must ask a leader
+        waits, as an election may do."""
         self.cannot_serve = NEVER_CURRENT
         """Why there can be no read-only sessions; empty if there can."""
         self._looked_at: Micros = 0
@@ -142,12 +143,16 @@ class ReadOnlySessions(ClientReads):
         del self.local[c.id]
         self.tree.visitors.pop(c.session, None)
 
-    def look_after_read_only(self, *, can_read: bool, isolated: bool, outage: Micros, now: Micros) -> None:
+    def look_after_read_only(
+        self, *, can_read: bool, isolated: bool, is_behind: bool, outage: Micros, now: Micros
+    ) -> None:
         """Begin and end the isolation of this replica, and close what must not go on.
 
         Args:
             can_read: whether a leader with a quorum is heard.
             isolated: whether none was heard for an outage.
+            is_behind: whether this replica has fetched what it misses for an outage. That may take minutes, and a read
+                that waits for it holds up those behind it.
             outage: how long that is. The state of a replica that has caught up is younger.
             now: the time.
         """
@@ -164,7 +169,7 @@ class ReadOnlySessions(ClientReads):
                 for c in list(self.local.values()):
                     if c.read_only_asked != READ_ONLY_ALWAYS:
                         self.close(c, "this replica follows its cell again, and the client can write")
-        self.is_alone = self.isolated and not can_read
+        self.is_alone = is_behind or (self.isolated and not can_read)
         if not self.local:
             self._looked_at = now
             return
@@ -262,8 +267,12 @@ class ReadOnlySessions(ClientReads):
             proven = [(request.scheme.encode(), identity)]
             if identity in self.super_users:
                 proven.append((SUPER, b""))
-            if any(one not in known for one in proven):
-                known += [one for one in proven if one not in known]
+            new = [one for one in proven if one not in known]
+            if len(known) + len(new) > IDENTITIES_MAX:
+                self._reply(c, XID_AUTH, ERR_AUTH_FAILED, 0)
+                return
+            if new:
+                known += new
                 # The client may still be told of other changes, so the event has no zxid.
                 self.tree.watches.proved(c.session, self.tree.nodes, NO_ZXID, self)
         self._reply(c, XID_AUTH, 0, 0)
@@ -305,7 +314,7 @@ class ReadOnlySessions(ClientReads):
             self._read_after_asking(c, inner)
 
     def _give_up_rounds(self) -> None:
-        """Answer the reads that wait for a leader, which is gone, by an error."""
+        """Answer the reads that wait for a leader, which is gone or far ahead, by an error."""
         for c in self.local.values():
             if c.queue and c.state == OPEN:
                 self._give_up(c)

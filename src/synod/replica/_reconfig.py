@@ -1,7 +1,7 @@
 """`reconfig`, by which ZooKeeper's clients change the members: each request is one step of `synod member`.
 
 The replica that holds the connection works out the new members, and has the leader propose them. It answers when the
-change is applied here. Read `wanted`, then `Reconfigs.step`.
+change is applied here, and a quorum of the new voters knows it. Read `wanted`, then `Reconfigs.step`.
 """
 
 from __future__ import annotations
@@ -100,7 +100,7 @@ def _listed(text: str | None) -> list[str]:
 
 
 def _id(text: str) -> int:
-    if not text.isdecimal():
+    if re.fullmatch(r"[0-9]{1,19}", text) is None:
         raise ConfigError(f"{text!r} is no id of a replica")
     return int(text)
 
@@ -125,8 +125,9 @@ class Reconfigs:
 
     Args:
         front: the clients.
-        disk_of: returns the number of a connected peer's disk.
+        disk_of: returns the number of a connected peer's disk, or of this replica's.
         is_made: returns whether a change was applied here, and has taken effect.
+        is_known: returns whether a quorum of the voters knows such a change.
         note: tells the operator something.
     """
 
@@ -134,14 +135,22 @@ class Reconfigs:
         self,
         front: Front,
         disk_of: Callable[[ReplicaId], int | None],
+        *,
         is_made: Callable[[Change], bool],
+        is_known: Callable[[Change], bool],
         note: Callable[[str], None],
     ) -> None:
         self._front = front
         self._disk_of = disk_of
         self._is_made = is_made
+        self._is_known = is_known
         self._note = note
         self.under_way: list[_Asked] = []
+
+    @property
+    def changes(self) -> list[Change]:
+        """The changes for whose outcome clients wait."""
+        return [asked.change for asked in self.under_way]
 
     def step(self, tree: Tree, now: Micros, leader: ReplicaId | None, propose: Propose) -> None:
         """Begin what has come, ask the leader, and answer what is decided."""
@@ -190,12 +199,14 @@ class Reconfigs:
     def _is_decided(self, asked: _Asked, tree: Tree, now: Micros, propose: Propose) -> bool:
         """Answer a request if its change is applied, refused or too late. Else ask the leader again when it is time.
 
-        A change that may have been proposed is refused only when another one was made in its place.
+        A change that may have been proposed is refused only when another one was made in its place. Success waits
+        until a quorum knows the change: before that, the others would need a quorum of the former voters to go on.
         """
         answer = self._front.answer_reconfig
-        if self._is_made(asked.change):
+        is_made = self._is_made(asked.change)
+        if is_made and self._is_known(asked.change):
             answer(asked.c, 0)
-        elif tree.configuration != asked.before:
+        elif not is_made and tree.configuration != asked.before:
             if tree.is_applying:
                 return False  # it may be this very change
             answer(asked.c, ERR_BAD_VERSION)  # another change came first
@@ -204,7 +215,7 @@ class Reconfigs:
                 "a client's reconfig is not done in time: `synod member list` shows which replica is behind or away"
             )
             answer(asked.c, ERR_OPERATION_TIMEOUT if asked.may_be_proposed else ERR_NEW_CONFIG_NO_QUORUM)
-        elif now < asked.next_at:
+        elif is_made or now < asked.next_at:
             return False
         else:
             asked.next_at = now + ASKS_EVERY

@@ -128,7 +128,7 @@ class Snapshots:
         """A peer's snapshot has taken the place of this replica's state, and is durable."""
         self.slot = slot
         self.log_grown = 0
-        self.fail_backup("this replica took over a snapshot of another one meanwhile")
+        self.fail_backup("this replica installed a peer's snapshot during the backup")
 
     # -- the backup: see `_backup` ---------------------------------------------------------------------------
 

@@ -44,6 +44,8 @@ class Touches:
         self._sent: dict[int, list[Connection]] = {}
         self.refused: dict[int, list[Connection]] = {}
         self._refused_at: dict[int, Micros] = {}
+        self.probes = False
+        """Whether rounds start even without a session to report, to learn whether a leader answers."""
         self._round = (boot & 0xFFFF_FFFF) << 32
         self._sessions: dict[int, Micros] = {}  # of the round, and when each was heard
         self._awaits_answer = False
@@ -54,7 +56,10 @@ class Touches:
         self.answered_at: Micros = 0
         """When a leader has answered last."""
         self.waits_since: Micros | None = None
-        """When the oldest sign of life came that no leader has acknowledged; None when all are acknowledged."""
+        """Since when this replica waits for a leader's answer; None if it does not. Rounds start until one comes."""
+        self.resumed_at: Micros = 0
+        """When this process went on after the pause that `note_pause` has counted last."""
+        self._paused_at: Micros = 0  # when that pause began
         self._began_at: Micros = 0  # the latest round
         self._backoff = interval
         self._again_at: Micros = 0  # when refused sessions are reported again, if nothing changes the answer before
@@ -62,17 +67,30 @@ class Touches:
     # -- rounds ------------------------------------------------------------------------------------------
 
     def has_news(self, now: Micros) -> bool:
-        """Whether a round has anything to say."""
-        return bool(self.heard or self.pings) or self._awaits_answer or (bool(self.refused) and now >= self._again_at)
+        """Whether a round has anything to say or to ask."""
+        if self.heard or self.pings or self.probes or self.waits_since is not None:
+            return True
+        return bool(self.refused) and now >= self._again_at
 
     def note_wait(self, now: Micros) -> None:
-        """Note since when something waits for a leader's answer."""
-        if self.waits_since is None and (self.heard or self.pings):
-            self.waits_since = now
+        """Note that a round is due, whether a leader can hear it or not."""
+        if self.waits_since is None:
+            self.waits_since = self._paused_at if now - self.resumed_at < self._interval else now
+
+    def note_pause(self, since: Micros, now: Micros) -> None:
+        """Note that this process was paused. What it reads now may have waited in a socket since the pause began.
+
+        That may be a leader's answer, too, so `resumed_at` moves. It moves only once while no answer comes: a replica that
+        is cut off may be paused again and again.
+        """
+        if self.waits_since is None or self.answered_at >= self.resumed_at:
+            self._paused_at, self.resumed_at = since, now
+        if self.waits_since is not None:
+            self.waits_since = min(self.waits_since, since)
 
     def next_deadline(self) -> Micros | None:
         """When the next round starts."""
-        if self.heard:
+        if self.heard or self.probes:
             return self.next_at
         return max(self._again_at, self.next_at) if self.refused else None
 

@@ -183,9 +183,7 @@ class StateTransfer:
 
         Returns whether another peer is asked for its log instead.
         """
-        if self.download is not None and self.download.is_hopeless(now):
-            self.bad_sources[self.download.peer] = None  # away, or there and stuck
-            self._drop(out)
+        self._drop_if_hopeless(now, out)
         if now < self._not_before or not has_room:
             return False
         if self.installing is None and self.download is None:
@@ -219,8 +217,19 @@ class StateTransfer:
             out.send(peer, self.download.ask(now), bulk=True)
         return False
 
-    def tick(self, applied: Slot, now: Micros, out: Ready) -> None:
-        """Give up a download that is not needed any more; ask again for a part that did not come."""
+    def _drop_if_hopeless(self, now: Micros, out: Ready) -> None:
+        if self.download is not None and self.download.is_hopeless(now):
+            self.bad_sources[self.download.peer] = None  # away, or there and stuck
+            self._drop(out)
+
+    def tick(self, applied: Slot, now: Micros, out: Ready, *, has_room: bool) -> None:
+        """Give up a download that is not needed any more; ask again for a part that did not come.
+
+        A download from a silent peer waits until another peer offers a snapshot, except on a full disk. A replica without
+        room fetches nothing, so it gets no offer, and the received part may hold the room that it waits for.
+        """
+        if not has_room:
+            self._drop_if_hopeless(now, out)
         download = self.download
         if download is None:
             return
@@ -258,6 +267,8 @@ class StateTransfer:
             self._drop(out)
             if not before:
                 self.bad_sources[peer] = None  # it holds nothing that is missing here
+        elif self._is_needless(download, applied):
+            self._drop(out)  # this replica may lead by now, and a leader that serves must keep its tree
         elif not download.take(chunk):
             self._drop(out)  # the next fetch tells again where to ask
             if self.bad_sources:

@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from typing import Final
 
-from synod.base import Micros, ReplicaId
+from synod.base import BALLOT_ZERO, Ballot, Micros, ReplicaId
 from synod.paxos import Paxos, Probe
 from synod.paxos import encode as encode_paxos
 
 from ._admission import Admission, listed
-from ._founding import Founding
+from ._founding import Founding, vouches
 from ._messages import Hello, Met
 from ._options import ReplicaOptions
 from ._peers import LATE_HELLOS_MAX, Peers
@@ -75,9 +75,11 @@ class Voting:
         self.founding: Founding | None = None
         """Of a first voter that still has its first disk."""
         if is_first_voter:
-            self.founding = Founding((voter for voter in first.voters if voter != me), peers.history)
-        self._founded_by = 0  # the write that makes this replica a founder durably
+            first_peers = (voter for voter in first.voters if voter != me)
+            self.founding = Founding(first_peers, peers.history, has_voted=not is_empty)
+        self._founded_by = 0  # the first write after which the disk holds a vote, and says that it is a founder's
         self._looked: set[ReplicaId] = set()  # peers that have accepted this disk on a connection that does not stay
+        self._greeted_with: dict[ReplicaId, int] = {}  # `founding` of each peer's last hello, on any connection
         self._doubts: dict[ReplicaId, int] = {}  # how often a peer has refused this process since it accepted it last
         self._learns_members_until = now + LEARNS_MEMBERS_MAX * options.paxos.election_timeout
         if fresh:
@@ -90,10 +92,11 @@ class Voting:
 
     # -- what the peers say ------------------------------------------------------------------------------
 
-    def met(self, hello: Hello, out: Ready) -> None:
-        """A peer's hello was accepted."""
-        if self.founding is not None and hello.incarnation == 1:
-            self.founding.says(hello.id, hello.disk, hello.founding)
+    def met(self, hello: Hello, out: Ready, *, main: bool) -> None:
+        """A peer's hello was accepted. One that is not of the main connection may be older than what is known here."""
+        flags = self._greeted_with[hello.id] = hello.founding if hello.incarnation == 1 else 0
+        if self.founding is not None and main:
+            self.founding.says(hello.id, hello.disk, flags)
         if hello.changes and self.admission.fresh and self.admission.members_changed():
             self._peers.history.misses_members()
             self._paxos.write_soon()
@@ -102,6 +105,22 @@ class Voting:
                 f"this disk holds nothing, and the members of the cell have changed since it was formatted: it may have "
                 f"been wiped, so it does not vote; `synod member replace {self._peers.me}` re-admits it",
             )
+
+    def replaced(self, peer: ReplicaId, now: Micros, *, was_founder: bool) -> None:
+        """A peer has another disk, and this replica has not voted yet: write that down, and begin anew as a founder."""
+        self._paxos.write_soon()
+        founding = self.founding
+        if founding is None:
+            return
+        founding.accepters.pop(peer, None)
+        if was_founder:
+            self.admission = Admission(
+                founding.others, fresh=True, patience=0, patience_known=self._options.paxos.election_timeout
+            )
+            self.admission.look(now)
+            for accepter in founding.accepters:
+                self.admission.welcomed(accepter)
+            self._paxos.abstain(True, now, f"replica {peer} was formatted again: all must meet it", remembers=False)
 
     def connected(self, peer: ReplicaId, out: Ready) -> None:
         """The main connection to a peer stands."""
@@ -122,9 +141,13 @@ class Voting:
         """A peer has accepted this disk on a connection that does not stay; it knows this many changes of members."""
         self._looked.add(peer)
         self._peers.changes_of[peer] = changes
-        self.accepted_by(peer, now, out)
+        self._accepted(peer, vouches(self._greeted_with.get(peer, 0)), now, out)
 
     def accepted_by(self, peer: ReplicaId, now: Micros, out: Ready) -> None:
+        """A connected peer has sent a message, and so has accepted the hello of this process."""
+        self._accepted(peer, self.founding is not None and self.founding.is_founder(peer), now, out)
+
+    def _accepted(self, peer: ReplicaId, by_founder: bool, now: Micros, out: Ready) -> None:
         """A peer has accepted the hello of this process, and so its disk.
 
         If the peer is a founder, an empty disk is a new one; unless its log was deleted, which leaves the number of the
@@ -133,7 +156,7 @@ class Voting:
         founding = self.founding
         if founding is not None:
             founding.accepted_by(peer)
-            if self.admission.fresh and self._has_never_voted and founding.is_founder(peer):
+            if self.admission.fresh and self._has_never_voted and by_founder:
                 self.admission.is_known()
         self.admission.welcomed(peer)
         self._peers.history.accepts(peer)
@@ -212,15 +235,26 @@ class Voting:
         if self.founding is not None and self.founding.told and self._peers.hellos[peer].founding >= 0:
             out.send(peer, Met(self.founding.told))
 
-    def writing(self, write_id: int) -> None:
-        """With this write the known disks of the peers go to this replica's disk."""
-        if self._peers.history.is_founder and not self._founded_by:
+    def writing(self, write_id: int, promised: Ballot) -> None:
+        """With this write the known disks of the peers go to this replica's disk, and so does this promise."""
+        replaced = self._peers.history.replaced
+        for peer in replaced:
+            replaced[peer] = replaced[peer] or write_id
+        if not self._founded_by and self._peers.history.is_founder and promised > BALLOT_ZERO:
             self._founded_by = write_id
+
+    @property
+    def will_vouch(self) -> bool:
+        """Whether that write was given to the disk. It counts even if Paxos takes a promise back that found no room."""
+        return self._founded_by > 0
 
     def persisted(self, write_id: int, out: Ready) -> None:
         """Everything up to this write is durable."""
-        if 0 < self._founded_by <= write_id and not self._peers.history.is_durably_founder:
-            self._peers.history.is_durably_founder = True
+        founding, history = self.founding, self._peers.history
+        if history.replaced:
+            history.replaced = {peer: by for peer, by in history.replaced.items() if not 0 < by <= write_id}
+        if 0 < self._founded_by <= write_id and founding is not None and not founding.vouches:
+            founding.vouches = True
             self.found(out)
 
     def members_changed(self, now: Micros, out: Ready) -> None:

@@ -123,6 +123,8 @@ def _stoppable(host: Host, request: Request) -> Response:
             for voter in voters
             if voter != id_ and (voter == replica.id or (paxos.takes_part(voter) and (paxos.lag(voter) or 0) <= near))
         ]
+        if id_ == replica.id:  # an election follows, which a voter with a damaged record may not be able to decide
+            others = [voter for voter in others if paxos.remembers(voter)]
         if 2 * len(others) > len(voters):
             return PlainTextResponse("stoppable\n")
         return PlainTextResponse(

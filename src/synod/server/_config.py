@@ -335,6 +335,9 @@ def parse_config(document: Mapping[str, Any], path: str) -> Config:
     if not isinstance(words, list) or not all(isinstance(word, str) and word in PATH_WORDS for word in words):
         raise ConfigError(f'{path}: words is a list of "dump", "wchc" and "wchp", not {words!r}')
     is_safe = insecure or tls is not None
+    for peer in document["peers"] if isinstance(document.get("peers"), list) else ():
+        if isinstance(peer, dict):  # before the addresses: a line `tls = ...` at the end of the file stands in there
+            _demand_known(peer, frozenset({"id", "address"}), path, "peers.")
     listen = _table(document, "listen", path)
     _demand_known(listen, frozenset({"client", "peer", "http"}), path, "listen.")
     client = _listening(listen, "client", path, is_safe=is_safe)
@@ -580,6 +583,7 @@ def joining_config(
     listen = f"[listen]\n{listens('client', client)}{listens('peer', member.address)}{listens('http', http)}"
     others = [other for other in known.members if other.id != member.id]
     advertise = ", ".join(entry for entry in advertised if not entry.startswith("peer"))
+    limits = {key: value for key in _LIMITS if (value := getattr(config.limits, key)) != getattr(Limits(), key)}
     which = "any that does not exist yet will do" if is_new else "name the directory that has its data"
     if is_loopback(member.address.rpartition(":")[0].strip("[]")):
         data_dir = f'"replica-{member.id}"  # beside this file; {which}'
@@ -589,6 +593,7 @@ def joining_config(
         f'id = {member.id}\ncell_id = "{known.cell_id}"\ndata_dir = {data_dir}\n'
         f'incarnation = {member.incarnation}\nreads = "{config.reads}"\n'
         + ("insecure = true\n" if config.insecure else "")
+        + (f'log = "{config.log}"\n' if config.log != "text" else "")
         + (f"advertise = {{ {advertise} }}\n" if advertise else "")
         + ('tls = { ca = "ca.pem", cert = "replica.pem", key = "replica.key" }\n' if config.tls is not None else "")
     )
@@ -599,12 +604,14 @@ def joining_config(
             *(
                 [
                     f"[auth]\nrequired = {str(config.login_required).lower()}\noperators = {json.dumps(config.operators)}\n"
+                    + ("open_metrics = true\n" if config.open_metrics else "")
                 ]
                 if config.tls is not None or config.operators
                 else []
             ),
             *section("session", timeout_ms_min=config.timeout_ms_min, timeout_ms_max=config.timeout_ms_max),
             *section("timing", heartbeat_ms=config.heartbeat_ms, election_timeout_ms=config.election_timeout_ms),
+            *(section("limits", **limits) if limits else []),
             *began_with(first.backup, first.begins_at),
             *tables("peers", first.members),
             *tables("contacts", others),

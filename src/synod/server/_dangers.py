@@ -7,9 +7,11 @@ import logging
 import os
 import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
-from datetime import datetime, timedelta
+from datetime import datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
+
+from synod.certs import expires_soon
 
 from ._config import Config
 
@@ -22,9 +24,6 @@ REMIND_S: Final = 86_400.0
 LOOK_S: Final = 10.0
 UNREACHED_S: Final = 10.0
 """Time without a connection after which a peer is named. The restart of a replica mostly takes less."""
-WARNED_BEFORE: Final = timedelta(days=30)
-"""Time before a certificate expires from which the warning appears; at most a quarter of its validity, because short-lived
-certificates are renewed automatically."""
 
 
 async def remind(look: Callable[[], Iterable[str]]) -> None:
@@ -112,7 +111,7 @@ def dangers(
     if security.unusable:
         yield f"this replica could not start again, because its certificate was replaced by another: {security.unusable}"
     begins, expires = security.identity.begins, security.identity.expires
-    if expires - now < min(WARNED_BEFORE, (expires - begins) / 4):
+    if expires_soon(now, begins=begins, expires=expires):
         verb = "expires" if expires > now else "has expired, and other machines refuse it:"
         yield (
             f"{security.files.cert} {verb} {expires:%Y-%m-%d}: run `synod certs renew` where the CA is, and install this "

@@ -7,6 +7,9 @@ With a `Ring` the event loop hands log writes straight to the kernel. Either the
 thread owns it from its first job until it reports that all its jobs are done. Jobs that arrive in between wait, so that
 all are done in the order in which they were queued. Only the preparation of the next segment runs beside the loop's writes,
 because it does not touch the active segment.
+
+A write may wait behind many syncs of other files. Each finished one is reported, so that the core does not take the wait
+for a hung disk.
 """
 
 from __future__ import annotations
@@ -67,6 +70,10 @@ class DiskEvents(Protocol):
 
     def persisted(self, write_id: int, seconds: float, writes: int) -> None:
         """All writes up to this one are durable. The sync took `seconds` for `writes` writes."""
+        ...
+
+    def disk_worked(self) -> None:
+        """A sync has finished that `persisted` does not report: the disk does not hang."""
         ...
 
     def log_read(self, request: LogRead, entries: list) -> None:  # type: ignore[type-arg]
@@ -161,7 +168,10 @@ class Disk:
         self._reclaimed = False  # since there was no room for the next segment
         self._snapshot_open = False  # whether a snapshot is being written and was not dropped
         self._commit: Iterator[None] | None = None
+        self._received: TransferWrite | None = None  # the last part of a peer's snapshot that is not installed
+        self._ends_write = False  # whether `persisted` follows the sync that is under way
         self.log_bytes = store.log_bytes
+        store.watch_syncs(self._synced)
 
     def start(self) -> None:
         """Start the disk thread."""
@@ -290,6 +300,11 @@ class Disk:
         else:
             self._hand_all()
 
+    def _worked(self) -> None:
+        """Report a sync of the thread, except beside a write of the ring: that one did not wait for it, and may hang."""
+        if self._under_way is None:
+            self._events.disk_worked()
+
     def _prepared(self) -> None:
         self._preparing = False
 
@@ -343,6 +358,10 @@ class Disk:
             if prepares:
                 self._call(self._prepared)
 
+    def _synced(self) -> None:
+        if not self._ends_write:
+            self._call(self._worked)
+
     def _take_done(self) -> int:
         """The number of finished jobs that were not reported to the loop yet; 0 while a snapshot is being committed."""
         if self._commit is not None:
@@ -357,7 +376,9 @@ class Disk:
         began = time.perf_counter()
         for write in writes:
             self._append(write)
+        self._ends_write = self._store.identity.has_log  # after the first write the identity is synced, too
         self._store.sync()
+        self._ends_write = False
         # Report both in one call, so that the loop owns the store again when it handles the result.
         done = self._take_done() if at_last else 0
         self._call(self._persisted, writes[-1].id, time.perf_counter() - began, len(writes), done)
@@ -374,6 +395,9 @@ class Disk:
                     continue
                 if self._snapshot_open:
                     self._drop_snapshot()  # frees its room; the snapshot's next chunk waits behind this write
+                    continue
+                if self._received is not None:
+                    self._refuse(self._received, full)  # the same holds for the job that would install or delete it
                     continue
                 # Nothing was written, and no message that depends on this write was sent: wait for room.
                 self._say_room(has_room=False, reason=str(full))
@@ -421,22 +445,30 @@ class Disk:
                 try:
                     self._transfer(job)
                 except (Corruption, NoSpace) as failure:
-                    store.transfer_abort()
-                    upto = job.offset + len(job.data) if isinstance(job, TransferWrite) else 0
-                    no_room = isinstance(failure, NoSpace)
-                    if no_room:
-                        store.reclaim()  # the peer's snapshot is fetched again in a while
-                    self._call(events.snapshot_refused, job.slot, upto, no_room, str(failure))
+                    self._refuse(job, failure)
+
+    def _refuse(self, job: TransferWrite | TransferRead | SnapshotInstall, failure: Corruption | NoSpace) -> None:
+        """Delete the received part of a peer's snapshot, and report why."""
+        self._received = None
+        self._store.transfer_abort()
+        upto = job.offset + len(job.data) if isinstance(job, TransferWrite) else 0
+        no_room = isinstance(failure, NoSpace)
+        if no_room:
+            self._store.reclaim()  # the peer's snapshot is fetched again in a while
+        self._call(self._events.snapshot_refused, job.slot, upto, no_room, str(failure))
 
     def _transfer(self, job: TransferWrite | TransferRead | SnapshotInstall) -> None:
         store, events = self._store, self._events
         if isinstance(job, TransferWrite):
             store.transfer_write(job.slot, job.offset, job.data)
+            self._received = job if job.data else None
             self._call(events.transfer_written, job.slot, job.offset + len(job.data))
         elif isinstance(job, TransferRead):
+            self._drop_snapshot()  # the core has abandoned its own, whether or not this one is installed
             self._call(events.transfer_read, job.slot, store.transfer_chunks(job.slot))
         else:
             store.transfer_install(job.slot, promised=job.promised)
+            self._received = None
             self._call(events.snapshot_installed, job.slot)
 
     def _snapshot(self, job: SnapshotWrite) -> None:

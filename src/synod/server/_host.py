@@ -41,6 +41,7 @@ from synod.storage import (
 )
 from synod.wire import OP_PING, XID_PING
 
+from ._client_table import ClientTable
 from ._clients import ClientConnection
 from ._config import PATH_WORDS, Config
 from ._dangers import Unreached, dangers, has_directory
@@ -55,7 +56,7 @@ from ._peers import PeerConnection
 from ._status import replica_status
 from ._tls import TlsConnection
 from ._views import SHOWN, show
-from ._words import NO_LOGIN, OPEN, ClientLine, answer
+from ._words import NO_LOGIN, NOT_SERVING, OPEN, ClientLine, answer
 
 if TYPE_CHECKING:
     from ._security import Security
@@ -145,19 +146,19 @@ class Host:
         self._loop = asyncio.get_running_loop()
         self._ring = Ring.open(config.data_dir) if config.io_uring and fs is None else None
         self.disk = Disk(store, self, self._from_disk, self._ring)
-        self._clients: dict[int, ClientConnection] = {}
-        self._per_address: dict[str, int] = {}
+        self._clients = ClientTable(places(config.limits.connections))
         self._had_directory = has_directory(config)  # a cell in memory has none
         self.unread = 0
         """Bytes buffered for clients that are slow to read."""
-        self._places = places(config.limits.connections)
+        self.greeted_on: dict[int, PeerConnection] = {}
+        """For each peer, the connection with the latest hello by which it judges this disk. It may be closed."""
         self._mains: dict[int, PeerConnection] = {}
         self._bulks: dict[int, PeerConnection] = {}
         self._garbage = Garbage(self._loop) if owns_process else None
-        self._next_conn = 0
         self._flush_due = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0
+        self._led_at = 0  # the last tick as leader: until then no heartbeat was due
         self._due = 0  # the core's next deadline, as of the end of the last turn
         self._warned_at: dict[str, float] = {}
         self._stopped = False
@@ -232,9 +233,7 @@ class Host:
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
-        for client in list(self._clients.values()):
-            if client.transport is not None:
-                client.transport.close()
+        self._clients.close_all()
         for peer in (*self._mains.values(), *self._bulks.values()):
             peer.close()
         ring, self._ring = self._ring, None
@@ -307,6 +306,8 @@ class Host:
         if self._stopped:
             return
         now = monotonic()
+        if self.replica.paxos.role == "leader":
+            self._led_at = now
         lag = max(0, now - self._timer_at)
         self.measures.loop_lag_seconds.observe(lag / 1_000_000)
         if lag > LOOP_STALL:
@@ -336,7 +337,7 @@ class Host:
             self._members = self.replica.configuration
             self._on_members()
         for conn, data in ready.client_output:
-            client = self._clients.get(conn)
+            client = self._clients.open.get(conn)
             if client is not None:
                 client.send(data)
                 if conn == self._timed:
@@ -345,11 +346,11 @@ class Host:
                     self.latency.observe(micros)
                     self.measures.request_seconds.observe(micros / 1_000_000)
         for conn, _reason in ready.client_closes:
-            client = self._clients.get(conn)
+            client = self._clients.open.get(conn)
             if client is not None:
                 client.close()
         for conn, pause in ready.client_pauses:
-            client = self._clients.get(conn)
+            client = self._clients.open.get(conn)
             if client is not None and client.transport is not None and not client.transport.is_closing():
                 if pause:
                     client.transport.pause_reading()
@@ -390,23 +391,17 @@ class Host:
 
     def client_connected(self, client: ClientConnection) -> None:
         """Register a new client, or close its connection if there are too many."""
-        limits = self.config.limits
-        count = self._per_address.get(client.address, 0)
-        if len(self._clients) >= self._places or count >= limits.connections_per_address or self._stopped:
-            if not self._stopped:
-                self.measures.refusals["connections"] += 1
-                self.warn_limited(
-                    "connections", f"too many connections ({len(self._clients)}); {client.address} is turned away"
-                )
-            if client.transport is not None:
-                client.transport.abort()
-            return
-        self._next_conn += 1
-        client.conn = self._next_conn
-        client.opened_at = self._loop.time()
-        self._clients[client.conn] = client
-        self._per_address[client.address] = count + 1
-        self.inputs.client_opened(client.conn, monotonic(), client.address)
+        per_address_max = self.config.limits.connections_per_address
+        if not self._stopped:
+            if self._clients.admit(client, per_address_max=per_address_max, now_s=self._loop.time()):
+                self.inputs.client_opened(client.conn, monotonic(), client.address)
+                return
+            self.measures.refusals["connections"] += 1
+            self.warn_limited(
+                "connections", f"too many connections ({len(self._clients.open)}); {client.address} is turned away"
+            )
+        if client.transport is not None:
+            client.transport.abort()
 
     def now(self) -> float:
         """The event loop's clock, in seconds."""
@@ -414,7 +409,7 @@ class Host:
 
     def client_proved(self, client: ClientConnection, subject: str) -> None:
         """Note that a client has shown a certificate before its first request, or needs none."""
-        if client.conn in self._clients and not self._stopped:
+        if client.conn in self._clients.open and not self._stopped:
             client.may_ask = True
             self.inputs.client_proved(client.conn, subject, subject in self.config.operators, monotonic())
 
@@ -433,7 +428,9 @@ class Host:
             front = self.replica.front
             only_reads = self.replica.paxos.read_only or (front.isolated and not front.cannot_serve)
             return answer(word, {"read_only": only_reads, "readable": self.replica.can_read}, ())
-        if word in SHOWN and self.replica.can_read and word.decode() not in PATH_WORDS - {*self.config.words}:
+        if word in SHOWN and word.decode() not in PATH_WORDS - {*self.config.words}:
+            if not self.replica.can_read:
+                return NOT_SERVING
             return show(word, self.config, self.replica, self.clients(), self.disk.log_bytes)
         return answer(word, self.status(), self.clients())
 
@@ -442,9 +439,6 @@ class Host:
         self.measures.refusals["tls"] += 1
         self.warn_limited(f"tls {address}", f"a client is refused: {reason}")
 
-    def _plain_clients(self) -> list[ClientConnection]:
-        return [client for client in self._clients.values() if not isinstance(client.transport, TlsConnection)]
-
     def _plain_peers(self) -> list[PeerConnection]:
         peers = (*self._mains.values(), *self._bulks.values())
         return [peer for peer in peers if not isinstance(peer.transport, TlsConnection)]
@@ -452,7 +446,7 @@ class Host:
     def close_plain(self) -> None:
         """Close plain-text connections that are no longer accepted. Clients and peers then reconnect over TLS."""
         accepted = () if self.security is None else self.security.plain
-        for client in () if "clients" in accepted else self._plain_clients():
+        for client in () if "clients" in accepted else self._clients.plain():
             client.close()
         for peer in () if "peers" in accepted else self._plain_peers():
             peer.close()
@@ -498,32 +492,23 @@ class Host:
 
     def client_flow(self, conn: int, *, full: bool) -> None:
         """Tell the core that a client's send buffer is full, or has room again."""
-        if conn in self._clients and not self._stopped:
+        if conn in self._clients.open and not self._stopped:
             self.inputs.client_flow(conn, full, monotonic())
             self.poke()
 
     def client_lost(self, client: ClientConnection) -> None:
         """Remove a client whose connection has closed."""
-        if self._clients.pop(client.conn, None) is None:
+        if not self._clients.remove(client):
             return
         if client.conn == self._timed:
             self._timed = 0
-        left = self._per_address[client.address] - 1
-        if left:
-            self._per_address[client.address] = left
-        else:
-            del self._per_address[client.address]
         if not self._stopped:
             self.inputs.client_closed(client.conn, monotonic())
             self.poke()
 
     def _sweep(self) -> None:
         """Close connections that did not complete their connect request within `GREETING_S`."""
-        before = self._loop.time() - GREETING_S
-        for client in list(self._clients.values()):
-            known = self.replica.front.connections.get(client.conn)
-            if client.opened_at < before and known is not None and not known.greeted and client.transport is not None:
-                client.transport.close()
+        self._clients.close_silent(self.replica.front.connections, opened_before_s=self._loop.time() - GREETING_S)
         refused = self.replica.front.refused_frames
         if refused:
             self.replica.front.refused_frames = 0
@@ -570,7 +555,7 @@ class Host:
         except Exception as bug:  # noqa: BLE001 -- most likely a violated invariant
             self._stop_after_bug(bug)
         if self.replica.paxos.heard_at > heard:
-            self.measures.heartbeat_gap_seconds.observe((now - heard) / 1_000_000)
+            self.measures.heartbeat_gap_seconds.observe((now - max(heard, self._led_at)) / 1_000_000)
         self.poke()
 
     def peer_refused(self, connection: PeerConnection, reason: str) -> None:
@@ -636,6 +621,11 @@ class Host:
         if not self._stopped:
             self.inputs.persisted(write_id, monotonic())
             self.poke()
+
+    def disk_worked(self) -> None:
+        """See `DiskEvents`."""
+        if not self._stopped:
+            self.inputs.disk_worked(monotonic())
 
     def log_read(self, request: LogRead, entries: list) -> None:  # type: ignore[type-arg]
         """See `DiskEvents`."""
@@ -777,24 +767,11 @@ class Host:
         return {
             "expires_ms": int(security.identity.expires.timestamp() * 1000),
             "accept_plain": sorted(security.plain),
-            "plain_clients": len(self._plain_clients()),
+            "plain_clients": len(self._clients.plain()),
             "plain_peers": len(self._plain_peers()),
         }
 
     def clients(self) -> list[ClientLine]:
         """The client connections, as the four-letter words `stat` and `cons` list them."""
-        connections = self.replica.front.connections
-        began_ms = self._wall() - monotonic() // MILLISECOND  # of the monotonic clock
-        return [
-            ClientLine(
-                client.address,
-                client.port,
-                session=c.session,
-                queued=c.outstanding,
-                received=c.received,
-                timeout_ms=c.timeout_ms,
-                since_ms=began_ms + c.opened_at // MILLISECOND,
-            )
-            for conn, client in self._clients.items()
-            if (c := connections.get(conn)) is not None
-        ]
+        began_ms = self._wall() - monotonic() // MILLISECOND
+        return self._clients.lines(self.replica.front.connections, began_ms=began_ms)

@@ -52,7 +52,7 @@ FAMILIES: Final[dict[str, tuple[Kind, str]]] = {
     "synod_leader_changes": ("counter", "how often this replica began to follow another leader, or to lead"),
     "synod_stalls": ("counter", "how often this replica stood still for long: its loop, or its disk"),
     "synod_snapshots": ("counter", "snapshots that this replica has finished"),
-    "synod_refusals": ("counter", "what was refused: connections of clients and peers, and frames"),
+    "synod_refusals": ("counter", "refused connections of clients and peers, and refused frames"),
     "synod_requests": ("counter", "requests of this replica's clients"),
     "synod_request_seconds": ("histogram", "latency of sampled requests: one is timed at a time"),
     "synod_sync_seconds": ("histogram", "how long a write and its sync of the log took"),

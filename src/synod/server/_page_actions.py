@@ -69,6 +69,7 @@ class PageActions:
             raise Refused(f"{node} does not hold {path} any more; nothing was changed")
         await ask_as_operator(self._host, Delete(f"{path}/{node}"))
         self._shared.losses.taken(f"{path}/{node}", asked["by"], why)
+        self._shared.answers.forget()
         logger.warning("lock: %s was taken from %s by %s%s", path, printable(holder), _operator(asked), because(why))
         return {"path": path, "node": node}
 
@@ -107,7 +108,7 @@ class PageActions:
                 f"{instance} has not followed within {FOLLOW_S:g} s; it takes requests as before: its program uses an older synod, "
                 f"or has lost the cell"
             )
-        self._shared.lists.forget()
+        self._shared.answers.forget()
         await self._forget_old(service)
         logger.warning(
             "service: %s of %s was drained by %s%s",
@@ -123,7 +124,7 @@ class PageActions:
         if not known:
             raise Refused(f"{instance} of {service} is not drained by an operator; nothing was changed")
         await ask_as_operator(self._host, *(Delete(f"{DRAINS.decode()}/{service}/{name}") for name in sorted(known)))
-        self._shared.lists.forget()
+        self._shared.answers.forget()
         logger.warning(
             "service: %s of %s takes requests again, asked by %s%s",
             printable(instance),
@@ -176,13 +177,13 @@ class PageActions:
 
         Raises:
             Refused: this process cannot do it.
-            NotApplied: another version was published meanwhile.
+            NotApplied: another version was published first.
             UserError: the instance refuses the values.
         """
         if self._edit is None:
             raise Refused("this replica runs inside another program, and cannot change settings; nothing was changed")
         done = await self._edit(partial(connect_inside, self._host), {**asked, "by": _operator(asked)})
-        self._shared.lists.forget()
+        self._shared.answers.forget()
         if done["is_published"]:
             logger.info(
                 "setting: %s is version %d, by %s%s",

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 
 from synod.base import Ballot, RemoteProtocolError, Slot
 from synod.base import printable as without_controls
-from synod.replica import KIND_FIRST, Departed, Hello, Overtaken, RolledBackDisk, decode_message
+from synod.replica import KIND_FIRST, CallAgain, Departed, Hello, RolledBackDisk, decode_message
 
 from ._config import Address
 from ._tls import HANDSHAKE
@@ -129,6 +129,8 @@ class PeerConnection:
     def _greet(self, peer: int) -> None:
         kind = LOOK if self._look else BULK if self.bulk else MAIN
         self._shown = self._host.replica.shows(peer)
+        if kind == MAIN or (kind == LOOK and self._dialled is not None):  # the peer judges this disk by such a hello
+            self._host.greeted_on[peer] = self
         self.send(kind + self._host.replica.hello(peer))
         self.flush()
 
@@ -185,8 +187,8 @@ class PeerConnection:
                     raise RemoteProtocolError(f"a message of consensus, kind {message[0]}, came on the bulk connection")
                 else:
                     self._host.peer_message(self.peer, message)
-        except Overtaken:
-            self.close()  # no fault: its hellos arrived out of order, and it dials again
+        except CallAgain:
+            self.close()  # no fault
             return
         except RemoteProtocolError as fault:
             self._host.peer_refused(self, str(fault))
@@ -211,7 +213,9 @@ class PeerConnection:
         if peer is None:
             raise RemoteProtocolError("a peer did not begin with a hello")
         replica = self._host.replica
-        if self._look and (replica.has_met(peer) or self._shown != replica.shows(peer)):
+        shows_more = self._shown != replica.shows(peer)
+        is_overtaken = shows_more and self._host.greeted_on.get(peer, self) is not self
+        if is_overtaken or (self._look and (replica.has_met(peer) or shows_more)):
             # Another connection has shown this peer a newer state since. The peer judged a hello that arrived late.
             raise RemoteProtocolError(f"replica {peer} refuses a hello that arrived late")
         self._host.forgotten(peer, printable(message[1:]))

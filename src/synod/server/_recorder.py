@@ -36,7 +36,7 @@ from synod.storage import give_away
 logger = logging.getLogger("synod.server")
 
 MAGIC: Final = b"SYNODREC"
-FORMAT: Final = 3
+FORMAT: Final = 4
 SUFFIX: Final = ".synodrec"
 FRAME: Final = Struct(">II")
 HASH_BYTES: Final = 8
@@ -71,6 +71,7 @@ INPUTS: Final = (
     "refused",
     "welcomed",
     "transfer_read",
+    "disk_worked",
     "ready",  # must be last; its argument is the hash of all outputs up to then
 )
 

@@ -44,12 +44,17 @@ async def first_certificate(config: Config) -> Security:
     """
     assert config.tls is not None
     paths = (config.tls.ca, config.tls.cert, config.tls.key)
+
+    def are_settled() -> bool:
+        # The difference is negative if the clock has been set back: those files are not being copied.
+        return abs(time.time() - max(map(_changed_at, paths))) > SETTLED_S
+
     while True:
+        were_settled = are_settled()  # this process may stand still after it has read them
         try:
             return Security(config)
         except CertError:
-            # The difference is negative if the clock has been set back: those files are not being copied.
-            if abs(time.time() - max(map(_changed_at, paths))) > SETTLED_S:
+            if were_settled and are_settled():
                 raise
         await asyncio.sleep(LOOK_AGAIN_S)
 

@@ -249,11 +249,14 @@ class FirstByte:
 
 
 def contents(files: Files) -> tuple[bytes, ...]:
-    """The contents of the files, with links followed; empty for a file that cannot be read."""
+    """The mode and contents of each file, with links followed; empty for a file that cannot be read.
+
+    With another mode the files are tested again, as the next start would refuse a key that every user can read.
+    """
 
     def content(path: Path) -> bytes:
         try:
-            return path.read_bytes()
+            return b"%o\n%b" % (path.stat().st_mode, path.read_bytes())
         except OSError:
             return b""
 

@@ -17,13 +17,16 @@ from ._words import ClientLine
 
 SHOWN: Final = frozenset({b"conf", b"cons", b"dirs", b"wchs", b"dump", b"wchc", b"wchp"})
 
+_OF_WATCHES: Final = frozenset({b"wchs", b"wchc", b"wchp"})
+"""The words that need a list of all watches. Making it blocks the replica, so the other words skip it."""
+
 _UNMEASURED: Final = "lzxid=0xffffffffffffffff,lresp=0,llat=0,minlat=0,avglat=0,maxlat=0"
 """What ZooKeeper shows for a connection that has asked nothing. A replica does not measure single connections."""
 
 
 def show(word: bytes, config: Config, replica: Replica, clients: Sequence[ClientLine], log_bytes: int) -> bytes:
     """The answer to a member of `SHOWN`. The connection is closed after it."""
-    watched = replica.tree.watches.listed()
+    watched = replica.tree.watches.listed() if word in _OF_WATCHES else []
     by_path: dict[bytes, list[int]] = {}
     for session, paths in watched:
         for path in paths:

@@ -28,6 +28,8 @@ OPEN: Final = frozenset({b"ruok", b"isro"})
 
 NO_LOGIN: Final = b"the cell requires a login, and this connection has none\n"
 
+NOT_SERVING: Final = b"This ZooKeeper instance is not currently serving requests\n"
+
 STATUS: Final = (
     "id",
     "cell_id",
@@ -134,7 +136,7 @@ def answer(word: bytes, status: Mapping[str, object], clients: Sequence[ClientLi
     if word == b"envi":
         return _lines(_environment(), "=", "Environment:")
     if not status["readable"]:
-        return b"This ZooKeeper instance is not currently serving requests\n"
+        return NOT_SERVING
     mode = {"leader": "leader", "follower": "follower"}.get(str(status["role"]), "observer")
     if status["members"] == 1:
         mode = "standalone"

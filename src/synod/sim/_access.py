@@ -145,7 +145,7 @@ class _Judge:
 
 def _told(a: Access) -> str:
     """A request in words."""
-    who = f"client {a.client}, {'identified' if a.identified else 'nobody to the cell'},"
+    who = f"client {a.client}, {'identified' if a.identified else 'not logged in'},"
     what = {"event": "was told of a change of the znode", "change": "asked for another list"}.get(
         a.kind, f"asked to {a.kind}"
     )

@@ -41,7 +41,8 @@ def _bytes_written(job: Job) -> int:
 class DiskThread:
     """The jobs for the disk in one life of a process.
 
-    All jobs that wait are begun at once; after a while they are done, and durable.
+    All jobs that wait are begun at once; after a while they are done, and durable. On a disk with `sync_takes` they
+    first wait for each sync that the store has made beside those of the log's writes.
     """
 
     def __init__(self, machine: Machine, store: Store) -> None:
@@ -51,8 +52,18 @@ class DiskThread:
         self._busy: list[Job] = []
         self._is_full = False
         self._snapshot_dropped = False
+        self._other_syncs = 0  # made by the store, and not told to the core yet
         self.waits_for_room = False
         """Whether a write had no room, so that nothing is begun until it is tried again."""
+        store.watch_syncs(self._synced)
+
+    def _synced(self) -> None:
+        self._other_syncs += 1
+
+    def _time_of_next_sync(self) -> Micros:
+        """How long the next sync takes on a disk with `sync_takes`; 0 if the jobs wait for none."""
+        syncs = self._other_syncs or any(isinstance(job, DiskWrite) for job in self._busy)
+        return self._machine.sync_takes if syncs else 0
 
     def take(self, ready: Ready) -> bool:
         """Take the jobs that the core asks for; False when the disk fails at once."""
@@ -108,6 +119,7 @@ class DiskThread:
         if world.plan.throttled and not world.healed:
             latency += sum(map(_bytes_written, self._busy)) * SECOND // world.plan.throttled
             world.count("sync throttled")
+        latency += self._time_of_next_sync()
         if machine.doomed and any(isinstance(job, DiskWrite) for job in self._busy):
             machine.doomed = False
             world.after(machine.rng.randrange(latency), "crash", machine.id, machine.life)
@@ -123,12 +135,17 @@ class DiskThread:
         machine, store, jobs = self._machine, self._store, self._busy
         if machine.replica is None:
             return
+        if machine.sync_takes and self._other_syncs:
+            self._other_syncs -= 1
+            machine.replica.disk_worked(machine.now())
+            machine.world.after(self._time_of_next_sync(), "disk", machine.id, machine.life)
+            return
         self._busy = []
         try:
             store.sync()
+            self._other_syncs = 0  # their time has passed
             writes = [job for job in jobs if isinstance(job, DiskWrite)]
             machine.witness.synced(writes)
-            machine.founded = machine.founded or machine.replica.is_founder
             for job in jobs:
                 if not isinstance(job, DiskWrite):
                     machine.light_fuse()
@@ -148,6 +165,9 @@ class DiskThread:
         except StorageError:
             machine.die()
             return
+        if self._other_syncs and not machine.sync_takes and machine.replica is not None:
+            self._other_syncs = 0
+            machine.replica.disk_worked(machine.now())
         machine.drain()
         self._begin()
 
@@ -211,6 +231,7 @@ class DiskThread:
                 replica.transfer_written(job.slot, job.offset + len(job.data), now)
                 return
             if isinstance(job, TransferRead):
+                store.snapshot_abort()  # the core has abandoned its own
                 replica.transfer_read(job.slot, list(store.transfer_chunks(job.slot)), now)
                 return
             store.transfer_install(job.slot, promised=job.promised)

@@ -40,6 +40,8 @@ class FaultyDisk:
         self.fs = MemoryFileSystem()
         self.full_until: Micros = 0
         self.slow_until: Micros = 0
+        self.sync_takes: Micros = 0
+        """If set, each single sync takes this long. Otherwise all jobs that are begun together share one latency."""
         self.hangs_until: Micros = 0
         self.unreadable_until: Micros = 0
         self.misdirects_until: Micros = 0
@@ -63,6 +65,7 @@ class FaultyDisk:
         """End all faults of the disk."""
         self.full_until = 0
         self.slow_until = 0
+        self.sync_takes = 0
         self.hangs_until = min(self.hangs_until, self.world.now)
         self.bad_until = dict.fromkeys(self.bad_until, 0)
         self.doomed = False

@@ -260,7 +260,7 @@ class _Witness:
                 return f"{_told(write)}, though it demanded version {write.expected}"
             spare -= missing
             if spare < 0:
-                return f"{_told(write)}, but nobody wrote the {missing} versions between it and version {version}"
+                return f"{_told(write)}, but no client wrote the {missing} versions between it and version {version}"
             version, zxid = write.version, at
         return None
 

@@ -155,7 +155,7 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
     def bury(self) -> None:
         """Close the coroutines that have not finished, after the end of the run."""
         self._dead = True
-        asyncio._set_running_loop(self)  # noqa: SLF001 -- what is begun in a `finally` is buried here as well
+        asyncio._set_running_loop(self)  # noqa: SLF001 -- tasks that a `finally` starts are closed here too
         while self._tasks:
             task, _ = self._tasks.popitem()
             task._log_destroy_pending = False  # type: ignore[attr-defined]  # noqa: SLF001 -- as Runner does not

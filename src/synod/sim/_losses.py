@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from synod.base import SECOND, Configuration, Micros
+from synod.base import BALLOT_ZERO, SECOND, Configuration, Micros
 
 from ._machine import Machine
 
@@ -132,13 +132,10 @@ class Losses:
         machine.start()
 
     def on_reformat(self) -> None:
-        """Format first members again, as an operator may do at the beginning, while no disk of the cell holds anything.
-
-        The disk of a founder holds something: two new disks of three would be a majority that was emptied.
-        """
+        """Format first members again, as an operator may do at the beginning, while no disk of the cell holds a vote."""
         world = self._world
         machines = list(world.machines.values())
-        if any(m.founded or (m.replica is not None and m.replica.is_founder) for m in machines):
+        if any(m.replica is not None and m.replica.paxos.ballot > BALLOT_ZERO for m in machines):
             return
         if any(not m.witness.is_blank or m.leads for m in machines) or world.oracles.values:
             return

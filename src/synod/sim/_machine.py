@@ -84,7 +84,6 @@ class Machine(FaultyDisk):
         self._more_to_do = False  # the next turn of the core has its own time
         self.gone: str | None = None  # its process refuses to start from what the disk holds
         self.witness = Witness(self)
-        self.founded = False  # its disk may say that it is a founder of the cell
         self.configuration = configuration
         self.disk_thread: DiskThread | None = None  # of this life of the process
         self._tree: Tree | None = None
@@ -316,7 +315,6 @@ class Machine(FaultyDisk):
         self.gone = None
         self.unproved = ""
         self.witness.promised = BALLOT_ZERO
-        self.founded = False
         self.forgetful = True
         self.world.forgotten(self)
 
@@ -445,7 +443,7 @@ class Machine(FaultyDisk):
     def retry(self) -> None:
         """Try again to write what had no room."""
         if self.world.healed:
-            self.make_room()  # its own log has grown meanwhile, as when it catches up
+            self.make_room()  # its own log has grown in that time, as when it catches up
         if self.disk_thread is not None:
             self.disk_thread.retry()
 

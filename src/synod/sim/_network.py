@@ -15,7 +15,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from synod.base import MILLISECOND, Micros, RemoteProtocolError
-from synod.replica import Departed, Hello, RolledBackDisk, SnapshotAsk, SnapshotChunk, encode_message
+from synod.replica import CallAgain, Departed, Hello, RolledBackDisk, SnapshotAsk, SnapshotChunk, encode_message
 
 if TYPE_CHECKING:
     from ._machine import Machine
@@ -143,6 +143,10 @@ class Network:
         try:
             return host.replica.check_hello(guest.replica.hello(host.id))
         except RemoteProtocolError as refusal:
+            if type(refusal) is CallAgain:
+                self._world.count("new disk not written down yet")
+                host.drain()
+                return None
             if "feature level" in str(refusal) and min(host.level, guest.level) < max(host.level, guest.level):
                 self._world.count("older version refused")
                 return None

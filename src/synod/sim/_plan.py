@@ -148,7 +148,7 @@ class Plan:
         bulk: the maximum delay of a part of a snapshot, in addition to that of a message.
         crowded_disks: other files take nearly all room of a disk for a while, and then leave as much as a replica needs for
             itself. What the cell writes can fill the rest.
-        forged_values: this share of what clients do is to store a value that looks like records of a replica's log.
+        forged_values: the share of client operations that store a value which looks like records of a replica's log.
         throttled: disks write so many bytes a second until the faults end, so that a sync takes longer the more it writes.
         unwritten: a replica abstains once so many bytes wait for its disk.
         apart: snapshots travel on a second connection that is down for a while, and outlives cuts and ends of the first one.
@@ -201,24 +201,24 @@ class Plan:
     delay: Micros
     session_timeout_ms: int
     fault_every: Micros
-    blackouts: bool
-    crash_loops: bool
-    old_disks: bool
-    late_starts: bool
-    emptied: bool
-    one_sided: bool
-    stories: bool
-    turns: Micros
-    bulk: Micros
-    fuses: float
-    long_logs: bool
-    big_state: int
-    narrow: float
-    apart: bool
-    crowded_disks: bool
-    forged_values: float
-    throttled: int
-    unwritten: int
+    blackouts: bool = False
+    crash_loops: bool = False
+    old_disks: bool = False
+    late_starts: bool = False
+    emptied: bool = False
+    one_sided: bool = False
+    stories: bool = False
+    turns: Micros = 0
+    bulk: Micros = 0
+    fuses: float = 0.0
+    long_logs: bool = False
+    big_state: int = 0
+    narrow: float = 0.0
+    apart: bool = False
+    crowded_disks: bool = False
+    forged_values: float = 0.0
+    throttled: int = 0
+    unwritten: int = 0
 
     @classmethod
     def draw(cls, rng: random.Random) -> Plan:

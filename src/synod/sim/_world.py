@@ -32,7 +32,7 @@ from ._checkers import Event, Holding, Seen, Span
 from ._clients import Client
 from ._faults import Faults
 from ._judges import judge
-from ._links import ClientLinks
+from ._links import ClientLinks, Endpoint
 from ._machine import LEVEL_NEW, Machine
 from ._network import Network
 from ._operator import Operator
@@ -332,6 +332,26 @@ class World(Schedule):
     def cut_client(self, client: int, machine: int, length: Micros) -> None:
         """Let nothing pass between a client and a machine for a while. Neither of them is told."""
         self.links.cut(client, machine, length)
+
+    def open_client(self, client: Endpoint, machine_id: int) -> int:
+        """An alias of `links.open`."""
+        return self.links.open(client, machine_id)
+
+    def from_client(self, client: Endpoint, data: bytes) -> None:
+        """An alias of `links.to_replica`."""
+        self.links.to_replica(client, data)
+
+    def to_client(self, machine: Machine, conn: int, data: bytes) -> None:
+        """An alias of `links.to_client`."""
+        self.links.to_client(machine, conn, data)
+
+    def close_client(self, machine: Machine, conn: int) -> None:
+        """An alias of `links.close`."""
+        self.links.close(machine, conn)
+
+    def hang_up(self, client: Endpoint) -> None:
+        """An alias of `links.hang_up`."""
+        self.links.hang_up(client)
 
     def refused(self, client: Client, err: int) -> None:
         """Check the error of a refused write: the only one that this workload can cause is an expired session."""

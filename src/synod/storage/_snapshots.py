@@ -10,6 +10,7 @@ import hashlib
 import struct
 import zlib
 from collections.abc import Callable, Collection, Iterator
+from itertools import chain, islice
 from typing import Final
 
 from synod.base import Corruption, NoSpace, Slot, invariant
@@ -57,7 +58,11 @@ class SnapshotWriter:
         self._at = 0
         self._synced = 0
         body = _HEADER.pack(_MAGIC, FORMAT_VERSION, cell_id, slot, 0)[:-4]
-        self._put(body + struct.pack(">I", zlib.crc32(body)))
+        try:
+            self._put(body + struct.pack(">I", zlib.crc32(body)))
+        except BaseException:
+            self._file.close()
+            raise
 
     def _put(self, data: bytes) -> None:
         self._file.pwrite(self._at, data)
@@ -338,11 +343,14 @@ class Snapshots:
     def load_transferred(self, slot: Slot) -> Iterator[bytes]:
         """Yield the chunks of a peer's snapshot that is not installed yet.
 
+        The first chunk is read at once. That opens the file, so the rest can be read even if the file is deleted.
+
         Raises:
-            Corruption: at once if the snapshot is missing or incomplete; later if the file is damaged.
+            Corruption: at once if the snapshot is missing or incomplete; at once or later if the file is damaged.
         """
         self.transferred(slot)
-        return self._chunks(join(self._directory, PARTIAL), slot)
+        chunks = self._chunks(join(self._directory, PARTIAL), slot)
+        return chain(list(islice(chunks, 1)), chunks)
 
     def _chunks(self, path: str, slot: Slot) -> Iterator[bytes]:
         file = self._fs.open(path)

@@ -70,8 +70,12 @@ class Certificates:
         pair = _issued(request, self._believed[0])
         self.newest[i] = ssl.PEM_cert_to_DER_cert(pair.cert[pair.cert.index("-----BEGIN") :])
         write_file(files.ca, "".join(authority.cert for authority in self._believed))
-        write_file(files.cert, pair.cert)
-        write_file(files.key, pair.key)
+        # A sync between the two may take longer than a replica that starts waits for a pair that belongs together.
+        pair_files = {files.cert: pair.cert, files.key: pair.key}
+        for path, text in pair_files.items():
+            write_file(path.with_name(f"{path.name}.new"), text)
+        for path in pair_files:
+            path.with_name(f"{path.name}.new").replace(path)
 
     def advance(self) -> None:
         """Take the next of three steps to a new CA: trust both; sign with the new one; trust only the new one.

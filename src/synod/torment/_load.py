@@ -388,6 +388,19 @@ class Load:
         await asyncio.gather(*late, return_exceptions=True)
 
 
+async def ephemerals_left(cell: Cell, root: str) -> list[str]:
+    """Return the ephemeral znodes of the workers that exist, by their paths below the root."""
+    ephemerals = []
+    for path in [f"ephemeral-{n}" for n in range(EPHEMERALS)]:
+        with contextlib.suppress(NoNode):
+            await cell.get(f"{root}/{path}")
+            ephemerals.append(path)
+    for path in [f"lock-{n}" for n in range(LOCKS)]:
+        with contextlib.suppress(NoNode):
+            ephemerals += [f"{path}/{name}" for name in await cell.children(f"{root}/{path}")]
+    return ephemerals
+
+
 async def read_final(cell: Cell, root: str, history: History, replica: int, *, whole: bool) -> None:
     """Record the final state as one replica shows it; with `whole`, the value of every entry as well.
 
@@ -411,19 +424,11 @@ async def read_final(cell: Cell, root: str, history: History, replica: int, *, w
     if whole:
         found_entries = await asyncio.gather(*(cell.get(f"{root}/entries/{name}") for name in names))
         entries = {name: data.decode() for name, (data, _) in zip(names, found_entries, strict=True)}
-    ephemerals = []
-    for path in [f"ephemeral-{n}" for n in range(EPHEMERALS)]:
-        with contextlib.suppress(NoNode):
-            await cell.get(f"{root}/{path}")
-            ephemerals.append(path)
-    for path in [f"lock-{n}" for n in range(LOCKS)]:
-        with contextlib.suppress(NoNode):
-            ephemerals += [f"{path}/{name}" for name in await cell.children(f"{root}/{path}")]
     what: dict[str, object] = {
         "registers": registers,
         "counters": counters,
         "names": len(names),
-        "ephemerals": ephemerals,
+        "ephemerals": await ephemerals_left(cell, root),
     }
     if entries is not None:
         what["entries"] = entries

@@ -664,9 +664,8 @@ class Nemesis:
 
     async def _restore_older_disk(self, planned: Planned, i: int) -> bool:
         # Paused for the copy, the replica notices nothing: a leader still leads, and tells its peers nothing new.
-        self._replicas.pause(i)
-        self._replicas.copy_disk(i)
-        self._replicas.resume(i)
+        if not await self._replicas.copy_disk(i):
+            return False
         async with self._without_other_faults() as whole:
             # A replica that was cut off since the copy has shown its peers nothing that the copy lacks.
             if not whole or not await self._has_kept_up(i):

@@ -64,6 +64,21 @@ def whole_answer(answer: bytes) -> bytes | None:
     return body if ok else None
 
 
+async def wait_paused(pid: int, seconds: float) -> bool:
+    """Wait until all threads of a child have stopped after SIGSTOP; return False if they do not in time.
+
+    The signal does not interrupt a system call on a file: a thread may still write, rename or delete after it.
+    """
+    until = time.monotonic() + seconds
+    with contextlib.suppress(ChildProcessError):  # it has ended
+        while os.waitid(os.P_PID, pid, os.WSTOPPED | os.WNOHANG | os.WNOWAIT) is None:  # noqa: ASYNC222 -- no wait
+            if time.monotonic() >= until:
+                return False
+            await asyncio.sleep(0.001)
+        return True
+    return False
+
+
 Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
@@ -341,12 +356,18 @@ class Replicas:
         self.wipe(i)
         self._make_disk(i)
 
-    def copy_disk(self, i: int) -> None:
-        """Copy the data of a replica that is stopped or paused."""
+    async def copy_disk(self, i: int) -> bool:
+        """Pause a running replica and copy its data; return False if it could not be paused."""
         copy = self._copy(i)
         if copy.exists():
             shutil.rmtree(copy)
-        shutil.copytree(self._disks[i], copy)
+        self.pause(i)
+        try:
+            if paused := await wait_paused(self.pid(i), STOP_S):
+                shutil.copytree(self._disks[i], copy)
+            return paused
+        finally:
+            self.resume(i)
 
     def put_back(self, i: int) -> None:
         """Replace the data of a replica that does not run by the copy."""

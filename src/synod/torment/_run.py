@@ -23,7 +23,7 @@ from synod.server import event_loop
 from ._fault_proxy import FaultProxy
 from ._history import History, read_history
 from ._judge import judge
-from ._load import ROOT, SESSION_TIMEOUT_MS, Load, read_final
+from ._load import ROOT, SESSION_TIMEOUT_MS, Load, ephemerals_left, read_final
 from ._namespaces import NetworkNamespaces, why_no_namespaces
 from ._nemesis import Nemesis, chosen
 from ._network import Network
@@ -51,6 +51,9 @@ EQUAL_S: Final = 30.0
 CALM_S: Final = 10.0
 SESSIONS_END_S: Final = 4.0
 """Extra time, after two session timeouts, until all ephemerals of abandoned sessions are deleted."""
+
+GRACE_S: Final = 30.0
+"""Maximum wait after that in a user's cell. A session may last six election timeouts longer, and these are not known."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -226,6 +229,8 @@ class Run:
             finally:
                 await load.abandon()
             await asyncio.sleep(2 * granted_s + SESSIONS_END_S)
+            if not own:
+                await _wait_for_expiries(hosts, root)
             await self._end(load, history, hosts)
             history.event("end")
         if self._replicas is not None:
@@ -410,3 +415,11 @@ class Run:
             os.environ.pop(LOGIN, None)
         else:
             os.environ[LOGIN] = self._login_before
+
+
+async def _wait_for_expiries(hosts: str, root: str) -> None:
+    """Wait until no ephemeral of the run is left, for at most `GRACE_S`. The final read reports what is wrong."""
+    with contextlib.suppress(TimeoutError, SynodError):
+        async with asyncio.timeout(GRACE_S), connect(hosts, timeout=START_S) as cell:
+            while await ephemerals_left(cell, root):  # noqa: ASYNC110 -- several paths, which nothing announces together
+                await asyncio.sleep(0.2)

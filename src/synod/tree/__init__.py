@@ -37,7 +37,7 @@ from ._batch import (
     void_attach,
 )
 from ._fast import Tree
-from ._limits import ZOOKEEPER_LEVEL
+from ._limits import IDENTITIES_MAX, ZOOKEEPER_LEVEL
 from ._losses import Loss
 from ._members import Addresses
 from ._read import READ_BYTES
@@ -50,6 +50,7 @@ from ._znode import Znode, ttl_of
 
 __all__ = [
     "FEATURE_LEVEL",
+    "IDENTITIES_MAX",
     "NO_ZXID",
     "PASSWORD_HASH_BYTES",
     "PROPOSER_LEVEL",

@@ -178,7 +178,7 @@ class State:
             self._first_touch(session)
 
     def _first_touch(self, entity: Entity) -> None:
-        invariant(entity.era >= 0, "what is deleted does not change")
+        invariant(entity.era >= 0, "a deleted entity does not change")
         self._digest.touched(entity)
         if self._walk is not None:
             self._walk.pre_image(entity)
