@@ -48,7 +48,9 @@ class Judge:
         self.total += number
 
 
-async def copy(hosts: str, judge: Judge, number: int, want: float, until: float, options: dict, size: int = 1) -> None:
+async def copy(
+    hosts: str, judge: Judge, number: int, want: float, until: float, options: dict, size: int, wait: float
+) -> None:
     """Ask for permits at random times, as often as `want` says."""
     rng = random.Random(f"{judge.world.seed}/{number}/{judge.world.now}")
     async with synod.connect(hosts, session_timeout_ms=2_000, timeout=3.0) as cell:
@@ -56,7 +58,7 @@ async def copy(hosts: str, judge: Judge, number: int, want: float, until: float,
 
         async def call() -> None:
             with contextlib.suppress(synod.NotApplied):  # without the cell
-                if await limit.take(size, timeout=5.0):
+                if await limit.take(size, timeout=wait):
                     judge.took(number, size)
 
         async with asyncio.TaskGroup() as calls:
@@ -75,15 +77,18 @@ def play(
     burst: float = 25,
     seconds: float = 30.0,
     size: int = 1,
+    wait: float = 5.0,
     **options: object,
 ) -> tuple[Outcome, Judge]:
-    """Run copies with these wants; returns the judge as well."""
+    """Run copies with these wants, whose calls wait up to `wait` seconds; returns the judge as well."""
     judges: list[Judge] = []
 
     def scenario(world: Simulation) -> None:
         judges.append(Judge(world, rate, burst))
         for number, want in enumerate(wants):
-            world.process(copy, world.hosts, judges[0], number, want, seconds, options, size, name=f"copy-{number}")
+            world.process(
+                copy, world.hosts, judges[0], number, want, seconds, options, size, wait, name=f"copy-{number}"
+            )
 
     outcome = run(scenario, seed=seed, plan=plan, seconds=seconds, patience=60)
     return outcome, judges[0]

@@ -14,6 +14,7 @@ from client.claims_world import run_story
 from client.client_systems import PATIENCE_S, end_raised_at, expire, wait_until
 from synod.base import BadArguments, LocalProtocolError, LockLost, UserError
 from synod.client import JobRecord
+from synod.client._claim import Tick, claim
 
 NOON = datetime(2027, 3, 1, 12, tzinfo=UTC)
 
@@ -194,6 +195,15 @@ async def test_a_claim_that_is_given_back_was_not_begun(local_hosts, client, roo
             return run
 
         await wait_until(claimed, "the tick that was given back")
+
+
+async def test_a_tick_is_not_claimed_by_a_record_that_is_out_of_date(local_hosts, client, root):
+    """Another client has run the tick between the read and the write of this one."""
+    cell, other = await client(local_hosts), await client(local_hosts)
+    first = await cell.claim(root, due=5)
+    await first.end()
+    await (await other.claim(root, due=6)).end()
+    assert await claim(cell, root, Tick(6.0, 0.0, False, "a test", None, None), known=first.known, limit=None) is None
 
 
 async def test_a_claim_that_is_lost_before_its_work_begins_is_given_back(local_hosts, client, root):

@@ -93,12 +93,12 @@ def test_paths_are_relative_to_the_file_and_pem_needs_none(login: Path, monkeypa
     """One file can hold the whole login, and can be used from any directory."""
     monkeypatch.chdir("/")
     write(login, cell=PROD, ca="ca.pem", cert="app.pem", key="app.key")
-    expires = find_credentials().expires
-    assert expires is not None
+    validity = find_credentials().validity
+    assert validity is not None
     write(login, cell=PROD, **{key: (login.parent / f).read_text() for key, f in PEM.items()})
     for path in PEM.values():
         (login.parent / path).unlink()
-    assert find_credentials().expires == expires
+    assert find_credentials().validity == validity
 
 
 PEM = {"ca": "ca.pem", "cert": "app.pem", "key": "app.key"}
@@ -335,6 +335,45 @@ def test_a_login_that_is_half_copied_does_not_replace_the_one_that_works(login: 
     assert inline is not renewed, "a login in one file changes with that file"
     login.write_text("half")
     assert found.tls() is inline
+
+
+def test_the_authorities_of_a_login_hold_no_key(login: Path) -> None:
+    """`synod user add` copies them into the login of another user, and one file may hold all three."""
+    texts = {key: (login.parent / name).read_text() for key, name in PEM.items()}
+    both = "subject=O = M\\C3\\BCller\n" + texts["key"] + texts["cert"] + texts["ca"]
+    (login.parent / "all.pem").write_text(both)
+    (login.parent / "all.pem").chmod(0o600)
+    write(login, cell=PROD, ca="all.pem", cert="all.pem", key="all.pem")
+    assert find_credentials().authorities == texts["cert"] + texts["ca"]
+
+
+def test_a_login_is_used_once_its_mode_is_corrected(login: Path) -> None:
+    """A copy often makes a file that every user can read, and `chmod` follows."""
+    write(login, cell=PROD, **{key: (login.parent / f).read_text() for key, f in PEM.items()})
+    found = find_credentials()
+    works = found.tls()
+    user_files(login.parent, "renewed")
+    write(login, cell=PROD, **{key: (login.parent / f.replace("app", "renewed")).read_text() for key, f in PEM.items()})
+    login.chmod(0o644)
+    assert found.tls() is works
+    login.chmod(0o600)
+    assert found.tls() is not works
+
+
+@pytest.mark.parametrize("emptied", ["client.toml", "token"])
+def test_an_empty_file_takes_neither_tls_nor_the_token_away(login: Path, monkeypatch, emptied: str) -> None:
+    """A shell empties a file before the command runs that writes it. The token must never go out in plain text."""
+    token = login.parent / "token"
+    token.write_text("secret")
+    token.chmod(0o600)
+    monkeypatch.setenv("SYNOD_USER", "app")
+    monkeypatch.setenv("SYNOD_TOKEN_FILE", str(token))
+    found = find_credentials()
+    (login.parent / emptied).write_text("")
+    for _ in range(3):
+        found.renew()
+        assert found.tls() is not None
+        assert found.auth(has_tls=True) == [("digest", "app:secret")]
 
 
 def test_systems_use_the_cell_that_is_named(monkeypatch: pytest.MonkeyPatch) -> None:

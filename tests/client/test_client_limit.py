@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import threading
 import time
 from dataclasses import replace
@@ -12,6 +13,7 @@ import pytest
 import synod
 from client.client_systems import wait_until
 from client.limit_world import WANTS, plan_of, play
+from recipes.recipes_world import in_calm_world
 from synod.base import BadArguments, UserError
 from synod.client import Unavailable, _limit
 from synod.sim import Plan
@@ -40,6 +42,13 @@ def test_copies_take_turns_if_the_burst_is_too_small_for_all():
     assert outcome.violation is None, outcome.violation
     assert judge.total >= 12
     assert all(judge.taken[number] >= 2 for number in range(4))
+
+
+def test_copies_whose_calls_do_not_wait_get_their_turn():
+    """With `timeout=0` no call waits when the copy looks at the znode. The copies that came first would keep everything."""
+    outcome, judge = play(1, Plan.calm(replicas=1), wants=[5] * 6, rate=3, burst=3, seconds=15.0, wait=0)
+    assert outcome.violation is None, outcome.violation
+    assert all(judge.taken[number] >= 3 for number in range(6)), judge.taken
 
 
 async def test_calls_of_one_process_wait_in_their_order(local_hosts, client, root):
@@ -80,6 +89,21 @@ async def test_copies_that_ask_together_share_one_burst(hosts, client, root):
     assert sum(await asyncio.gather(*(limit.take(6, timeout=1) for limit in limits))) == 1
 
 
+def test_copies_that_begin_together_share_one_burst():
+    """In virtual time, so that all read the ledger before any has written it."""
+
+    async def main(hosts, _world):
+        async with contextlib.AsyncExitStack() as stack:
+            cells = [await stack.enter_async_context(synod.connect(hosts)) for _ in range(6)]
+            limits = [cell.limit("/limit", rate=0.001, burst=12) for cell in cells]
+            for limit in limits:
+                assert await limit.take()
+            await asyncio.sleep(10)
+            assert sum(await asyncio.gather(*(limit.take(6, timeout=1) for limit in limits))) == 1
+
+    in_calm_world(main)
+
+
 async def test_a_timeout_takes_nothing(local_hosts, client, root):
     """`take` says so, and the permits are there for the next call."""
     limit = (await client(local_hosts)).limit(root, rate=0.001, burst=2)
@@ -102,6 +126,37 @@ async def test_a_pause_holds_for_all_copies(local_hosts, client, root):
     await wait_until(stands, "the pause at the other copy")
     assert await other.take(timeout=20)
     assert await one.take(timeout=20)
+
+
+@pytest.mark.parametrize("has_taken", [True, False])
+async def test_a_pause_holds_after_its_client_has_closed(local_hosts, client, root, monkeypatch, has_taken):
+    """A script gets 429 after a slow request, when it has no share any more, and ends."""
+    monkeypatch.setattr(_limit, "IDLE_S", 0.05)
+    monkeypatch.setattr(_limit, "LOOK_S", 0.05)
+    monkeypatch.setattr(_limit, "LEAVE_S", 20.0)
+    async with synod.connect(local_hosts) as first:
+        limit = first.limit(root, rate=1000)
+        if has_taken:
+            assert await limit.take()
+            await wait_until(lambda: limit._keeper is None, "the end of the share")
+        limit.pause(3_600)
+    assert not await (await client(local_hosts)).limit(root, rate=1000).take(timeout=0)
+
+
+async def test_a_pause_reaches_the_others_when_the_cell_is_back(relay, local_hosts, client, root, monkeypatch):
+    """Also if its copy has had no call since."""
+    monkeypatch.setattr(_limit, "IDLE_S", 0.0)
+    monkeypatch.setattr(_limit, "ANSWER_S", 0.2)
+    limit = (await client(relay.hosts)).limit(root, rate=1000)
+    other = (await client(local_hosts)).limit(root, rate=1000)
+    relay.cut()
+    try:
+        limit.pause(3_600)
+        await wait_until(lambda: limit._silent_since is not None, "a look that fails")
+    finally:
+        relay.mend()
+    await wait_until(lambda: limit._keeper is None, "the end of the looks")
+    assert not await other.take(timeout=0)
 
 
 async def test_a_client_that_closes_gives_its_share_back(local_hosts, client, root):
@@ -151,7 +206,7 @@ async def test_wrong_arguments_are_refused_at_the_call(local_hosts, client, root
         limit.pause(-1)
 
 
-async def test_what_does_not_fit_is_told(local_hosts, client, root):
+async def test_a_limit_with_another_rate_or_a_foreign_path_is_reported(local_hosts, client, root):
     """Copies with another rate, and a path that holds something else."""
     one, other = await client(local_hosts), await client(local_hosts)
     assert await one.limit(root, rate=50).take()
@@ -196,6 +251,37 @@ async def test_without_the_cell(relay, client, root, monkeypatch, without_cell, 
                 assert await asyncio.wait_for(limit.take(2), 20)
     finally:
         relay.mend()
+
+
+@pytest.mark.parametrize("without_cell", ["allow", "refuse"])
+async def test_calls_do_not_each_wait_for_a_cell_that_is_away(relay, client, root, monkeypatch, without_cell):
+    """Only the first one finds out. A pause still holds, and so does the limit when the cell is back."""
+    monkeypatch.setattr(_limit, "ANSWER_S", 0.3)
+    monkeypatch.setattr(_limit, "FIRST_ANSWER_S", 0.0)
+    limit = (await client(relay.hosts)).limit(root, rate=0.001, burst=1, without_cell=without_cell)
+
+    async def take(**options):
+        try:
+            return await limit.take(**options)
+        except Unavailable:
+            return None
+
+    expected = True if without_cell == "allow" else None
+    relay.cut()
+    try:
+        assert await take() is expected
+        turn = asyncio.create_task(asyncio.sleep(0))
+        assert [await take(timeout=0) for _ in range(20)] == [expected] * 20
+        assert turn.done(), "a loop of calls lets other tasks run"
+        if expected:
+            limit.pause(0.1)
+            assert await take(timeout=0) is False
+            assert await take()
+    finally:
+        relay.mend()
+    async with asyncio.timeout(20):
+        while await take(timeout=0) is not False:
+            pass
 
 
 async def test_a_quiet_time_without_the_cell_keeps_the_share(relay, client, root, monkeypatch):

@@ -193,6 +193,20 @@ def test_a_larger_share_is_used_only_after_the_answer():
     assert world.taken > RATE * 6
 
 
+def test_a_burst_of_one_call_for_each_copy_is_enough():
+    """No copy keeps more than its part of it, for which others would have to take turns."""
+    ledger, version = Ledger(50.0, 4.0, 4.0), 0
+    copies = [Share(f"copy-{number}", 50.0, 4.0) for number in range(4)]
+    for second in range(5):
+        for copy in copies:
+            mark = Mark(second, second)
+            new = copy.plan(ledger, version, Demand(50, 1, 1), second, clocks=mark, stamp=mark)
+            if new is not None:
+                ledger, version = new, version + 1
+                copy.applied(version, second)
+    assert [portion.rate for portion in ledger.copies.values()] == pytest.approx([12.5] * 4)
+
+
 def test_the_longest_of_several_pauses_holds():
     """Two copies pause at the same time, and a third one hears of both."""
     world = World(cell_jumps=False)

@@ -268,7 +268,7 @@ async def test_a_wait_that_times_out_leaves_nothing(local_hosts, client, root):
 
     def futures():
         gc.collect()
-        return sum(isinstance(one, asyncio.Future) for one in gc.get_objects())
+        return sum(issubclass(type(one), asyncio.Future) for one in gc.get_objects())  # `isinstance` wakes lazy objects
 
     async with Cache(await client(local_hosts), root) as cache:
         before = futures()

@@ -205,3 +205,27 @@ def test_a_release_beside_the_clients_own_sends_no_second_delete(kind, late_ms, 
         await held.release()
 
     with_two_clients(story)
+
+
+@pytest.mark.parametrize("kind", KINDS)
+def test_a_loss_that_the_program_was_told_of_is_final(kind):
+    """The process was paused past its lease, and the answer to a ping waits in its socket: that renews nothing now."""
+    take, take_from_it = KINDS[kind]
+
+    async def main(hosts, world):
+        async with connect(hosts, session_timeout_ms=SESSION_S * 1_000) as cell:
+            await asyncio.sleep(3)
+            held = await take(cell)
+            await asyncio.sleep(3)
+            while not cell._session._alive.pings:  # noqa: ASYNC110 -- virtual time
+                await asyncio.sleep(0.00002)
+            next(iter(world.processes.values())).pause((cell.lease_deadline - cell.now()) / 1e6 + 0.01)
+            await asyncio.sleep(0)
+            assert not held.is_valid
+            session_id = cell.session_id
+            await asyncio.sleep(SESSION_S + 1)
+            assert (held.is_valid, cell.session_id) == (False, session_id)
+            async with connect(hosts) as other:
+                assert await take_from_it(other) is not None
+
+    in_calm_world(main)

@@ -342,8 +342,9 @@ async def test_a_block_releases_what_it_has_acquired_again(local_hosts, client, 
         await rival.release()
 
 
-async def test_a_block_releases_what_a_helper_has_acquired_for_it(local_hosts, client, root):
-    """The helper is a task from before the block. It has released the lock for a while."""
+@pytest.mark.parametrize("is_started_inside", [False, True])
+async def test_a_block_releases_what_a_helper_has_acquired_for_it(local_hosts, client, root, is_started_inside):
+    """The helper is a task that lives on. It has released the lock for a while."""
     cell, other = await client(local_hosts), await client(local_hosts)
     lock, is_held, is_paused, may_end = cell.lock(root), asyncio.Event(), asyncio.Event(), asyncio.Event()
 
@@ -354,8 +355,9 @@ async def test_a_block_releases_what_a_helper_has_acquired_for_it(local_hosts, c
         is_paused.set()
         await may_end.wait()
 
-    helper = asyncio.create_task(help_out())
+    helper = None if is_started_inside else asyncio.create_task(help_out())
     async with lock:
+        helper = helper or asyncio.create_task(help_out())
         is_held.set()
         await is_paused.wait()
         assert lock.is_valid
@@ -364,7 +366,10 @@ async def test_a_block_releases_what_a_helper_has_acquired_for_it(local_hosts, c
     await helper
 
 
-async def test_a_block_leaves_that_of_another_task_alone_after_a_helper_has_released_it(local_hosts, client, root):
+@pytest.mark.parametrize("is_started_inside", [False, True])
+async def test_a_block_leaves_that_of_another_task_alone_after_a_helper_has_released_it(
+    local_hosts, client, root, is_started_inside
+):
     """The other task uses the same object, with a block of its own."""
     cell = await client(local_hosts)
     lock, is_held, has_taken, may_end = cell.lock(root), asyncio.Event(), asyncio.Event(), asyncio.Event()
@@ -377,8 +382,9 @@ async def test_a_block_leaves_that_of_another_task_alone_after_a_helper_has_rele
             await may_end.wait()
             assert lock.is_valid
 
-    task = asyncio.create_task(take_over())
+    task = None if is_started_inside else asyncio.create_task(take_over())
     async with lock:
+        task = task or asyncio.create_task(take_over())
         is_held.set()
         await has_taken.wait()
     assert lock.is_valid
@@ -446,9 +452,9 @@ async def test_the_lock_is_lost_before_another_client_could_get_it(local_hosts, 
     assert lock.is_valid
     assert not lock.lost.is_set()
     clock.advance(SECOND // 100)
-    assert not lock.is_valid
-    with pytest.raises(LockLost, match="may be done in part"):
+    with pytest.raises(LockLost, match="may be done in part"):  # although the program has not asked
         await asyncio.wait_for(task, 5)
+    assert not lock.is_valid
     assert not lock.held
     assert len(await direct.children(root)) == 1
     assert not await direct.lock(root).acquire(blocking=False)

@@ -288,7 +288,7 @@ async def test_the_longest_keys_can_be_stored(store: Store) -> None:
                 assert write.is_repeat == is_repeat
 
 
-def test_what_is_no_token_is_refused(connection: sqlite3.Connection) -> None:
+def test_an_invalid_token_is_refused(connection: sqlite3.Connection) -> None:
     """As the other guards do it."""
     with pytest.raises(BadArguments, match="a fencing token is a whole number"):
         synod.fenced(connection, key="a", token="5.0")

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import datetime as dt
 import os
+import queue
 import re
 import subprocess
 import sys
@@ -90,6 +91,25 @@ async def test_a_cut_client_is_away_until_the_cut_ends(synod_cell: CellFixture) 
         await wait_until(lambda: (one.state, other.state) == ("suspended", "suspended"), "the cut of all")
         synod_cell.cut()
         await other.wait_connected(timeout=PATIENCE_S)
+
+
+def test_a_kazoo_client_that_is_cut_off_can_be_expired_and_let_in_again(synod_cell: CellFixture) -> None:
+    """kazoo has no `client_id` while it is not connected."""
+    heard: queue.Queue[str] = queue.Queue()
+    kazoo = KazooClient(synod_cell.hosts)
+    kazoo.start()
+    kazoo.add_listener(heard.put)
+    try:
+        kazoo.create("/of-kazoo", ephemeral=True)
+        synod_cell.cut(kazoo, seconds=3_600)
+        assert heard.get(timeout=PATIENCE_S) == "SUSPENDED"
+        synod_cell.expire(kazoo)
+        assert not synod_cell.connect_blocking().exists("/of-kazoo")
+        synod_cell.cut(kazoo, seconds=0)
+        assert heard.get(timeout=PATIENCE_S) == "LOST"
+    finally:
+        kazoo.stop()
+        kazoo.close()
 
 
 def test_the_sessions_of_killed_processes_can_be_ended_at_once(synod_cell: CellFixture) -> None:

@@ -220,7 +220,7 @@ class ThrottledOp(NotApplied):
 
 
 class TooOld(NotApplied):
-    """A read demanded a younger state than the replica has, and that replica hears no leader. Nothing was read.
+    """A read demanded a younger state than the replica has, which hears no leader or is far behind. Nothing was read.
 
     Attributes:
         age: seconds that the state may be old at most; None if that is unknown.

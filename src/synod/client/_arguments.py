@@ -6,6 +6,7 @@ the cell. The recipes and `synod.service` use the same functions.
 
 from __future__ import annotations
 
+import functools
 import math
 import operator
 from collections.abc import Iterable
@@ -109,6 +110,14 @@ def credentials_bytes(credentials: str | bytes) -> bytes:
     return bytes(credentials)
 
 
+@functools.cache
+def _blocking_cell() -> type[BlockingCell]:
+    """Return the class of clients for threads, whose module imports this one. An import in each call would slow each lock."""
+    from ._blocking import BlockingCell
+
+    return BlockingCell
+
+
 def asyncio_client(cell: Cell, what: str, instead: str, *, only_reads: bool = False) -> Cell:
     """Check that the argument is a client for asyncio, and return it.
 
@@ -121,10 +130,8 @@ def asyncio_client(cell: Cell, what: str, instead: str, *, only_reads: bool = Fa
     Raises:
         UserError: it is a client for threads, or an address, or it only reads.
     """
-    from ._blocking import BlockingCell
-
     given: object = cell
-    if isinstance(given, BlockingCell):
+    if isinstance(given, _blocking_cell()):
         raise UserError(
             f"{what} is for asyncio, and a BlockingCell for threads; nothing was done: use {instead}, or a client made "
             f"with `async with synod.connect(...)`"

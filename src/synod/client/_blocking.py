@@ -20,7 +20,7 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeVar
 
-from synod.base import ConnectionLoss, LocalProtocolError, LockNotAcquired, SynodError, UserError
+from synod.base import ConnectionLoss, LocalProtocolError, LockLost, LockNotAcquired, SynodError, UserError
 from synod.wire import ACL, OPEN_ACL, Stat
 from synod.wire import Change as WireChange
 
@@ -33,6 +33,7 @@ from ._ephemerals import delete_made, ephemerals_of
 from ._limit import BlockingLimit, WithoutCell
 from ._lock import Election, Lock
 from ._pending import State
+from ._session import DEFAULT_SESSION_TIMEOUT_MS, DEFAULT_TIMEOUT_S
 from ._threads import Call, LoopEnded, LoopThread, close_at_end, leave_at_end, must_not_wait, this_caller
 from ._watch import Change, Changes
 from ._with_block import Block, Exit, WithBlock
@@ -82,8 +83,8 @@ class BlockingCell:
         self,
         hosts: str | None = None,
         *,
-        timeout: float = 10.0,
-        session_timeout_ms: int = 10_000,
+        timeout: float = DEFAULT_TIMEOUT_S,
+        session_timeout_ms: int = DEFAULT_SESSION_TIMEOUT_MS,
         auth: Iterable[tuple[str, str | bytes]] = (),
         tls: ssl.SSLContext | Literal[False] | None = None,
         session: SessionInfo | None = None,
@@ -422,6 +423,7 @@ class BlockingLock(WithBlock):
         super().__init__()
         self._cell = blocking_client(cell, type(self).__name__)
         self._lock = lock
+        self._losses: dict[Block | None, LockLost] = {}  # of blocks that have released a lost lock, and do not know
 
     @property
     def fencing_token(self) -> int:
@@ -485,11 +487,20 @@ class BlockingLock(WithBlock):
 
     def release(self) -> None:
         """See `Lock.release`."""
-        block = self._block_with(self._lock.acquisition) if self._lock.held else None
+        acquisition = self._lock.acquisition
+        block = None if acquisition is None else self._block_with(acquisition)
         is_helper = block is not None and not self._lock.is_with(this_caller())
-        self._cell.run(self._lock.release())
-        if is_helper and block in self._running:
+        was_held = self._cell.run(self._release(block))
+        if is_helper and was_held and block in self._running:
             self._running[block] = None  # the next thread that acquires it does so for the block, whose end releases it
+
+    async def _release(self, block: Block | None) -> bool:
+        """Release the lock, and return whether it was held."""
+        if block is not None and (loss := self._lock.untold_loss()) is not None:
+            self._losses[block] = loss
+        was_held = self._lock.held
+        await self._lock.release()
+        return was_held
 
     def __enter__(self) -> Self:
         was_held = self._lock.held
@@ -514,6 +525,7 @@ class BlockingLock(WithBlock):
         block = self._block_of(block)
         # Another thread may have acquired the lock with this object since the block released it.
         acquired = self._lock.acquisition if block is None else self._running.get(block)
+        loss = self._losses.pop(block, None)
         try:
             if must_not_wait(kind):
                 self._release_soon(acquired)
@@ -528,6 +540,8 @@ class BlockingLock(WithBlock):
             self._release_soon(acquired)
             self._has_ended(block)
             raise
+        if loss is not None and kind is None:
+            raise loss
 
     if TYPE_CHECKING:
         __exit__ = _exit

@@ -51,7 +51,7 @@ from ._limit import Limit, WithoutCell, limit_of
 from ._lock import Election, Lock
 from ._operations import Operations
 from ._pending import Changed, Event, Fired, Lapsed, State
-from ._session import Session, SessionOptions
+from ._session import DEFAULT_SESSION_TIMEOUT_MS, DEFAULT_TIMEOUT_S, Session, SessionOptions
 
 Listener = Callable[[State], object]
 """Called on the event loop with each new state of the session."""
@@ -112,8 +112,8 @@ class Cell(Operations):
         self,
         hosts: str | None = None,
         *,
-        timeout: float = 10.0,
-        session_timeout_ms: int = 10_000,
+        timeout: float = DEFAULT_TIMEOUT_S,
+        session_timeout_ms: int = DEFAULT_SESSION_TIMEOUT_MS,
         auth: Iterable[tuple[str, str | bytes]] = (),
         tls: ssl.SSLContext | Literal[False] | None = None,
         session: SessionInfo | None = None,
@@ -379,6 +379,11 @@ class Cell(Operations):
         return self._session.timeout // MILLISECOND
 
     @property
+    def refusal(self) -> str:
+        """Why the cell has ended this client, as when its user was removed; empty if it has not."""
+        return self._session.refusal
+
+    @property
     def read_only(self) -> bool:
         """Whether this client only reads."""
         return self._session.options.read_only
@@ -603,8 +608,8 @@ class InnerCell(Cell):
 def connect(
     hosts: str | None = None,
     *,
-    timeout: float = 10.0,
-    session_timeout_ms: int = 10_000,
+    timeout: float = DEFAULT_TIMEOUT_S,
+    session_timeout_ms: int = DEFAULT_SESSION_TIMEOUT_MS,
     auth: Iterable[tuple[str, str | bytes]] = (),
     tls: ssl.SSLContext | Literal[False] | None = None,
     session: SessionInfo | None = None,

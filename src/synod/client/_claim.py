@@ -38,7 +38,7 @@ from synod.base import (
     SessionExpired,
     SynodError,
 )
-from synod.wire import CREATE_EPHEMERAL, Change, Create, Delete, SetData, Stat, validate_path
+from synod.wire import CREATE_EPHEMERAL, Change, Create, Delete, SetData, Stat, path_problem, validate_path
 
 from . import _arguments as arguments
 from ._clock import clock_here, is_simulated
@@ -102,6 +102,18 @@ def tick_of(
         None if schedule is None else arguments.text(schedule, "a schedule"),
         revision,
     )
+
+
+def check_name(name: str, what: str) -> None:
+    """Check the name of a job or an application, which becomes that of a znode.
+
+    Raises:
+        BadArguments: it cannot; `what` names it in the message.
+    """
+    if not arguments.text(name, what) or "/" in name or name.startswith("."):
+        raise BadArguments(f"{what} has no '/' and does not begin with a dot, unlike {name!r}; nothing was done")
+    if problem := path_problem(f"/{name}"):
+        raise BadArguments(f"{what} is part of a path, and {problem}: {name!r}; nothing was done")
 
 
 def process_name() -> str:
@@ -235,6 +247,7 @@ class _Attempt:
         return stat
 
     def _claimed(self, known: Known, token: int, session_id: int) -> Claim:
+        self._cell.check_open(f"the run of the job {self._path}")
         return Claim(self._cell, self._path, known, token, session_id)
 
     def withdraw_soon(self) -> None:
@@ -268,7 +281,7 @@ class Claim:
 
     Use it with `async with`, or call `end` or `release`: else no client can run the job before this session ends.
 
-        run = await cell.claim("/jobs/report", due=midnight)
+        run = await cell.claim("/jobs/shop/report", due=midnight)
         if run is not None:
             async with run:
                 await report()

@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-from collections.abc import Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, cast
 
 from synod.base import NoNode, NotApplied, OutcomeUnknown, QuotaExceeded, SessionExpired, SynodError
@@ -180,6 +180,21 @@ class Contender:
         finally:
             if not done:
                 self.leave_soon()
+
+    async def wait_for_earlier(self) -> None:
+        """Wait until those contenders of this client have left the directory that do so in the background."""
+        await self._cell._wait_clean(queue_of(self.directory), None)  # noqa: SLF001 -- a part of the client
+
+    def leave_soon_and(self, then: Callable[[], Awaitable[None]]) -> None:
+        """As `leave_soon`, and call a function after that. `wait_for_earlier` waits for both."""
+
+        async def work() -> None:
+            if self._sent:
+                await self._remove()
+            await then()
+
+        if self._cell.state != "closed":
+            self._cell.clean_up([queue_of(self.directory)], work())
 
     def leave_soon(self) -> None:
         """As `leave`, without waiting."""

@@ -112,8 +112,9 @@ class Credentials:
             return None
         state = self._state()
         if self._context is None or state != self._read_from:
+            if self._context is not None:
+                self.renew()
             try:
-                self._settings = self._read()
                 self._context, self._read_from = self._make_context(), state
             except ConfigError:
                 if self._context is None:
@@ -124,7 +125,7 @@ class Credentials:
         """Read the settings again, for the next connection: the file may have another token, or other addresses.
 
         The earlier ones stay while it cannot be read, as in the middle of a copy, and where the program has changed its
-        variables since.
+        variables since. No setting is ever dropped, so that a client with TLS never goes on without.
         """
         before = self._settings
         with contextlib.suppress(ConfigError):
@@ -137,7 +138,7 @@ class Credentials:
             self._settings = settings
 
     def _state(self) -> object:
-        """Return a value that changes whenever a file does, also when a file or a link to it is replaced."""
+        """Return a value that changes whenever a file does, also when it is replaced, or gets another mode or owner."""
         named = [self._settings[key] for key in ("ca", "cert", "key") if key in self._settings]
         paths = [setting.path for setting in named if not setting.is_pem]
         if self._path is not None:
@@ -148,23 +149,24 @@ class Credentials:
         from synod.certs import client_context  # only here: most clients use none
 
         ca, cert, key = (self._pem(name) for name in ("ca", "cert", "key"))
-        if ca is None:
-            raise ConfigError(f"{self._path} has no `ca` any more")
+        assert ca is not None
         return client_context(ca, None if cert is None or key is None else (cert, key))
 
     @property
     def authorities(self) -> str | None:
-        """The trusted CA certificates as PEM; None without TLS."""
+        """The trusted CA certificates as PEM, without whatever else their file holds, such as a key; None without TLS."""
+        from synod.certs import certificates_in
+
         known = self._pem("ca")
-        return None if known is None else known.text
+        return None if known is None else "".join(certificates_in(known.text))
 
     @property
-    def expires(self) -> datetime | None:
-        """When the user's certificate expires; None without one."""
-        from synod.certs import end_of_login
+    def validity(self) -> tuple[datetime, datetime] | None:
+        """When the user's certificate begins to be valid, and when it expires; None without one."""
+        from synod.certs import validity_of_login
 
-        cert, key = self._pem("cert"), self._pem("key")
-        return None if cert is None or key is None else end_of_login(cert, key)
+        ca, cert, key = (self._pem(name) for name in ("ca", "cert", "key"))
+        return None if ca is None or cert is None or key is None else validity_of_login(cert, key, ca)
 
     def _pem(self, key: str) -> Pem | None:
         from synod.certs import Pem, read_pem
@@ -278,7 +280,11 @@ def _variables() -> dict[str, _Setting]:
     if named := os.environ.get(TOKEN_FILE):
         from synod.certs import read_pem
 
+        if not {"/", "."} & {*named} and not os.access(named, os.F_OK):  # it may be the token, which must not be shown
+            raise ConfigError(f"{TOKEN_FILE} names no file: write the token into one, and name that")
         token = read_pem(Path(named), is_secret=True).text.strip()
+        if not token:
+            raise ConfigError(f"{named}, which {TOKEN_FILE} names, is empty: write the token into it")
         found["token"] = _Setting(token, Path(), TOKEN_FILE)
     return found
 
@@ -288,4 +294,4 @@ def _stat(path: Path) -> object:
         stat = path.stat()
     except OSError:
         return None
-    return stat.st_dev, stat.st_ino, stat.st_mtime_ns, stat.st_size
+    return stat.st_dev, stat.st_ino, stat.st_mtime_ns, stat.st_ctime_ns, stat.st_mode, stat.st_size

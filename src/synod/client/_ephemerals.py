@@ -79,7 +79,7 @@ class Doubt:
     __slots__ = ("_after", "_known", "_lost", "_session_id")
 
     def __init__(self, request: Request, *, after: int, session_id: int) -> None:
-        self._lost = {lost.path: lost for lost in ephemerals_in(request)}
+        self._lost = ephemerals_in(request)
         self._after = after
         self._session_id = session_id
         self._known: set[int] = set()
@@ -89,9 +89,16 @@ class Doubt:
         self._known.add(zxid)
 
     def others_found(self, request: Request) -> None:
-        """Note that another caller has lost an answer, and may know of an ephemeral at the same path: it stays."""
+        """Note that another caller has lost an answer, and may know of an ephemeral at the same path: it stays.
+
+        Sequential ones are told apart by their data.
+        """
         for other in ephemerals_in(request):
-            self._lost.pop(other.path, None)
+            self._lost = [
+                lost
+                for lost in self._lost
+                if lost.path != other.path or (lost.flags & CREATE_SEQUENTIAL and lost.data != other.data)
+            ]
 
     async def settle(self, cell: Operations) -> None:
         """Delete the ephemerals if they were created; retry until they are gone."""
@@ -100,7 +107,7 @@ class Doubt:
                 await cell.sync()  # after this they were created, or never will be
                 if cell.session_id != self._session_id:
                     return
-                for prefix in tuple(self._lost):
+                for prefix in dict.fromkeys(lost.path for lost in self._lost):
                     for path in await cell.submit(GetEphemerals(prefix), prefix, take_children, repeatable=True):
                         await self._delete(cell, prefix, path)
             except (NoNode, NoAuth, SessionExpired, Unimplemented, UserError):
@@ -112,9 +119,19 @@ class Doubt:
 
     async def _delete(self, cell: Operations, prefix: str, path: str) -> None:
         """Delete an ephemeral of this session if it is the one that was asked for at a path or prefix."""
-        lost = self._lost.get(prefix)
-        if lost is None or not (path == prefix or (lost.flags & CREATE_SEQUENTIAL and path[:-10] == prefix)):
+        if not self._asked_for(prefix, path):
             return
-        data, stat = await cell.get(path)
-        if data == lost.data and stat.czxid > self._after and stat.czxid not in self._known and prefix in self._lost:
+        try:
+            data, stat = await cell.get(path)
+        except (NoNode, NoAuth):  # it was another caller's, or cannot be compared
+            return
+        if data in self._asked_for(prefix, path) and stat.czxid > self._after and stat.czxid not in self._known:
             await delete_made(cell, [path], stat.czxid)
+
+    def _asked_for(self, prefix: str, path: str) -> list[bytes | None]:
+        """Return the data of the creates in doubt that may have made this znode."""
+        return [
+            lost.data
+            for lost in self._lost
+            if lost.path == prefix and (path[:-10] if lost.flags & CREATE_SEQUENTIAL else path) == prefix
+        ]

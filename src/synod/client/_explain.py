@@ -88,13 +88,14 @@ _SENTENCES: Final = {
     ERR_NOT_EMPTY: "the znode has children; nothing was changed: delete them first, or delete recursively",
     ERR_SESSION_EXPIRED: "the session is over and its ephemerals are gone; this was not done: begin again in a new one",
     ERR_INVALID_ACL: "the ACL is empty, names no identity or is too long; nothing was changed: correct the ACL",
-    ERR_AUTH_FAILED: "the credentials were refused; nothing was changed: correct scheme and credentials",
+    ERR_AUTH_FAILED: "the credentials were refused; nothing was changed: correct scheme and credentials, or ask an "
+    "operator for a new client.toml",
     ERR_SESSION_CLOSED_REQUIRES_SASL_AUTH: "the cell requires a login; nothing was changed: set SYNOD_CONFIG to your "
     "client.toml, or ask an operator to run `synod user add`",
     ERR_SESSION_MOVED: "the session is attached elsewhere now; this was not done: one process may use a session",
     ERR_NOT_READ_ONLY: "the replica can only read at the moment; nothing was changed: try again later",
-    ERR_TOO_OLD: "the state here is older than `max_age` allows, and this replica hears no leader; nothing was read: allow "
-    "more, or try again when the replica is connected",
+    ERR_TOO_OLD: "the state here is older than `max_age` allows, and this replica hears no leader or is far behind; "
+    "nothing was read: allow more, or try again when the replica is connected",
     ERR_THROTTLED_OP: "the server is overloaded and refused the request; nothing was changed: try again later",
     ERR_NO_WATCHER: "there is no such watch on this connection",
     ERR_QUOTA_EXCEEDED: "a limit of the cell would be exceeded; nothing was changed: store less, or raise the limit",
@@ -122,7 +123,9 @@ def too_old(op: int, path: str, age_ms: int) -> TooOld:
     """Return the error for a read that demands a younger state; the age is -1 if it is unknown."""
     is_known = age_ms >= 0
     state = f"the state here is {age_ms / 1000:.0f} s old" if is_known else "the age of the state here is unknown"
-    error = TooOld(f"{describe(op, path)}: {state}, and this replica hears no leader; nothing was read")
+    error = TooOld(
+        f"{describe(op, path)}: {state}, and this replica hears no leader or is far behind; nothing was read"
+    )
     error.age = age_ms / 1000 if is_known else None
     return error
 

@@ -26,7 +26,7 @@ class Lease:
 
     Args:
         cell: the client that has the session.
-        what: what depends on the session, for the error message, such as "the lock /jobs/1".
+        what: what depends on the session, for the error message, such as "the lock /locks/a".
         session_id: of the session.
     """
 
@@ -39,11 +39,14 @@ class Lease:
         self._cell = cell
         self._callbacks: list[Callable[[], object]] = []
         self._watched = True
+        self._has_run_out = False
 
     def begin(self) -> None:
         """Take over the present state of the session."""
         if self._cell.session_id != self.session_id or self._cell.state in ("expired", "closed"):
             self.lose("the session is over")
+        elif self._cell.is_closed:  # the cell may have ended the session, although its answer is not here yet
+            self.lose("its client is being closed")
         elif not self.left:
             self.lose("its session's lease had ended already")
         elif self._cell.state != "connected":
@@ -56,10 +59,18 @@ class Lease:
 
     @property
     def left(self) -> float:
-        """Seconds until the lease ends if the cell does not answer any more; 0 when it is lost."""
-        if self.lost.is_set():
+        """Seconds until the lease ends if the cell does not answer any more; 0 when it is lost.
+
+        0 is final, although an answer that waits in the socket may renew the session's lease: the caller acts on it.
+        """
+        if self._has_run_out or self.lost.is_set():
             return 0.0
-        return max(0.0, (self._cell.lease_deadline - self._cell.now()) / SECOND)
+        left = (self._cell.lease_deadline - self._cell.now()) / SECOND
+        if left > 0:
+            return left
+        self._has_run_out = True
+        self._cell.call_soon(lambda: self.lose("the cell did not answer in time"))  # any thread may ask
+        return 0.0
 
     def check(self) -> None:
         """Raise an error if the lease has ended.
@@ -117,7 +128,7 @@ class Lease:
     def heard(self, event: Changed | Lapsed) -> None:
         """Process a change of the session; called by the client."""
         if isinstance(event, Lapsed):
-            self.lose("its session's lease ended before the cell answered again")
+            self.lose(self._cell.refusal or "its session's lease ended before the cell answered again")
         elif event.state == "suspended":
             self.jeopardy.set()
         elif event.state == "connected" and self._cell.session_id == self.session_id:

@@ -44,13 +44,13 @@ class Leftover:
         self._lease = lease
         self._delete: Callable[[], Coroutine[Any, Any, None]] | None = delete
         self._deleting: asyncio.Task[None] | None = None
-        self._is_noticed = False
+        self.is_noticed = False
         self._timer: asyncio.TimerHandle | None = None
 
     def noticed(self) -> None:
         """Note that the program knows of the loss, or will as soon as it happens. Any thread may call this."""
-        if not self._is_noticed:
-            self._is_noticed = True
+        if not self.is_noticed:
+            self.is_noticed = True
             self._cell.call_soon(lambda: self._lease.on_lost(self._begin_grace))
 
     def dropped(self) -> None:

@@ -57,7 +57,7 @@ ANSWER_S: Final = 2.0
 """Seconds that a look may take. After that the copy decides without the cell, as `without_cell` says."""
 
 LEAVE_S: Final = 0.5
-"""Maximum time in seconds that a client that closes takes to give back a share."""
+"""Maximum time in seconds that a client that closes takes to tell a pause, and to give back a share."""
 
 _NAME_DIGITS: Final = 12
 
@@ -108,7 +108,9 @@ class Limit:
         self._cell_clock: tuple[float, float] | None = None  # bounds of how far the cell's clock is ahead of `_now`
         self._used_at = -math.inf
         self._looked_at = -math.inf
+        self._expected = 0  # permits that the next call is expected to ask for, once one of frequent calls was refused
         self._silent_since: float | None = None  # when the cell did not answer for the first time
+        self._is_away = False  # the cell has not answered for ANSWER_S, and `_keep` still asks it
 
     # -- for callers ----------------------------------------------------------------------------------------
 
@@ -142,8 +144,11 @@ class Limit:
         self._check_client()
         now = self._now()
         self._meter.asked(number, now)
+        is_frequent = now - self._used_at <= IDLE_S
         self._used_at = now
         is_taken = (not self._calls and self._share.take(number, now)) or await self._wait(number, timeout, now)
+        is_short = not is_taken or (timeout == 0 and self._expected > 0)
+        self._expected = number if is_frequent and is_short else 0
         if is_taken and hook.sink is not None:
             hook.sink.measure("limit.permits", number, {"limit": self.path})
             hook.sink.measure("limit.wait", self._now() - now, {"limit": self.path})
@@ -157,6 +162,8 @@ class Limit:
         self._calls.append(call)
         try:
             self._serve()
+            if self._is_away:
+                await asyncio.sleep(0)  # else a loop of calls that are answered at once would stop the client
             async with asyncio.timeout(timeout):
                 await call.answer
         except TimeoutError:
@@ -205,6 +212,8 @@ class Limit:
 
     def _serve(self) -> None:
         """Serve the calls that wait, in order, and see to it that the next one is served in time."""
+        if self._is_away:
+            self._decide_alone()
         now = self._now()
         while self._calls:
             call = self._calls[0]
@@ -264,11 +273,12 @@ class Limit:
                     self._share.spare = 0.0  # this look has taken what this copy may take now
                 if not self._calls and self._now() - self._used_at > IDLE_S and not self._needs_share_alone():
                     await self._leave()
-                    if not self._calls:
+                    if not self._calls and not self._share.owes_pause(self._now()):
                         break
                 await self._rest()
         except asyncio.CancelledError:
             self._answer_all(self._closed())
+            await self._tell_pause()
             raise
         except SynodError as error:
             self._answer_all(error)
@@ -276,6 +286,7 @@ class Limit:
             self._answer_all(self._closed())
         finally:
             self._keeper = None
+            self._is_away = False
             if self._share.portion.hold or self._share.returned:
                 await self._leave()
 
@@ -299,11 +310,12 @@ class Limit:
             if self._silent_since is None:
                 self._silent_since = began
             if self._now() - self._silent_since >= ANSWER_S:
-                self._decide_alone()
+                self._is_away = True
+                self._serve()
             await asyncio.sleep(RETRY_PAUSE_S)
         else:
             self._silent_since = None
-            self._share.is_alone = False
+            self._is_away = self._share.is_alone = False
             self._looked_at = self._now()
 
     def _decide_alone(self) -> None:
@@ -313,7 +325,8 @@ class Limit:
         if self.without_cell == "share":
             self._share.is_alone = True
         elif self.without_cell == "allow":
-            self._answer_all(None)
+            if self._now() >= self._share.paused_until:
+                self._answer_all(None)
         else:
             self._answer_all(
                 Unavailable(
@@ -333,6 +346,8 @@ class Limit:
             now = self._now()
             first = self._calls[0].number if self._calls else 0
             waiting = sum(call.number for call in self._calls if not call.answer.done())
+            if not first and now - self._used_at <= IDLE_S:
+                first = waiting = self._expected  # else a copy whose calls do not wait never gets its turn
             demand = self._meter.read(first, waiting, now)
             clocks, stamp = self._clocks()
             try:
@@ -389,6 +404,14 @@ class Limit:
         self._share.applied(stat.version, self._now())
         self._hear_clock(stat, sent_at)
         return True
+
+    async def _tell_pause(self) -> None:
+        """Write a pause that the other copies do not know of, before the client closes."""
+        if self._share.owes_pause(self._now()) and self._cell.state == "connected":
+            with contextlib.suppress(SynodError, TimeoutError):
+                async with asyncio.timeout(LEAVE_S):
+                    await self._look()
+            await self._leave()
 
     async def _leave(self) -> None:
         """Give the share back. If that fails, the others take it when it has not been renewed for long enough."""

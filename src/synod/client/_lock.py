@@ -17,6 +17,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import functools
 import re
 from contextvars import ContextVar
 from types import TracebackType
@@ -58,25 +59,40 @@ class _Body:
         lease: of the acquisition that the end of the body releases. None if another task has released the lock for
             the body: then the next acquisition is the body's.
         acquired_by: the task that has acquired it: a child in `wait_for`, if the body had released the lock before.
+        released_by: the task that has released it last. If a helper acquires what it has released, it does so for the body.
         has_ended: whether its `async with` has ended. That of an async generator may end in another context, so that the
             context in which it began still has it.
         cancelling: number of requests to cancel the task when the body began.
         cancelling_before: number of requests before the lock's own; None while the lock has sent none.
+        loss: of the acquisition for whose loss the lock has cancelled the body, or that was released after a loss of
+            which the program knew nothing.
     """
 
-    __slots__ = ("acquired_by", "cancelling", "cancelling_before", "has_ended", "lease", "lock", "task")
+    __slots__ = (
+        "acquired_by",
+        "cancelling",
+        "cancelling_before",
+        "has_ended",
+        "lease",
+        "lock",
+        "loss",
+        "released_by",
+        "task",
+    )
 
     def __init__(self, lock: Lock, task: asyncio.Task[object]) -> None:
         self.lock = lock
         self.has_ended = False
         self.lease: Lease | None = None
         self.task = self.acquired_by = task
+        self.released_by: asyncio.Task[object] | None = None
         self.cancelling = task.cancelling()
         self.cancelling_before: int | None = None
+        self.loss: LockLost | None = None
 
     def hold(self, lease: Lease, acquired_by: asyncio.Task[object]) -> None:
         """Let this acquisition protect the body: its loss cancels the body, and the end of the body releases it."""
-        self.lease, self.acquired_by = lease, acquired_by
+        self.lease, self.acquired_by, self.released_by = lease, acquired_by, None
         lease.on_lost(self._cancel)
 
     def must_release(self, lease: Lease | None) -> bool:
@@ -89,6 +105,7 @@ class _Body:
         if self.cancelling_before is not None:
             self.task.uncancel()  # of an earlier acquisition in the same body: its end takes back one request
         self.cancelling_before = self.task.cancelling()
+        self.loss = self.lease.error()
         self.task.cancel(self.lock.loss)
 
 
@@ -307,7 +324,7 @@ class Lock:
             return False
         task = asyncio.current_task()
         if (body := self._body_here()) is not None:
-            body.hold(self._lease, task or body.task)
+            body.hold(self._lease, body.task if task is None or task is body.released_by else task)
         elif self._body is not None and self._body.lease is None:
             self._body.hold(self._lease, self._body.task)
         return True
@@ -321,11 +338,12 @@ class Lock:
             )
             try:
                 names = await contender.join()
-                if self._waits_for_itself(contender, names):
+                is_alone = len(names) == 1
+                if not is_alone and self._waits_for_itself(contender, names):
                     if forever:
                         raise LocalProtocolError(f"{_ITSELF.format('task', self._what)}: use the lock that is held")
                     return
-                if forever:
+                if not is_alone and forever:
                     self._check_caller(contender, names)
                 while (blocker := self._blocker_of(contender, names)) is not None:
                     limit.reschedule(until)
@@ -362,6 +380,7 @@ class Lock:
 
     async def _hold(self, contender: Contender) -> None:
         """Note that this contender holds the lock, unless its session has ended."""
+        self._cell.check_open(f"the {self._what}")
         lease = self._cell.lease(f"the {self._what}", session_id=contender.session_id)
         if lease.lost.is_set():
             await contender.leave()
@@ -426,7 +445,9 @@ class Lock:
     def stay_with(self, caller: object) -> None:
         """Note the task or thread that holds this lock and will release it, so that it does not wait for itself."""
         if self._contender is not None and self._lease is not None:
-            self._among = _held_by.setdefault(caller, WeakValueDictionary())
+            self._among = _held_by.get(caller)
+            if self._among is None:
+                self._among = _held_by[caller] = WeakValueDictionary()
             self._among[self._contender.name] = self._lease
 
     def is_with(self, caller: object) -> bool:
@@ -466,9 +487,22 @@ class Lock:
             self._cell.check_owner()
         if self._acquiring:
             raise LocalProtocolError(f"the {self._what} is being acquired: cancel that instead of releasing it")
+        if self._body is not None and self._body.must_release(self._lease):
+            self._body.loss = self.untold_loss() or self._body.loss
         if self._is_held and self._body is not None and self._is_of_others_body():
             self._body.lease = None  # a helper of the body releases it, perhaps for a while
+        elif self._is_held and (body := self._body_here()) is not None and body.must_release(self._lease):
+            body.released_by = asyncio.current_task()
         await self._withdraw()
+
+    def untold_loss(self) -> LockLost | None:
+        """Return the error for a lost lock if the program has not asked for it; call this just before a release."""
+        lease = self._lease
+        if lease is None or self._leftover is None or self._leftover.is_noticed or lease.left > 0:
+            return None
+        if not lease.lost.is_set():  # the event loop has not noticed it; a body that releases need not be cancelled
+            lease.leave("the cell did not answer in time")
+        return lease.error()
 
     def leave_soon(self) -> None:
         """As `release`, in the background."""
@@ -518,6 +552,8 @@ class Lock:
         Raises:
             LockNotAcquired: another client still holds it after `timeout`; nothing is held.
         """
+        if (outer := self._body_here()) is not None:
+            outer.released_by = None  # this acquisition is for the new body
         if not await self.acquire(timeout=self.timeout):
             if self._own():
                 raise LockNotAcquired(
@@ -584,6 +620,10 @@ class Lock:
             raise others  # another request to cancel the task came together with the lock's own
         if lease is not None and lease.lost.is_set() and (kind is None or (ours and kind is asyncio.CancelledError)):
             raise lease.error() from error
+        if body is not None and body.loss is not None:  # it has released what it had lost
+            is_untold = kind is None and body.cancelling_before is None
+            if is_untold or (ours and kind is asyncio.CancelledError):
+                raise body.loss from error
 
     def _is_ours_alone(self, error: BaseException | None) -> bool:
         """Whether only the lock has cancelled the body, and nothing else did so before.
@@ -624,5 +664,6 @@ class Election(Lock):
         return names[0] if names else None
 
 
+@functools.cache
 def _marks(marks: tuple[str, ...]) -> re.Pattern[str]:
     return re.compile(rf"(?:{'|'.join(marks)})-?\d{{10}}$", re.ASCII)

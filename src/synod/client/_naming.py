@@ -6,6 +6,7 @@ other kinds only look at what stands behind the mark, so they queue together wit
 
 from __future__ import annotations
 
+import functools
 import itertools
 import os
 import re
@@ -34,17 +35,16 @@ def telling_name(cell: Cell) -> str:
     if is_simulated():  # the same in every process that simulates
         return f"simulated.simulated.0.0-{digits}"
     owner = caller()
-    number = 0 if owner is None else _numbers.setdefault(owner, 0) or next(_next)
-    if owner is not None:
-        _numbers[owner] = number
-    host = _part(socket.gethostname().partition(".")[0])
-    return f"{_part(_program())}.{host}.{os.getpid()}.{number}-{digits}"
+    number = 0 if owner is None else _numbers.get(owner) or _numbers.setdefault(owner, next(_next))
+    return f"{_place(sys.argv[0] if sys.argv else '', socket.gethostname())}.{os.getpid()}.{number}-{digits}"
 
 
-def _program() -> str:
-    """Return the name of the running program: the script, or the module or package behind `python -m`."""
-    first = Path(sys.argv[0] if sys.argv else "")
-    return first.parent.name if first.stem == "__main__" else first.stem
+@functools.lru_cache(maxsize=1)
+def _place(command: str, host: str) -> str:
+    """Return `PROGRAM.HOST`. The program is the script, or the module or package behind `python -m`."""
+    path = Path(command)
+    program = path.parent.name if path.stem == "__main__" else path.stem
+    return f"{_part(program)}.{_part(host.partition('.')[0])}"
 
 
 def _part(text: str) -> str:

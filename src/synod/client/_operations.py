@@ -106,7 +106,7 @@ class Operations(Requests):
 
         Raises:
             NoNode: there is no such znode.
-            TooOld: the state is older than `max_age`, and the replica hears no leader.
+            TooOld: the state is older than `max_age`, and the replica hears no leader or is far behind.
         """
         validate_path(path)
         request = GetData(path, watch is not None)
@@ -248,9 +248,10 @@ class Operations(Requests):
         until = self._deadline(timeout)
         while True:
             try:
-                if not (ephemeral and give_back):
+                if not ephemeral:
                     return await self._call(request, path, take_path_stat, self._left(until))
-                return (await self._hold(request, path, take_path_stat, self._left(until), lambda made: [made[0]]))[0]
+                made = _path_in if give_back else None
+                return (await self._hold(request, path, take_path_stat, self._left(until), made))[0]
             except NodeExists:
                 if not await self._wait_clean(path, self._left(until)):
                     raise
@@ -366,14 +367,12 @@ class Operations(Requests):
         for change in changes:
             validate_path(change.path, sequential=isinstance(change, Create) and bool(change.flags & CREATE_SEQUENTIAL))
         request, zxid, until = Multi(tuple(changes)), 0, self._deadline(timeout)
-        if give_back and any(map(makes_ephemeral, changes)):
-            results, zxid = await self._hold(
-                request,
-                "",
-                take_multi,
-                timeout,
-                lambda results: ephemerals_of(changes, [_outcome(result) for result in results]),
-            )
+        if any(map(makes_ephemeral, changes)):
+
+            def made(results: Sequence[MultiResult]) -> list[str]:
+                return ephemerals_of(changes, [_outcome(result) for result in results])
+
+            results, zxid = await self._hold(request, "", take_multi, timeout, made if give_back else None)
         else:
             results = await self._call(request, "", take_multi, timeout)
         for index, (change, result) in enumerate(zip(changes, results, strict=False)):
@@ -449,19 +448,21 @@ class Operations(Requests):
         path: str,
         take: Callable[[Reader], T],
         timeout: float | None,
-        ephemerals: Callable[[T], Sequence[str]],
+        ephemerals: Callable[[T], Sequence[str]] | None,
     ) -> tuple[T, int]:
         """Create ephemerals, and return the answer and its zxid.
 
         If the caller is cancelled, the ephemerals that were created nevertheless are deleted. `ephemerals` returns
-        their paths, given the answer.
+        their paths, given the answer; without it they stay.
         """
         future = self.submit(request, path, lambda reader: (take(reader), self._session.last_zxid), timeout=timeout)
         self._holds[future] = request
         future.add_done_callback(self._hold_answered)
         try:
-            return await asyncio.shield(future)
+            return await (future if ephemerals is None else asyncio.shield(future))
         except asyncio.CancelledError:
+            if ephemerals is None:
+                raise
             if future.done():
                 self._give_back(request, ephemerals, future)
             elif self._session.is_under_way(future):
@@ -469,19 +470,19 @@ class Operations(Requests):
             else:
                 future.cancel()  # it is never sent
             raise
+        except OutcomeUnknown:
+            if ephemerals is not None:
+                self._unknown.append((self.session_id, request))
+            raise
         finally:
             del self._holds[future]
 
     def _hold_answered(self, answered: asyncio.Future[tuple[Any, int]]) -> None:
         """Tell the doubts of cancelled calls which ephemerals are not theirs, before they see these."""
         request = self._holds.get(answered)  # None if this caller was cancelled, too
-        if not self._doubts or request is None or answered.cancelled():
-            return
-        for doubt in self._doubts:
-            if answered.exception() is None:
-                doubt.others_made(answered.result()[1])
-            elif isinstance(answered.exception(), OutcomeUnknown):
-                doubt.others_found(request)
+        if request is not None:
+            for doubt in self._doubts:
+                _tell_of(doubt, request, answered)
 
     def _give_back(
         self, request: Request, ephemerals: Callable[[T], Sequence[str]], answered: asyncio.Future[tuple[T, int]]
@@ -496,11 +497,24 @@ class Operations(Requests):
             elif isinstance(answered.exception(), OutcomeUnknown):
                 doubt = Doubt(request, after=self._session.last_zxid, session_id=self.session_id)
                 for hold, other in self._holds.items():
-                    if hold.done():  # its answer was lost together with this one
-                        doubt.others_found(other)
+                    if hold.done() and hold is not answered:
+                        _tell_of(doubt, other, hold)
+                for session_id, earlier in self._unknown:
+                    if session_id == self.session_id:
+                        doubt.others_found(earlier)
                 self._doubts.append(doubt)
                 paths = [lost.path for lost in ephemerals_in(request)]
                 self.clean_up(paths, doubt.settle(self)).add_done_callback(lambda _: self._doubts.remove(doubt))
+
+
+def _tell_of(doubt: Doubt, request: Request, answered: asyncio.Future[tuple[Any, int]]) -> None:
+    """Tell a doubt how the request of another caller has ended."""
+    if answered.cancelled():
+        return
+    if answered.exception() is None:
+        doubt.others_made(answered.result()[1])
+    elif isinstance(answered.exception(), OutcomeUnknown):
+        doubt.others_found(request)
 
 
 def _flags(*, ephemeral: bool, sequential: bool, container: bool, ttl_ms: int | None) -> int:
@@ -513,6 +527,10 @@ def _flags(*, ephemeral: bool, sequential: bool, container: bool, ttl_ms: int | 
     if container:
         return CREATE_CONTAINER
     return (CREATE_EPHEMERAL if ephemeral else 0) | (CREATE_SEQUENTIAL if sequential else 0)
+
+
+def _path_in(made: tuple[str, Stat]) -> list[str]:
+    return [made[0]]
 
 
 def _outcome(result: MultiResult) -> str | Stat | None:

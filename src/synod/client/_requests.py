@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import time
+from collections import deque
 from collections.abc import Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
@@ -34,6 +35,9 @@ _TIMEOUT_MAX_S: Final = 1e9
 
 _BEGINNINGS: Final = frozenset({OP_CREATE, OP_CREATE2})
 """Requests that are refused while `detach` runs: the client may still delete znodes, and not create new ones."""
+
+_UNKNOWN_MAX: Final = 256
+"""Maximum number of creates with an unknown outcome whose ephemerals the clean-up after a cancelled call spares."""
 
 _STOP_TIME_S: Final = 1.0
 """Maximum time in seconds that cancelled background tasks have to end."""
@@ -76,7 +80,9 @@ class Requests:
         self._watchers: dict[str, list[Watcher]] = {}  # by path: watchers of the reads in flight
         self._background: set[asyncio.Task[Any]] = set()
         self._holds: dict[asyncio.Future[Any], Request] = {}  # calls that create ephemerals
-        self._doubts: list[Doubt] = []  # such calls that were cancelled, and whose answers were lost
+        # Those that have raised `OutcomeUnknown`, with their sessions.
+        self._unknown: deque[tuple[int, Request]] = deque(maxlen=_UNKNOWN_MAX)
+        self._doubts: list[Doubt] = []  # those that were cancelled, and whose answers were lost
         self._cleaning: dict[asyncio.Task[None], Sequence[str]] = {}  # see `clean_up`
         self._leaving = False  # `detach` waits until locks and other znodes are given back
         self._is_foreign = False  # this process is a child of the one that started the client
@@ -161,6 +167,15 @@ class Requests:
     def is_foreign(self) -> bool:
         """Whether this process is a child of the one that started the client: then calls are refused."""
         return self._is_foreign
+
+    def check_open(self, what: str) -> None:
+        """Check that the client may still hand out something that depends on its session, such as "the item a".
+
+        Raises:
+            UserError: `close` or `detach` was called; the caller gives it back.
+        """
+        if self.is_closed:
+            raise UserError(f"this client was closed when it got {what}, which is given back: connect again")
 
     def check_owner(self) -> None:
         """Check that the call comes from the process and the event loop that started the client.

@@ -93,6 +93,12 @@ from ._pending import Answer, Changed, Event, Fired, Lapsed, Pending, State, mak
 from ._replies import Replies, TooLong
 from ._watches import DATA, EXIST, SET_AGAIN_BYTES, SummedUp, Watcher, Watches, type_of
 
+DEFAULT_TIMEOUT_S: Final = 10.0
+"""Seconds that a request waits for its answer, unless the client or the call gives another timeout."""
+
+DEFAULT_SESSION_TIMEOUT_MS: Final = 10_000
+"""Session timeout in milliseconds that a client requests, unless it is given another one."""
+
 _IDLE: Final = 0
 _DIALLING: Final = 1
 _GREETING: Final = 2
@@ -135,7 +141,7 @@ class SessionOptions:
         start_timeout: how long the caller waits for the first connection; None is no limit.
     """
 
-    session_timeout_ms: int = 10_000
+    session_timeout_ms: int = DEFAULT_SESSION_TIMEOUT_MS
     in_flight_requests_max: int = 1_000
     waiting_requests_max: int = 100_000
     last_zxid_seen: int = 0
@@ -204,6 +210,8 @@ class Session:
         self._credentials: list[tuple[AuthRequest, Pending]] = []
         self._auths: deque[Pending] = deque()
         self._closing: Pending | None = None
+        self.refusal = ""
+        """Why the cell has ended this client, if it has."""
         self._overdue_at: Micros | None = None
         self._is_local = False  # the session is a read-only one, of one replica
         self._current_at: Micros | None = None  # the state there holds all writes before this moment
@@ -354,7 +362,8 @@ class Session:
         return pending
 
     def _refuse(self, op: int, path: str) -> NoReturn:
-        raise UserError(f"{describe(op, path)}: this client was closed; nothing was sent: connect again")
+        why = f" ({self.refusal})" if self.refusal else ""
+        raise UserError(f"{describe(op, path)}: this client was closed{why}; nothing was sent: connect again")
 
     def cancel(self, pending: Pending) -> None:
         """Forget a request whose caller has gone away: it is not sent if it still waits, and its answer is dropped."""
@@ -759,6 +768,7 @@ class Session:
             self._fail(pending, refused(OP_AUTH, pending.path, err))
             return
         # They were accepted once. Without them the cell would apply other permissions than the caller expects.
+        self.refusal = "the cell refuses its login now"
         self._drop("credentials that were accepted before are refused now")
         self._finish(f"the cell refuses the {pending.path} credentials now: connect again with valid ones")
 

@@ -190,9 +190,6 @@ class Demand(NamedTuple):
     waiting: float = 0.0
 
 
-NO_DEMAND: Final = Demand(0.0)
-
-
 class Meter:
     """Measures the demand of the calls of one copy.
 
@@ -335,6 +332,10 @@ class Share:
             self.paused_until = now + seconds
             self._tells_pause = True
 
+    def owes_pause(self, now: float) -> bool:
+        """Whether this copy is in a pause that the others may not know of."""
+        return self._tells_pause and now < self.paused_until
+
     # -- the ledger ---------------------------------------------------------------------------------------
 
     def plan(
@@ -429,7 +430,7 @@ class Share:
         wants = {name: other.want for name, other in others.items() if other.hold}
         fair = divide(ledger.rate, {**wants, self.name: demand.want})[self.name]
         rate = max(0.0, min(fair, ledger.rate - sum(other.rate for other in others.values())))
-        usual = min(HOLD_S * rate, ledger.burst / 2)
+        usual = rate * min(HOLD_S, ledger.burst / 2 / ledger.rate)  # all together leave half of the burst to new copies
         return new._replace(rate=_down(rate), hold=_down(min(room, max(need, usual, min(demand.waiting, pool)))))
 
     def _is_worth_a_write(self, old: Portion, new: Portion, taken: float, freed: float, now: float) -> bool:

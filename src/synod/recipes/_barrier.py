@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+from collections.abc import Callable
+from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Final, Self
 
@@ -168,7 +170,7 @@ class DoubleBarrier:
         """Wait until all members have arrived.
 
         Args:
-            timeout: seconds; None waits without limit.
+            timeout: seconds; None waits without limit, 0 enters only as the last member.
 
         Returns:
             False when they had not in that time: then this member has left, and no round includes it.
@@ -186,23 +188,27 @@ class DoubleBarrier:
         session_id = self._cell.session_id
         try:
             try:
-                async with asyncio.timeout(timeout):
+                until = None if timeout is None else asyncio.get_running_loop().time() + timeout
+                async with asyncio.timeout(None if timeout is None else max(timeout, waiting.FIRST_ANSWER_S)) as limit:
+                    # An earlier attempt would count as a member, and its clean-up could delete the next round's `ready`.
+                    await contender.wait_for_earlier()
                     await contender.join()
-                    self._round = await self._wait_let_in(contender)
+                    self._round = await self._wait_let_in(contender, partial(limit.reschedule, until))
             except TimeoutError:
                 if not await self._was_let_in(contender, session_id):
                     self._contender = None
                     await contender.leave(patience=waiting.ANSWER_PATIENCE_S)
                     return False
+            self._check_open()
         except BaseException:
             self._contender = None
-            contender.leave_soon()
+            contender.leave_soon_and(partial(self._end_round_if_last, contender))
             raise
         self._inside = True
         return True
 
-    async def _wait_let_in(self, me: Contender) -> frozenset[str] | None:
-        """Wait for a `ready` that names this member.
+    async def _wait_let_in(self, me: Contender, before_wait: Callable[[], None]) -> frozenset[str] | None:
+        """Wait for a `ready` that names this member; call `before_wait` when other members are missing.
 
         Returns:
             The names of the round; None when a kazoo client has begun it.
@@ -227,11 +233,14 @@ class DoubleBarrier:
                             return None
                         if me.name in earlier:
                             return earlier
+                    self._check_open()
                     if len(names - earlier - {READY}) >= self.members:
                         present = await self._present(me, names - earlier - {READY})
+                        self._check_open()  # `detach` waits for a few round trips only
                         if len(present) >= self.members:
                             await self._let_in(ready, present, version)
                             return frozenset(present)
+                    before_wait()
                     heard = await bell.wait()
                 except SessionExpired:
                     raise self._gone() from None
@@ -244,6 +253,9 @@ class DoubleBarrier:
                     if me.session_id != self._cell.session_id:
                         raise self._gone()
                     return None  # kazoo's members delete it as soon as the first of them leaves
+
+    def _check_open(self) -> None:
+        self._cell.check_open(f"its place in the double barrier {self.path}")
 
     def _gone(self) -> SessionExpired:
         return SessionExpired(
@@ -375,22 +387,43 @@ class DoubleBarrier:
             raise LocalProtocolError(f"this member of the double barrier {self.path} has not entered: enter first")
         self._inside = False
         looks_once = timeout is not None and timeout <= 0
+        others, is_over = self._round, False
         try:
             async with asyncio.timeout(waiting.ANSWER_PATIENCE_S if looks_once else timeout):
                 # Read the names before leaving: as long as this member is there, no other can have entered the next
                 # round.
-                others = self._round if self._round is not None else await self._end_kazoos_round(contender)
+                if others is None:
+                    others = await self._end_kazoos_round(contender)
                 await contender.leave()
                 while still := (others - {contender.name, READY}).intersection(await contender.list()):
                     if looks_once:
                         return False
                     await waiting.wait_gone(self._cell, waiting.child_of(self.path, max(still)))
                 await self._delete_ready(contender.name)
+                is_over = True
         except TimeoutError:
             return False
         finally:
-            contender.leave_soon()  # does nothing if it has left
+            if is_over:
+                contender.leave_soon()  # does nothing if it has left
+            else:
+                contender.leave_soon_and(partial(self._end_round_if_last, contender))
         return True
+
+    async def _end_round_if_last(self, me: Contender) -> None:
+        """Delete `ready` if it names this member, and all of its round have left; after a call that was cut short."""
+        while me.name:
+            try:
+                names = _names((await self._cell.get(waiting.child_of(self.path, READY)))[0])
+                if me.name in names and names.isdisjoint(await me.list()):
+                    await self._delete_ready(me.name)
+            except waiting.PASSING as error:
+                with contextlib.suppress(SynodError):
+                    await waiting.ask_again(self._cell, error)
+                    continue
+            except SynodError:
+                pass  # there is none, or it stays: the next round overwrites it
+            return
 
     async def _end_kazoos_round(self, me: Contender) -> frozenset[str]:
         """End a round that a kazoo client began as kazoo does: delete `ready`. Returns the names of its members."""

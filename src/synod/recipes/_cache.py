@@ -175,9 +175,9 @@ class Cache:
             first.cancel()
         if self._task is not None and self._task.done() and not self._first.is_set():
             task, self._task = self._task, None
-            if task.cancelled():
-                raise self._over()
-            task.result()
+            if not task.cancelled():
+                task.result()
+            raise self._over()
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         """Clean up after the task has ended, for whatever reason."""

@@ -62,7 +62,7 @@ the same time."""
 class Queue:
     """A queue for any number of producers and consumers.
 
-        async for item in Queue(cell, "/jobs"):
+        async for item in Queue(cell, "/queues/jobs"):
             async with item:            # consumed at the end; back in the queue when the body raises
                 work(item.data)
 
@@ -350,6 +350,7 @@ class Queue:
         if mark != claim.mark:
             await claims.wait_settled()
             return None
+        self._cell.check_open(f"the item {name} of the queue {self.path}")
         claims.forget(claim)
         self._late = max(self._late - 1, 0)
         return QueueItem(self._cell, self, name, read, claim, stat)
@@ -525,6 +526,9 @@ class QueueItem:
     async def consume(self) -> None:
         """Remove the item from the queue: the work is done.
 
+        If the session ends before the answer comes, and the item is gone, this returns too: another consumer may have
+        done the work again, and removed it.
+
         Raises:
             SessionExpired: the session had ended: the item was not removed, and is delivered again.
             NoNode: another client has deleted the claim, or this one has given it up after a loss: this call did not remove the item.
@@ -630,8 +634,9 @@ class QueueItem:
         done, _ = await asyncio.wait({self._ending}, timeout=self._cell.timeout)
         if not done or self._ending.cancelled():
             why = f" ({self._trouble})" if self._trouble else ""
+            what = "the client was closed before the cell answered" if done else "the cell did not answer in time"
             raise OperationTimeout(
-                f"the item {self.name}: the cell did not answer in time{why}; the request may or may not have happened, "
+                f"the item {self.name}: {what}{why}; the request may or may not have happened, "
                 "or still happen: expect the item to be delivered again"
             )
         self._over = True

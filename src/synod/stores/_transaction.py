@@ -133,7 +133,7 @@ class Transaction:
             if obstacle is Failure.NO_TABLE:
                 await self._create_tables()
         raise NotApplied(
-            f"others have written to {self._claim.key} {OPENINGS_MAX} times while this write waited for its turn; nothing "
+            f"others have written to {self._claim.key} {OPENINGS_MAX} times while this write was waiting; nothing "
             f"was written: try again later"
         )
 

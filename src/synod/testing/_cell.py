@@ -154,7 +154,8 @@ def _session_of(client: object) -> int:
     if isinstance(inner, Cell):
         session_id = inner.session_id
     elif hasattr(inner, "client_id"):  # of kazoo
-        session_id = int((inner.client_id or (0,))[0])
+        # `client_id` is None while kazoo is not connected, though its session goes on.
+        session_id = int((inner.client_id or (getattr(inner, "_session_id", 0),))[0] or 0)
     else:
         raise BadArguments(f"`client` is a client of synod or kazoo, not {client!r}; nothing was done")
     if not session_id:
