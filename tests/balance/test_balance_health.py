@@ -156,6 +156,18 @@ def test_no_endpoint_is_passed_over_where_answers_usually_take_long():
     assert {made.pick(42 * SECOND).endpoint.name for _ in range(3)} == set("abc")
 
 
+def test_an_open_stream_is_no_sign_of_a_hang():
+    """Its answer has begun. With few requests, an endpoint is silent most of the time."""
+    made = balancer("a", "b")
+    pick(made, "b").heard(Outcome.SUCCESS, SECOND // 100)
+    names = []
+    for now in range(SECOND, 5 * SECOND, SECOND // 2):
+        picked = made.pick(now)
+        picked.done(Outcome.SUCCESS, now + SECOND // 100)
+        names.append(picked.endpoint.name)
+    assert names.count("b") == 4
+
+
 def test_a_silent_endpoint_still_gets_a_request_now_and_then():
     """It may have recovered without a sign: a machine that is switched off and on does not close its connections."""
     made = balancer("a", "b")

@@ -321,6 +321,23 @@ async def test_a_root_path_of_fastapi_is_no_part_of_the_key(local_hosts, unique)
         assert (await http.post("/api/items/5")).json() == "/api/items/5"
 
 
+@pytest.mark.parametrize("key", ["/items/{sku}", "/{shop}/{kind}"])
+async def test_a_caller_finds_the_key_below_a_root_path(cell, local_hosts, unique, key):
+    """With another key than the instance's, the write would be refused, or be sent without an `Idempotency-Key`."""
+    app = FastAPI()
+    app.root_path = "/api"
+
+    @app.post("/items/{sku}")
+    async def item(sku: str, run: Run, request: Request) -> list[object]:
+        return [run.key, "idempotency-key" in request.headers]
+
+    async with (
+        synod.Service(unique, app, key=key, cell=local_hosts, fenced=True),
+        httpx2.AsyncClient(transport=synod.Transport(cell), timeout=60.0) as http,
+    ):
+        assert (await http.post(f"http://{unique}/api/items/5")).json() == ["/items/5", True]
+
+
 async def test_the_directory_of_a_program_is_no_root_path(local_hosts, unique):
     """Quart keeps it in the attribute that has the root path in FastAPI. A mounted service must find its keys nevertheless."""
 
@@ -490,6 +507,19 @@ async def test_litestar_finds_marks_and_keeps_the_keys_of_threads(local_hosts, u
         assert (await http.post("/days/2026-01-01")).text == "/days/2026-01-01"
         assert (await http.post("/chats/17/run")).text == "/chats/17"
     await check_that_threads_keep_their_key(synod.Service(unique, app, cell=local_hosts), threads, "/items/1")
+
+
+@pytest.mark.parametrize(("url", "key"), [("/chats/-100/run", "/chats/-100"), ("//chats//17//run", "/chats/17")])
+async def test_each_path_that_litestar_serves_has_its_key(local_hosts, unique, url, key):
+    """Its numbers may be negative, unlike those of Starlette, and it takes several slashes for one."""
+
+    @litestar.post("/chats/{chat:int}/run")
+    @synod.writes()
+    async def run() -> str:
+        return synod.current_run().key
+
+    async with served(synod.Service(unique, litestar.Litestar([run], openapi_config=None), cell=local_hosts)) as http:
+        assert (await http.post(f"http://outside{url}")).text == key
 
 
 # -- Django ---------------------------------------------------------------------------------------------

@@ -125,6 +125,23 @@ async def test_a_run_that_ignores_cancelling_is_logged(local_hosts, unique, capl
         assert (await first).text == '"done"'
 
 
+@pytest.mark.parametrize("where", ["keys", "mark"])
+async def test_a_template_that_is_also_in_key_keeps_its_options(local_hosts, unique, where):
+    """`key` has no options, so it must not replace `busy` and the limits with the defaults."""
+    app, template = FastAPI(), "POST /items/{sku}"
+
+    @app.post("/items/{sku}")
+    async def slow(sku: str) -> None:
+        await asyncio.Event().wait()
+
+    keys = {template: synod.Keyed(run_s=0.01)} if where == "keys" else None
+    if where == "mark":
+        synod.writes(run_s=0.01)(slow)
+    service = synod.Service(unique, app, key=template, keys=keys, cell=local_hosts)
+    async with service, outside(service) as http, asyncio.timeout(10):
+        assert "more than 0.01 s" in (await http.post("/items/1")).text
+
+
 async def test_two_applications_with_one_name_are_noticed(local_hosts, unique, caplog):
     """Each gets requests that only the other one knows."""
     chats = FastAPI()

@@ -17,18 +17,20 @@ from synod.service import AsyncDistributedSystem, Request, _gone, _owned
 from synod.service._connection import Broken, Connection, NotSent
 from synod.service._exchange import Exchange
 from synod.service._forward import forward
-from synod.shards import Instance
+from synod.shards import Directory, Instance
 from synod.shards._directory import Settings
 from synod.shards._table import Table, shard_of
 from synod.sim import Plan, run
 
 SHARDS = 16
+MOVED = b"HTTP/1.1 421 Misdirected Request\r\nsynod-applied: no\r\nconnection: close\r\ncontent-length: 0\r\n\r\n"
 
 
 @contextlib.asynccontextmanager
-async def listed(cell, service, *peers, fenced=False, template="/items/{sku}"):
+async def listed(cell, service, *peers, fenced=False, template="/items/{sku}", root=""):
     """Write the entries of a service whose instances, called 0, 1 and so on, own the shards in turn."""
-    await cell.create(f"/shards/{service}/settings", Settings(SHARDS, (template,), fenced).encode(), makepath=True)
+    settings = Settings(SHARDS, (template,), fenced, root)
+    await cell.create(f"/shards/{service}/settings", settings.encode(), makepath=True)
     owners = [str(shard % len(peers)) for shard in range(SHARDS)]
     await cell.create(f"/shards/{service}/table", Table.of(owners).encode())
     await cell.create(f"/shards/{service}/instances")
@@ -68,6 +70,72 @@ async def test_a_system_never_calls_a_write_unapplied_that_an_instance_has_got(c
             await system.process_request(Request("write", "1", path="/items/1", method="POST"))
 
 
+async def test_a_caller_keeps_nothing_of_its_waits_for_a_service_that_is_down(cell, unique):
+    directory = Directory(cell, unique)
+    for _ in range(3):
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(directory.changed(), 0.001)
+    assert not directory._news
+
+
+async def test_a_system_that_is_not_started_sends_nothing(cell):
+    """The name of the service might be that of some host."""
+    system = AsyncDistributedSystem("localhost", cell, owned=True)
+    system._sender = None  # any attempt to send would fail in another way
+    with pytest.raises(synod.NotApplied, match="not started"):
+        await system.process_request(Request("read", "1"))
+
+
+@pytest.mark.parametrize("method", ["GET", "POST"])
+async def test_a_read_of_a_system_is_tried_elsewhere_if_an_instance_hangs(cell, unique, method):
+    async with (
+        scripted(applies_and_is_silent) as hangs,
+        scripted(answers("1")) as works,
+        listed(cell, unique, hangs, works),
+        AsyncDistributedSystem(unique, cell, owned=True, request_timeout=2) as system,
+    ):
+        while not hangs.connections:
+            assert (await system.process_request(Request("read", "1", path="/search", method=method))).value == b"1"
+
+
+async def test_an_instance_whose_reads_are_given_up_is_ejected(cell, unique):
+    """With a deadline around each call, an instance that hangs causes no timeouts."""
+    transport = synod.Transport(cell)
+    async with (
+        scripted(applies_and_is_silent) as one,
+        scripted(applies_and_is_silent) as other,
+        listed(cell, unique, one, other),
+        httpx2.AsyncClient(transport=transport, timeout=60.0) as client,
+    ):
+        balancer = await transport.balancer(unique)
+        for _ in range(10):
+            with pytest.raises(TimeoutError):
+                await asyncio.wait_for(client.get(f"http://{unique}/items/1"), 0.15)
+        assert any(member.ejected_until for member in balancer.statistics())
+
+
+async def test_reads_with_one_key_go_to_one_instance(cell, unique):
+    async with (
+        scripted(answers("0")) as one,
+        scripted(answers("1")) as other,
+        listed(cell, unique, one, other),
+        httpx2.AsyncClient(transport=synod.Transport(cell, policy="rendezvous"), timeout=60.0) as client,
+    ):
+        wishes = {"synod": {"key": "a"}}
+        assert len({(await client.get(f"http://{unique}/items/1", extensions=wishes)).text for _ in range(30)}) == 1
+
+
+@pytest.mark.parametrize("inner", [None, httpx2.AsyncHTTPTransport])
+async def test_a_request_whose_transport_is_closed_during_the_lookup_is_not_cancelled(cell, unique, inner):
+    """Its task would end without a word."""
+    transport = synod.Transport(cell, inner=inner and inner())
+    sending = asyncio.create_task(transport.handle_async_request(httpx2.Request("GET", f"http://{unique}/")))
+    await asyncio.sleep(0)
+    await transport.aclose()
+    with pytest.raises(httpx2.ConnectError, match="nothing was sent"):
+        await sending
+
+
 async def test_a_write_that_ends_its_instance_is_sent_three_times(cell, unique):
     """It may be what ends them: one request must not take down every instance."""
     async with (
@@ -78,6 +146,28 @@ async def test_a_write_that_ends_its_instance_is_sent_three_times(cell, unique):
         with pytest.raises(httpx2.ReadError, match="may have been applied"):
             await client.post(f"http://{unique}/items/1")
         assert peer.connections == 3
+
+
+@pytest.mark.parametrize("last_words", [b"", MOVED], ids=["lost", "moved"])
+async def test_a_write_is_sent_again_however_long_its_owner_has_had_it(cell, unique, monkeypatch, last_words):
+    """It has run until its instance was lost, or has waited behind a long run until a restart moved its key."""
+    monkeypatch.setattr(_owned, "PATIENCE_S", 0.2)
+    attempts = []
+
+    async def script(reader, writer):
+        attempts.append(await reader.readuntil(b"\r\n\r\n"))
+        if len(attempts) == 1:
+            await asyncio.sleep(0.25)  # the run, or the wait for the key
+            writer.write(last_words)
+        else:
+            writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n")
+
+    async with (
+        scripted(script) as peer,
+        listed(cell, unique, peer, fenced=True),
+        httpx2.AsyncClient(transport=synod.Transport(cell), timeout=60.0) as client,
+    ):
+        assert (await client.post(f"http://{unique}/items/1")).status_code == 200
 
 
 async def test_a_write_without_a_key_is_sent_once(cell, unique):
@@ -358,7 +448,7 @@ async def test_a_marked_get_is_not_sent_again_when_its_kept_connection_breaks(ce
     """It is a write, such as a link that confirms an order."""
     async with (
         scripted(answers_once_and_dies) as peer,
-        listed(cell, unique, peer, template="GET /items/{sku}"),
+        listed(cell, unique, peer, template="GET /items/{sku}", root=root_path),
         httpx2.AsyncClient(transport=synod.Transport(cell), timeout=60.0) as client,
     ):
         await client.get(f"http://{unique}/items/1")

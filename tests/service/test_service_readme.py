@@ -1,4 +1,4 @@
-"""The examples of the README and of docs/guide/requests.md run when they are pasted."""
+"""The examples of docs/guide/requests.md run when they are pasted."""
 
 from __future__ import annotations
 
@@ -8,7 +8,6 @@ import subprocess
 import sys
 from pathlib import Path
 
-import pytest
 from bench.peers import free_ports
 
 import synod
@@ -21,10 +20,8 @@ def python_blocks(document: Path) -> list[str]:
     return re.findall(r"^```python\n(.*?)^```", document.read_text(), flags=re.DOTALL | re.MULTILINE)
 
 
-[SHORT] = [block for block in python_blocks(ROOT / "README.md") if "DistributedSystem" in block]
 [EXAMPLE] = [block for block in python_blocks(SERVICES) if "DistributedSystem" in block]
 [SERVICE] = [block for block in python_blocks(SERVICES) if "KeyedRequests" in block and "synod.local()" in block]
-OUTPUT = "token True\n3\n3\n"
 
 
 def run(example: str, directory: Path, environment: dict[str, str] | None = None) -> subprocess.CompletedProcess[str]:
@@ -36,11 +33,10 @@ def run(example: str, directory: Path, environment: dict[str, str] | None = None
     return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, timeout=60)
 
 
-@pytest.mark.parametrize(("example", "output"), [(SHORT, OUTPUT), (EXAMPLE, f"{OUTPUT}locked by token True\n")])
-def test_a_service_of_functions_runs_when_pasted(tmp_path, example, output):
+def test_a_service_of_functions_runs_when_pasted(tmp_path):
     """In an empty directory it runs, prints the documented output, and ends by itself."""
-    done = run(example, tmp_path)
-    assert (done.returncode, done.stdout, done.stderr) == (0, output, "")
+    done = run(EXAMPLE, tmp_path)
+    assert (done.returncode, done.stdout, done.stderr) == (0, "token True\n3\n3\nlocked by token True\n", "")
 
 
 def test_the_http_service_runs_when_pasted(tmp_path):

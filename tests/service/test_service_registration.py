@@ -7,7 +7,8 @@ import asyncio
 import pytest
 from service_world import client_of
 
-from client.client_systems import expire, left_in, wait_until
+import synod
+from client.client_systems import expire, left_in, wait_for_children, wait_until
 from synod.balance import Endpoint
 from synod.base import BadArguments, UserError
 from synod.client import Unavailable, connect
@@ -31,6 +32,42 @@ async def test_a_view_follows_instances_that_register_drain_and_leave(hosts, uni
                 await wait_until(lambda: discovery.view.endpoints[0].weight == 0, "the drain")
             await wait_until(lambda: names(discovery) == ["10.0.0.7%3A80"], "the second instance's end")
         await wait_until(lambda: not names(discovery), "the end")
+
+
+async def test_a_drain_ends_with_its_registration(cell, unique):
+    """An instance that drains, closes and registers again would otherwise never get a request."""
+    registration = Registration(cell, unique, "http://10.0.0.7:80", weight=30)
+    async with registration:
+        await registration.set_weight(40)
+        await registration.drain()
+    async with registration, Discovery(cell, unique) as discovery:
+        assert [endpoint.weight for endpoint in discovery.view] == [40]
+
+
+async def test_the_value_of_a_service_stays_when_an_instance_leaves(cell, unique):
+    await cell.create(service_path(unique), b"owner=shop", makepath=True)
+    async with Registration(cell, unique, "http://10.0.0.7:80"):
+        pass
+    assert (await cell.get(service_path(unique)))[0] == b"owner=shop"
+    assert await cell.children(service_path(unique)) == []
+
+
+async def test_a_report_goes_after_a_close_without_a_connection():
+    """The page would count the caller as long as its session lives."""
+    async with synod.local() as local, local.connect() as page, local.connect() as caller:
+        await page.create("/callers/shop", b'{"share":1}', makepath=True)
+        async with Discovery(caller, "shop", statistics=list):
+            await wait_for_children(page, "/callers/shop", 1)
+            local.cut(caller.session_id, seconds=0.5)
+            await wait_until(lambda: caller.state != "connected", "the cut")
+        await wait_for_children(page, "/callers/shop", 0)
+
+
+async def test_on_view_may_be_a_coroutine_function(cell, unique):
+    """As each other callback of a client may."""
+    views = asyncio.Queue()
+    async with Registration(cell, unique, "http://10.0.0.7:80"), Discovery(cell, unique, views.put):
+        assert len(await asyncio.wait_for(views.get(), 30)) == 1
 
 
 async def test_the_entry_goes_with_the_instance(hosts, unique):

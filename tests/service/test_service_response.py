@@ -79,7 +79,7 @@ def test_a_body_after_a_head_request_is_not_taken_for_the_next_answer():
     ],
     ids=["another protocol", "two lengths", "two framings", "bad chunk", "upgrade", "endless header"],
 )
-def test_what_is_no_answer_is_refused(answer):
+def test_a_malformed_response_is_refused(answer):
     """The connection is closed, and the caller learns that the outcome is unknown."""
     with pytest.raises(Malformed):
         parsed(answer)

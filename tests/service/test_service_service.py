@@ -13,6 +13,9 @@ import httpx2
 import pytest
 from peer_world import respond
 from starlette.applications import Starlette
+from starlette.middleware import Middleware
+from starlette.middleware.gzip import GZipMiddleware
+from starlette.middleware.trustedhost import TrustedHostMiddleware
 from starlette.requests import Request
 from starlette.responses import JSONResponse, StreamingResponse
 from starlette.routing import Mount, Route
@@ -158,6 +161,26 @@ async def test_a_long_run_keeps_its_key_while_its_shard_moves(launch):
     old.shelf.gate.set()
     assert (await long_run).json()["stock"] == 1
     assert (await waiting).json() == {"by": "i1", "key": mine, "stock": 2}
+
+
+async def test_a_request_that_shares_its_key_finds_a_run_whose_shard_has_moved(launch, cell, unique):
+    """The state of a run is in the memory of its instance. After the run, such requests go to the new owner."""
+    instances = await launch(3, keys=PATIENT | {"GET /items/{sku}": synod.Keyed(busy="share", wait_s=60.0)})
+    old = instances[0]
+    names = owners_of(instances, [f"/items/{sku}" for sku in range(40)])
+    mine = next(key for key, name in names.items() if name == "i0")
+    old.shelf.gate.clear()
+    long_run = asyncio.create_task(old.http.post(mine))
+    await old.shelf.entered.wait()
+    await old.service.begin_to_leave()
+    try:
+        assert [(await instance.http.get(mine)).json()["by"] for instance in instances] == ["i0"] * 3
+        async with httpx2.AsyncClient(transport=synod.Transport(cell)) as http:
+            assert (await http.get(f"http://{unique}{mine}")).json()["by"] == "i0"
+    finally:
+        old.shelf.gate.set()
+    await long_run
+    assert {(await instance.http.get(mine)).json()["by"] for instance in instances} in ({"i1"}, {"i2"})
 
 
 @pytest.mark.parametrize(("busy", "second"), [("refuse", 409), ("wait", 423)])
@@ -542,7 +565,18 @@ async def unlucky(scope, receive, send) -> None:
     raise ConnectionError("the database cannot be reached")
 
 
-@pytest.mark.parametrize("app", [silent, brief, ignorant, unlucky])
+async def reads_first(scope, receive, send) -> None:
+    """Take the lifespan for a request, and its first message for the body."""
+    (await receive())["body"]
+
+
+async def answers_anything(scope, receive, send) -> None:
+    """Take the lifespan for a request, and answer it."""
+    await receive()
+    await send({"type": "http.response.start", "status": 200})
+
+
+@pytest.mark.parametrize("app", [silent, brief, ignorant, unlucky, reads_first, answers_anything])
 async def test_an_instance_joins_and_leaves_whatever_the_application_does(local_hosts, unique, cell, app, caplog):
     """The server hears of both. An error that may be a failed start is in the log."""
     service = synod.Service(unique, app, key="/items/{sku}", cell=local_hosts)
@@ -557,6 +591,36 @@ async def test_an_instance_joins_and_leaves_whatever_the_application_does(local_
     assert await to_server.get() == {"type": "lifespan.shutdown.complete"}
     assert not await cell.children(f"/shards/{unique}/instances")
     await serving
+
+
+def raising_at_the_start(error: Exception):
+    async def app(_scope, receive, _send) -> None:
+        await receive()
+        raise error
+
+    return app
+
+
+@pytest.mark.parametrize(
+    "app",
+    [
+        raising_at_the_start(ConnectionError("the database cannot be reached")),
+        raising_at_the_start(KeyError("DATABASE_URL")),
+        raising_at_the_start(AssertionError()),
+        Starlette(middleware=[Middleware(GZipMiddleware, misspelled=1)]),
+        GZipMiddleware(Starlette(middleware=[Middleware(TrustedHostMiddleware, allowed_hosts=["a*"])])),
+    ],
+)
+async def test_an_application_whose_start_has_failed_does_not_join(local_hosts, unique, cell, app):
+    """It would answer 500 to each request, and a restart would replace the instances that work with such ones."""
+    service = synod.Service(unique, app, key="/items/{sku}", cell=local_hosts)
+    from_server, to_server = asyncio.Queue(), asyncio.Queue()
+    for step in ("startup", "shutdown"):
+        from_server.put_nowait({"type": f"lifespan.{step}"})
+    with pytest.raises((ConnectionError, KeyError, AssertionError, TypeError)):
+        await service({"type": "lifespan"}, from_server.get, to_server.put)
+    assert to_server.get_nowait()["type"] == "lifespan.startup.failed"
+    assert await cell.exists(f"/shards/{unique}") is None
 
 
 @pytest.mark.parametrize("fenced", [False, True])
@@ -665,6 +729,23 @@ async def test_a_forwarded_write_that_ends_its_owner_is_sent_three_times(launch,
     assert (answer.status_code, answer.json()["applied"], len(attempts)) == (502, "perhaps", 3)
 
 
+async def test_a_forwarded_write_is_repeated_however_long_it_has_run(launch, monkeypatch):
+    """`wait_s` limits the wait for the key, and the run at the lost owner is no part of that."""
+    one, two = await launch(2, fenced=True)
+    names = owners_of([one, two], [f"/items/{sku}" for sku in range(40)])
+    path = next(key for key, name in names.items() if name == "i1")
+    one.service._marks["/items/{sku}"] = synod.Keyed(wait_s=0.05)
+    whole = _write.forward
+
+    async def dies_late(*_request, **_options) -> None:
+        monkeypatch.setattr(_write, "forward", whole)
+        await asyncio.sleep(0.1)  # the run
+        raise Broken("the owner was lost", is_begun=False)
+
+    monkeypatch.setattr(_write, "forward", dies_late)
+    assert (await one.http.post(path, headers={"idempotency-key": "1"})).status_code == 200
+
+
 async def test_a_run_that_calls_its_own_key_is_told_so(local_hosts, unique):
     """It would wait for itself until the timeout. What runs beside others does not wait."""
     service = synod.Service(unique, cell=local_hosts)
@@ -681,6 +762,22 @@ async def test_a_run_that_calls_its_own_key_is_told_so(local_hosts, unique):
 
     async with service:
         assert await outer("1") == "1 runs"
+
+
+async def test_a_run_that_shares_its_key_may_call_it(local_hosts, unique):
+    """It does not hold the key, so the call does not wait for it."""
+    service = synod.Service(unique, cell=local_hosts)
+
+    @service.writes(key="/orders/{order}")
+    async def close(order: str) -> str:
+        return f"{order} is closed"
+
+    @service.writes(key="/orders/{order}", busy="share")
+    async def stop(order: str) -> str:
+        return await close(order)
+
+    async with service:
+        assert await stop("1") == "1 is closed"
 
 
 async def test_a_run_is_told_so_over_a_read_of_another_service(local_hosts, unique, cell):
@@ -760,6 +857,21 @@ async def test_settings_may_change_while_no_instance_runs(local_hosts, unique):
     for options in versions:
         async with synod.Service(unique, Shelf("x", {}).app(), cell=local_hosts, **options) as service:
             assert service._member.ownership.directory.settings.fenced == options.get("fenced", False)
+
+
+async def test_a_template_has_the_key_that_its_keyed_names(local_hosts, unique):
+    """Else the writes to two messages of one chat would run at the same time."""
+
+    async def edit(_request: Request) -> JSONResponse:
+        return JSONResponse(synod.current_run().key)
+
+    app = Starlette(routes=[Route("/chats/{chat}/messages/{message}", edit, methods=["POST"])])
+    keys = {"POST /chats/{chat}/messages/{message}": synod.Keyed(key="/chats/{chat}")}
+    service = synod.Service(unique, app, keys=keys, cell=local_hosts)
+    async with service, httpx2.AsyncClient(transport=httpx2.ASGITransport(service), base_url="http://outside") as http:
+        assert (await http.post("/chats/5/messages/1")).json() == "/chats/5"
+    with pytest.raises(synod.UserError, match="names its key twice"):
+        synod.Service(unique, app, keys={"POST /chats/{chat} key=/all": synod.Keyed(key="/chats/{chat}")})
 
 
 async def test_a_service_without_keys_says_how_to_name_them(local_hosts, unique):

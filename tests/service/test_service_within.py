@@ -19,7 +19,7 @@ async def test_what_need_not_wait_gets_no_timer(monkeypatch):
     assert await within(1.0, ready()) == 7
 
 
-async def test_what_waits_goes_on_where_it_was():
+async def test_a_coroutine_resumes_after_each_wait():
     """Results and errors reach the coroutine, also after several waits."""
     seen: list[object] = []
 

@@ -20,7 +20,7 @@ values = st.recursive(
 )
 
 
-def test_a_key_keeps_its_shard_for_ever():
+def test_the_shard_of_a_key_never_changes():
     """Callers and instances of different versions must find the same shard: these numbers never change."""
     assert [shard_of(key, 256) for key in ("/items/sku-17", "/items/ü", "/items/\udcff", "")] == [20, 0, 112, 194]
     assert {shard_of(f"/items/{number}", 256) for number in range(5000)} == set(range(256))

@@ -28,8 +28,8 @@ names = st.text(st.characters(exclude_characters="/"), min_size=1, max_size=5)
         ("/items/{sku}", "HEAD", "/items/5", None),
         ("GET /next/{id}", "HEAD", "/next/5", "/next/5"),  # frameworks answer it with the function for GET
         ("/items/{sku}", "POST", "/items/", None),
-        ("/items/{sku}", "POST", "/items//5", None),
-        ("/items/{sku}", "POST", "//items/5", None),
+        ("/items/{sku}", "POST", "/items//5", "/items/5"),
+        ("/items/{sku}", "POST", "//items/5", "/items/5"),
         ("/items/{sku}", "POST", "x/items/5", None),
         ("/items/{sku}", "POST", "/orders/5", None),
         ("/items/{sku}", "POST", "/", None),
@@ -255,3 +255,9 @@ def test_a_service_can_get_its_first_template_and_go_back():
     assert KeyRules([]).conflict_with(new) is None
     finer = KeyRules(["/items/{sku}/parts/{part}", "/items/{sku}"])
     assert "the key /items/x2 in one version and to /items/x2/parts/x4" in str(old.conflict_with(finer))
+
+
+def test_a_line_end_does_not_take_the_key_from_a_request():
+    """Starlette runs the route for such a path, which an id that was read from a file may give."""
+    rules = KeyRules(["POST /items/{sku:int}"])
+    assert rules.match_request("POST", "/items/5\n") == ("POST /items/{sku:int}", "/items/5")

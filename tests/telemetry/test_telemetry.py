@@ -18,6 +18,7 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 import synod
+from client.client_systems import wait_until
 from synod.base import find_telemetry, hook, measure, span
 from synod.service._observed import failed_attempt, observed
 from synod.telemetry import METRICS, OpenTelemetry, _opentelemetry
@@ -185,3 +186,14 @@ async def test_a_run_of_a_job_is_measured(hosts, seen, error):
     found = seen.spans()["job report"]
     assert found.parent is None
     assert (found.attributes["synod.start"], found.attributes["synod.outcome"]) == (1, "failed")
+
+
+async def test_a_clock_that_is_behind_is_measured(synod_cell, seen):
+    """The SDK drops a value below 0 of a histogram, with a warning."""
+    synod_cell.local.advance_clock(30)
+    async with (
+        synod.Jobs("telemetry", synod.cron("@yearly", name="report")(lambda: None)),
+        synod_cell.connect() as cell,
+    ):
+        await wait_until(lambda: cell.exists("/jobs/telemetry/.members"), "the comparison of the clocks")
+    assert seen.points("clock.offset") == [({}, 1)]

@@ -51,7 +51,7 @@ FAILURE_COUNTS: Final = SECOND
 endpoint that fails fast does not attract more requests."""
 
 UNUSUAL: Final = 4
-"""An endpoint with requests in flight is passed over after a silence of this many usual answer times, if that is also
+"""An endpoint with unanswered requests is passed over after a silence of this many usual answer times, if that is also
 longer than the rule's `patience`. Otherwise each caller would wait for an endpoint that hangs, until the first one
 gives up. An endpoint that was only busy loses little."""
 
@@ -82,6 +82,7 @@ class Member:
         "in_flight",
         "picks",
         "slow_start",
+        "unanswered",
         "warm_since",
     )
 
@@ -89,6 +90,7 @@ class Member:
         self.endpoint = endpoint
         self.health = Health(options.health)
         self.in_flight = 0
+        self.unanswered = 0  # those in flight whose answer has not begun: an open stream is no sign of a hang
         self.asked_at: Micros = 0  # time of the last request
         self.heard_at: Micros = 0  # time of the last answer, or of the first request after an idle time
         self.picks = 0
@@ -186,6 +188,7 @@ class Pick:
         """
         if not (self._is_heard or self._is_done):
             self._is_heard = True
+            self._member.unanswered -= 1
             self._report(outcome, now, latency, report)
 
     def done(
@@ -205,6 +208,8 @@ class Pick:
             return
         self._is_done = True
         self._member.in_flight -= 1
+        if not self._is_heard:
+            self._member.unanswered -= 1
         invariant(self._member.in_flight >= 0, "an endpoint's in-flight count never falls below zero")
         if not self._is_heard or outcome not in (Outcome.SUCCESS, Outcome.CANCELLED, Outcome.UNRELATED):
             self._report(outcome, now, latency, report)
@@ -295,7 +300,7 @@ class Balancer:
         if limit is not None:
             candidates = [member for member in candidates if member.in_flight < limit] or candidates
         member = candidates[0] if len(candidates) == 1 else self.rule.choose(candidates, now, key, self._rng)
-        if member.in_flight and self._is_quiet(member, now):
+        if member.unanswered and self._is_quiet(member, now):
             others = [other for other in candidates if not self._is_quiet(other, now)]
             if others:
                 member = others[0] if len(others) == 1 else self.rule.choose(others, now, key, self._rng)
@@ -309,10 +314,11 @@ class Balancer:
         if on_trial:
             member.health.picked(now)
             self._recount()
-        if not member.in_flight:
+        if not member.unanswered:
             member.heard_at = now
         member.asked_at = now
         member.in_flight += 1
+        member.unanswered += 1
         member.picks += 1
         return picked
 
@@ -324,10 +330,10 @@ class Balancer:
         )
 
     def _is_quiet(self, member: Member, now: Micros) -> bool:
-        """Whether an endpoint has requests in flight, and has been silent for much longer than answers usually take."""
+        """Whether an endpoint has unanswered requests, and has been silent for much longer than answers usually take."""
         silence = now - member.heard_at
         return (
-            member.in_flight > 0
+            member.unanswered > 0
             and silence >= self.rule.patience
             and 0 < self._usual * UNUSUAL <= silence
             and now - member.asked_at < QUIET_TRY

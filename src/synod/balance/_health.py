@@ -33,6 +33,7 @@ or a shared store: errors, and URLs that are always slow.
 
 from __future__ import annotations
 
+import sys
 from dataclasses import dataclass
 from enum import Enum
 from typing import Final
@@ -128,18 +129,21 @@ class Health:
             return self.ejected_until
         return self.trial_until if self.on_trial_in_flight else None
 
-    def wake(self, now: Micros) -> None:
-        """Begin the trial when the ejection is over; allow another one when a trial is not answered in time."""
+    def wake(self, now: Micros) -> bool:
+        """Begin the trial when the ejection is over, or another one if it is not answered in time; return whether one may."""
         if self.state is HealthState.EJECTED and now >= self.ejected_until:
             self._become(HealthState.ON_TRIAL)
         elif self.on_trial_in_flight and now >= self.trial_until:
             self.on_trial_in_flight = False
+        else:
+            return False
+        return True
 
-    def picked(self, now: Micros) -> None:
-        """Note that a request is sent to the endpoint."""
+    def picked(self, now: Micros | None = None) -> None:
+        """Note that a request is sent to the endpoint. Without the time, a trial lasts until its outcome is known."""
         if self.state is HealthState.ON_TRIAL:
             self.on_trial_in_flight = True
-            self.trial_until = now + self._options.trial
+            self.trial_until = sys.maxsize if now is None else now + self._options.trial
 
     def answered(self) -> None:
         """Note that a healthy endpoint has answered; earlier failures no longer count."""
@@ -151,7 +155,7 @@ class Health:
         *,
         generation: int,
         now: Micros,
-        waited: Micros,
+        waited: Micros = 0,
         rng: Rng,
         is_last: bool,
         too_many: bool,

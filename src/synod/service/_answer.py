@@ -5,13 +5,15 @@ Start with `Answer.send`, then `problem_of`.
 
 from __future__ import annotations
 
+from collections.abc import Awaitable
+
 from synod.base import LockLost
 from synod.recipes import StaleToken
 from synod.shards import Hold, Run, RunCancelled
 from synod.stores import IdempotencyKeyReused
 
 from ._asgi import Send
-from ._problems import Problem
+from ._problems import APPLIED_HEADER, Problem
 from ._upload import Message
 
 
@@ -44,23 +46,31 @@ class Answer:
         """Whether an answer with the status 500 waits for `finish`."""
         return bool(self._held)
 
-    async def send(self, message: Message) -> None:
-        """The `send` function for the application."""
+    def send(self, message: Message) -> Awaitable[None]:
+        """The `send` function for the application; no coroutine function, since each one costs a small write 1 % of its time."""
+        kind = message["type"]
+        if kind == "http.response.start":
+            self._read_headers(message)
         if not self.is_begun and (self._held or message.get("status") == 500):
             self._held.append(message)
-            if not message.get("more_body"):
-                return
-            await self.finish()
-            return
-        if message["type"] == "http.response.start":
-            has_length = any(name.lower() == b"content-length" for name, _ in message.get("headers", ()))
-            self._is_stream = not has_length and self._hold.cancelled is None
-        elif message["type"] == "http.response.body" and not message.get("more_body"):
+            return self.finish() if message.get("more_body") else _nothing()
+        if kind == "http.response.body" and not message.get("more_body"):
             if self._is_stream and self._hold.cancelled is not None:
-                return
+                return _nothing()
             self.is_over = True
         self.is_begun = True
-        await self._send(message)
+        return self._send(message)
+
+    def _read_headers(self, start: Message) -> None:
+        """Note whether the answer is a stream, and remove `synod-applied`: see `without_claim`."""
+        has_length = False
+        for name, _ in start.get("headers", ()):
+            lower = name.lower()
+            if lower == b"content-length":
+                has_length = True
+            elif lower == APPLIED_HEADER:
+                start["headers"] = [pair for pair in start["headers"] if pair[0] != name]
+        self._is_stream = not has_length and start.get("status") != 500 and self._hold.cancelled is None
 
     async def finish(self) -> None:
         """Send what was held back."""
@@ -68,6 +78,10 @@ class Answer:
         for message in held:
             self.is_begun = True
             await self._send(message)
+
+
+async def _nothing() -> None:
+    """Stand for a message that is not sent now."""
 
 
 def with_farewell(send: Send) -> Send:

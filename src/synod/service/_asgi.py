@@ -20,7 +20,7 @@ from ._keys import lock_path
 from ._load import LOAD_HEADER, LoadMeter, format_report
 from ._locks import acquire_in_time, release_in_time, running_under, token_of_holder
 from ._upload import Message, Receive, Upload
-from ._within import within
+from ._within import begin
 
 Scope = MutableMapping[str, Any]
 Send = Callable[[Message], Awaitable[None]]
@@ -38,6 +38,8 @@ STALLED: Final = 408
 SENDERS_OWN: Final = 409
 LEFT: Final = 499
 """The client has disconnected. Only middleware and logs see this status [nginx uses the same]."""
+
+_TOKEN_NAME: Final = TOKEN_HEADER.encode()
 
 
 def writes_by_method(scope: Scope) -> bool:
@@ -163,7 +165,7 @@ class KeyedRequests:
 
 async def run_with_token(app: App, token: int, key: str | bytes, scope: Scope, receive: Receive, send: Send) -> None:
     """Run an application for a write, and show it and its caller the fencing token."""
-    header = (TOKEN_HEADER.encode(), str(token).encode())
+    header = (_TOKEN_NAME, b"%d" % token)
     # Some servers share one state between all requests of a connection [hypercorn 0.17]. So the application gets a copy,
     # and what it sets there is copied back for outer middleware.
     around: dict[str, Any] = scope.setdefault("state", {})
@@ -174,7 +176,8 @@ async def run_with_token(app: App, token: int, key: str | bytes, scope: Scope, r
             around.update(state)
             message = {**message, "headers": [*message.get("headers", ()), header]}
         try:
-            await within(PAUSE_S, send(message))
+            if (rest := begin(PAUSE_S, send(message))) is not None:
+                await rest
         except TimeoutError:
             raise ConnectionError(f"the client read nothing of its response for {PAUSE_S:g} s") from None
 

@@ -277,7 +277,7 @@ class Connection(asyncio.Protocol):
             self._end(self._broken(why))
 
     def limit(self, answer: Answer, seconds: float) -> None:
-        """End the request if this side waits for the peer for so long before the answer begins."""
+        """End the request if its answer has not begun after `seconds` of waiting for the peer."""
         if self._answer is not answer or answer.status:
             return
         left = seconds if answer.waits_since is None else answer.waits_since + seconds - self._loop.time()

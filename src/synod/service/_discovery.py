@@ -39,7 +39,8 @@ class Discovery:
     Args:
         cell: a started client.
         service: the name that instances registered under.
-        on_view: called with every new view, the first included.
+        on_view: called with every new view, the first included. A coroutine function runs as a task for each view, and
+            these may overlap: read `view` after an await.
         statistics: returns what the caller knows of the instances, such as `Balancer.statistics`, for the live page.
     """
 
@@ -47,7 +48,7 @@ class Discovery:
         self,
         cell: Cell,
         service: str,
-        on_view: Callable[[View], None] | None = None,
+        on_view: Callable[[View], object] | None = None,
         *,
         statistics: Callable[[], Iterable[MemberStatistics]] | None = None,
     ) -> None:
@@ -97,6 +98,7 @@ class Discovery:
             await self._reports.close()
         await self._cache.stop()
         self._keep_no_more()
+        self._listed, self._vanished = [], {}  # at the next start, a missing instance may be long gone
 
     def _changed(self, entries: Mapping[str, bytes]) -> None:
         endpoints: list[Endpoint] = []
@@ -149,6 +151,6 @@ class Discovery:
         self.view = view
         if self._on_view is not None:
             try:
-                self._on_view(self.view)
+                self._cell.finish(self._on_view(self.view), f"on_view of {self._path}")
             except (Exception, asyncio.CancelledError):  # noqa: BLE001 - the view must not freeze
                 _log.exception("on_view failed for a view of %d instances; the next one will be shown", len(self.view))

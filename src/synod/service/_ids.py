@@ -10,7 +10,7 @@ from contextvars import ContextVar
 from typing import Final
 from urllib.parse import quote, unquote
 
-from synod.shards import RunIds, run_if_any
+from synod.shards import NO_IDS, RunIds, run_if_any
 
 from ._asgi import Scope
 from ._upload import Upload
@@ -33,7 +33,7 @@ def ids_of(scope: Scope, upload: Upload, chain: tuple[str, ...]) -> RunIds:
             for part in _unbounded(upload.parts(), scope["headers"]):
                 digest.update(part)
             return RunIds(key, digest.hexdigest(), chain)
-    return RunIds(None, None, chain)
+    return RunIds(None, None, chain) if chain else NO_IDS
 
 
 def _unbounded(parts: Iterable[bytes], headers: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:

@@ -5,19 +5,37 @@
     lifespan.startup       starts, and says that it has             joins, then the server hears of both
     lifespan.shutdown      hears of it when the instance has left   leaves first: its runs need the application
 
-Many applications know no lifespan: they raise an error or return without a word. Then the instance joins and leaves all the
-same. The error is logged, since it may also be that of a start which has failed. Read `Lifespan.run`.
+Many applications know no lifespan: they raise an error or return without a word. Others raise an error because their start has
+failed, and do not tell the server. Such an instance must not join: a restart would replace instances that work with it.
+
+    the application raises an error                          the instance
+    -------------------------------------------------------  ----------------------------------------------
+    since it takes the lifespan for a request                joins
+    after it has read `lifespan.startup`                     does not start
+    since Starlette or FastAPI cannot make its middleware    does not start
+    for another reason                                       joins, as ASGI demands; the error is logged
+
+Read `Lifespan.run`.
 """
 
 from __future__ import annotations
 
 import logging
+import traceback
 from collections.abc import Awaitable, Callable
+from typing import Final
 
 from ._asgi import App, Scope, Send
 from ._upload import Message, Receive
 
 _log = logging.getLogger(__name__)
+
+_OF_REQUESTS: Final = ("body", "client", "headers", "method", "more_body", "path", "query_string", "raw_path", "scheme")
+"""Names that only the scope and the messages of a request have."""
+
+
+class _NoRequest(RuntimeError):
+    """The application has answered the lifespan as if it were a request."""
 
 
 class Lifespan:
@@ -45,6 +63,8 @@ class Lifespan:
         self._send = send
         self._start = start
         self._close = close
+        self._is_heard = False
+        """Whether the application has read a message."""
         self._has_begun = False
         """Whether the server has heard that the start has succeeded or failed."""
         self._is_over = False
@@ -55,9 +75,14 @@ class Lifespan:
         failure: Exception | None = None
         try:
             await app(self._scope, self._receive_for_app, self._send_from_app)
-        except Exception as error:  # noqa: BLE001 -- raised below, unless the application may know no lifespan
+        except Exception as error:
             if self._has_begun:
                 failure = error
+            elif _has_taken_for_request(error):
+                pass
+            elif self._is_heard or _has_broken_middleware(app):
+                await self._send({"type": "lifespan.startup.failed", "message": traceback.format_exc()})
+                raise
             elif "lifespan" not in str(error) and not isinstance(error, AssertionError):  # so say Django and others
                 _log.warning(
                     "the application has failed in its lifespan, and the instance starts without one", exc_info=error
@@ -78,12 +103,15 @@ class Lifespan:
 
     async def _receive_for_app(self) -> Message:
         message = await self._receive()
+        self._is_heard = True
         if message["type"] == "lifespan.shutdown":
             self._is_over = True
             await self._close()
         return message
 
     async def _send_from_app(self, message: Message) -> None:
+        if not message["type"].startswith("lifespan."):
+            raise _NoRequest(f"{message['type']} is no answer to the lifespan; it was not sent")
         if message["type"] == "lifespan.startup.complete":
             await self._begin(message)
             return
@@ -101,3 +129,24 @@ class Lifespan:
             await self._send({"type": "lifespan.startup.failed", "message": str(failure)})
             raise
         await self._send(complete)
+
+
+def _has_taken_for_request(error: Exception) -> bool:
+    """Return whether an error shows that the application does not look at the type of its scope."""
+    return isinstance(error, _NoRequest) or (
+        isinstance(error, KeyError) and any(name in _OF_REQUESTS for name in error.args)
+    )
+
+
+def _has_broken_middleware(app: object) -> bool:
+    """Return whether Starlette cannot make the middleware of an application. It tries that before it reads any message."""
+    while not hasattr(app, "build_middleware_stack"):
+        app, outer = getattr(app, "app", None), app  # a middleware around the application
+        if app is None or app is outer:
+            return False
+    try:
+        if getattr(app, "middleware_stack", None) is None:
+            app.build_middleware_stack()
+    except Exception:  # noqa: BLE001 -- any error of a middleware
+        return True
+    return False

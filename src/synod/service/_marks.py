@@ -79,6 +79,19 @@ def writes(
     return mark
 
 
+def template_of(text: str, keyed: Keyed) -> str:
+    """Return a template with the key that its `Keyed` names, such as `POST /chats/{chat}/run key=/all`.
+
+    Raises:
+        UserError: both name a key, and not the same one.
+    """
+    if not keyed.key or text.endswith(f" key={keyed.key}"):
+        return text
+    if " key=" in text:
+        raise UserError(f"{text!r} names its key twice, also as {keyed.key!r}; nothing was started: keep one")
+    return f"{text} key={keyed.key}"
+
+
 def marks_of(app: object) -> Iterator[tuple[str, Keyed]]:
     """Return the marked routes of an application, each as a template such as `POST /chats/{chat}/run`."""
     yield from _marks_in(app, "")
@@ -94,17 +107,22 @@ def _marks_in(app: object, prefix: str) -> Iterator[tuple[str, Keyed]]:
             yield from _marks_in(inner, prefix)
         return
     for route in _unfolded(routes):
-        path = prefix + _TYPE.sub(_known_type, getattr(route, "path", None) or "")
+        path = prefix + _path_of(route)
         marks = dict(_marks_of_route(route))
         if not marks:
             yield from _marks_in(getattr(route, "app", None), path)  # a mounted application
         for method, keyed in sorted(marks.items()):
-            yield f"{method} {path}" + (f" key={keyed.key}" if keyed.key else ""), keyed
+            yield template_of(f"{method} {path}", keyed), keyed
 
 
-def _known_type(found: re.Match[str]) -> str:
-    """Return a parameter without its type if only the framework knows it, such as `{day:date}`."""
-    return found[0] if found[2] in TYPES else f"{{{found[1]}}}"
+def _path_of(route: object) -> str:
+    """Return the path of a route, without the types that templates do not know, such as that of `{day:date}`.
+
+    Litestar's types accept more than those of templates with the same name: `{chat:int}` may be -100 there.
+    """
+    known = {"path"} if hasattr(route, "route_handlers") else TYPES
+    path = getattr(route, "path", None) or ""
+    return _TYPE.sub(lambda found: found[0] if found[2] in known else f"{{{found[1]}}}", path)
 
 
 def _unfolded(routes: Iterable[object]) -> Iterable[object]:

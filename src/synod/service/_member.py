@@ -138,7 +138,7 @@ class Member:
             after = "go on" if self._fenced else "get 503 if that lasts"
             _log.warning("%s: the cell does not answer; reads go on, and writes %s", self.service, after)
         elif state == "expired":
-            _log.warning("%s: the session is over; this instance takes its keys anew", self.service)
+            _log.warning("%s: the session is over; this instance acquires its keys again", self.service)
 
     async def _connect(self) -> Cell:
         hosts: Any = self._hosts

@@ -36,7 +36,7 @@ from ._ids import chain_header, own_chain
 from ._problems import APPLIED_HEADER, UNAPPLIED
 from ._question import peer_of
 from ._reports import Reports
-from ._router import PolicyChoice, make_balancer, now_micros
+from ._router import PolicyChoice, make_balancer, now_micros, result_of_lookup
 from ._within import within
 from ._write import FORWARD_HEADER
 
@@ -44,7 +44,8 @@ REPEATED_BYTES_MAX: Final = 1 << 20
 """Maximum size of a request's body that is kept, so that the request can be sent again."""
 
 PATIENCE_S: Final = 4.0
-"""Maximum time for which a request that was not applied is sent again while the instances change."""
+"""Maximum time for which a request that was not applied is sent again while the instances change. The time for which
+an instance has had the request does not count: a run, and the wait behind one, may take minutes."""
 
 AVOIDED_S: Final = 10.0
 """Time for which the other instances pass on the writes to one that accepted no connection in time. Each further attempt to
@@ -70,6 +71,7 @@ class OwnedService:
         self.balancer: Balancer = make_balancer(policy, seed=seed)
         self.exchange = Exchange()
         self._name = service
+        self._is_closed = False
         self._directory = Directory(cell, service, self._changed)
         self._avoided: dict[str, float] = {}  # by the instance's name: until when
         self._reports = Reports(cell, service, self.balancer.statistics)
@@ -81,6 +83,7 @@ class OwnedService:
 
     async def close(self) -> None:
         """Close every connection."""
+        self._is_closed = True
         await self._reports.close()
         await self._directory.stop()
         await self.exchange.aclose()
@@ -99,31 +102,33 @@ class OwnedService:
         """Whether any instance runs."""
         return bool(self._directory.instances)
 
-    async def send(self, http: Any, request: Any, *, is_read: bool) -> tuple[Any, Lease, int]:  # noqa: ANN401 -- of either library
+    async def send(self, http: Any, request: Any, *, is_read: bool, affinity: bytes | None) -> tuple[Any, Lease, int]:  # noqa: ANN401 -- of either library
         """Send a request, and return its response, the pick, and the number of attempts.
 
         Args:
             http: the library that the request comes from.
             request: its request.
             is_read: whether it only reads.
+            affinity: the caller's key for a policy that sends equal keys to one instance.
         """
         loop = asyncio.get_running_loop()
         until = loop.time() + PATIENCE_S
-        rules, path = self._directory.rules, unquote(request.url.raw_path.partition(b"?")[0].decode())
-        key = rules.key_of(request.method, path)
+        path = unquote(request.url.raw_path.partition(b"?")[0].decode())
+        found = self._directory.rules.match_request(request.method, path)
+        key = None if found is None else found[1]
         if is_read and request.method in SAFE_METHODS:  # a route with a mark writes
-            is_read = key is None and not rules.may_write_below_a_root(request.method, path)
+            is_read = key is None
         outgoing = await _Outgoing.of(http, request, needs_id=not is_read and self._is_checked(key))
         perhaps: Exception | None = None  # why an earlier attempt may have been applied
         tried = {name for name, until in self._avoided.items() if loop.time() < until}
         attempts = losses = 0
         while True:
-            attempts += 1
+            attempts, began = attempts + 1, loop.time()
             outgoing.progress.is_sent = perhaps is not None
             try:
-                lease = self._pick(key, tried)
+                lease = self._pick(key, tried, affinity)
             except NoEndpoint as none:
-                if loop.time() > until:
+                if loop.time() > until or self._is_closed:
                     raise perhaps or http.ConnectError(f"{self._name}: {none}", request=request) from none
                 await self._changed_or_soon()
                 tried.clear()
@@ -139,25 +144,33 @@ class OwnedService:
             except Broken as broken:
                 is_late = isinstance(broken.__cause__, TimeoutError)
                 failure = (http.ReadTimeout if is_late else http.ReadError)(str(broken), request=request)
-                lease.done(Outcome.TIMEOUT if is_late else Outcome.BROKEN, now_micros())
+                outcome = Outcome.TIMEOUT if is_late else Outcome.BROKEN
+                # One read may eject only one instance. If the next ones fail as well, the request may be the cause.
+                lease.done(Outcome.UNRELATED if is_read and losses else outcome, now_micros())
                 may_repeat = outgoing.is_repeatable and (is_read or (self._is_checked(key) and outgoing.has_id))
                 losses += 1
-                if is_late or not may_repeat or losses >= ATTEMPTS_MAX:
+                is_last = losses >= ATTEMPTS_MAX or (is_late and (not is_read or lease.is_last))
+                if is_last or not may_repeat:
                     raise failure from broken
                 perhaps = None if is_read else failure
                 if key is None:
                     tried.add(lease.endpoint.name)
-            except BaseException:
-                lease.done(Outcome.UNRELATED, now_micros())
+                until = loop.time() + PATIENCE_S  # the attempt may have used it up
+            except BaseException as ended:
+                # A write that its caller gives up may only have waited for its key.
+                has_given_up = is_read and not losses and isinstance(ended, asyncio.CancelledError)
+                lease.done(Outcome.CANCELLED if has_given_up else Outcome.UNRELATED, now_micros())
                 raise
             else:
+                if answer.status == MISDIRECTED:  # it may have waited there until its key moved
+                    until += loop.time() - began
                 is_last = not _says_unapplied(answer) or not outgoing.is_repeatable or loop.time() > until
                 if is_last and (perhaps is None or not any(name == APPLIED_HEADER for name, _ in answer.headers)):
                     return _response_of(http, answer, outgoing), lease, attempts
                 await outgoing.end(answer)
                 lease.done(Outcome.SUCCESS, now_micros())
                 failure = http.ConnectError(f"{self._name}: no instance has taken the request", request=request)
-            if not outgoing.is_repeatable or loop.time() > until:
+            if not outgoing.is_repeatable or loop.time() > until or self._is_closed:
                 raise perhaps or failure
             if key is not None or len(tried) >= len(self._directory.instances):
                 await self._changed_or_soon()
@@ -174,7 +187,7 @@ class OwnedService:
         """Whether the store recognises the repeat of a write. One without a key has no run, and runs again."""
         return key is not None and self._directory.settings is not None and self._directory.settings.fenced
 
-    def _pick(self, key: str | None, tried: set[str]) -> Lease:
+    def _pick(self, key: str | None, tried: set[str], affinity: bytes | None) -> Lease:
         """Pick the owner of the key, or an instance for a read. If the owner cannot be reached from here, others may reach it.
 
         Raises:
@@ -185,7 +198,7 @@ class OwnedService:
             with contextlib.suppress(NoEndpoint):
                 others = {name for name in self._directory.instances if name != owner.name}
                 return self.balancer.pick(now_micros(), None, others)
-        return self.balancer.pick(now_micros(), None, tried)
+        return self.balancer.pick(now_micros(), affinity, tried)
 
 
 class _Outgoing:
@@ -388,7 +401,7 @@ class OwnedServices:
         """Find out whether a service is one of these; afterwards `get` returns it."""
         if service in self._known:
             return self.get(service)
-        return await asyncio.shield(self._begin_to_find(service))  # other callers may wait for the same task
+        return await result_of_lookup(self._begin_to_find(service))
 
     def finds_again(self, service: str) -> bool:
         """If this was no such service before, find out in the background whether it still is none, and return True."""

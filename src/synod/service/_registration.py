@@ -112,6 +112,7 @@ class Registration:
                 f"name or the address of this machine"
             )
         self._endpoint = Endpoint(key_name(instance or address.partition("://")[2] or address), address, weight, zone)
+        self._weight = weight  # without a drain
         self._keeper: _Keeper | None = None
 
     @property
@@ -142,20 +143,28 @@ class Registration:
         """
         keeper = self._keeper
         if keeper is not None:
-            keeper.home.check()
+            keeper.check_caller()
+        if keeper is not None and keeper.was_ours and not keeper.is_wanted:
+            self._endpoint = replace(self._endpoint, weight=self._weight)
         if keeper is None or not keeper.is_wanted:
             keeper = self._keeper = _Keeper(self._cell, self._service_path, self._endpoint)
         if keeper.was_ours and not keeper.is_over:
             return
+        keeper.starts += 1
         try:
             await keeper.settle(self._cell.timeout)
         except BaseException:
-            keeper.drop()
+            keeper.starts -= 1
+            if not keeper.starts:
+                keeper.drop()
             raise
 
     async def drain(self) -> None:
-        """Set the weight to 0, so that clients send no new requests. Requests in flight continue."""
-        await self.set_weight(0)
+        """Set the weight to 0, so that clients send no new requests. Requests in flight continue.
+
+        The drain ends with `set_weight`, or when the registration is closed and started again.
+        """
+        await self._change(0)
 
     async def set_weight(self, weight: int) -> None:
         """Change the instance's capacity relative to the others.
@@ -163,9 +172,13 @@ class Registration:
         Raises:
             SynodError: the cell has not confirmed the change; it is retried in the background.
         """
+        self._weight = replace(self._endpoint, weight=weight).weight  # checks it
+        await self._change(weight)
+
+    async def _change(self, weight: int) -> None:
         keeper = self._keeper
         if keeper is not None:
-            keeper.home.check()
+            keeper.check_caller()
         self._endpoint = replace(self._endpoint, weight=weight)
         if keeper is not None and keeper.is_wanted:
             keeper.wanted = self._endpoint
@@ -175,6 +188,7 @@ class Registration:
         """Delete the entry. Does nothing in a forked child."""
         keeper = self._keeper
         if keeper is not None and keeper.home.is_here:
+            keeper.check_caller()
             keeper.drop()
             with contextlib.suppress(SynodError):
                 await keeper.settle(min(CLOSE_S, self._cell.timeout))
@@ -192,6 +206,7 @@ class _Keeper:
     def __init__(self, cell: Cell, service_path: str, wanted: Endpoint) -> None:
         self.home = Home("this registration")
         self.wanted: Endpoint | None = wanted
+        self.starts = 0  # the calls of `start` that wait, or have returned
         self.was_ours = False
         self.yielded = False
         self._last = wanted
@@ -218,6 +233,12 @@ class _Keeper:
     def is_over(self) -> bool:
         """Whether the task has ended: the entry is gone, or the client was closed."""
         return self._task.done()
+
+    def check_caller(self) -> None:
+        """Raise `UserError` for a call from a forked child, or from another event loop while this keeper works."""
+        self.home.check()
+        if not self.is_over:
+            self._cell.check_owner()
 
     def drop(self) -> None:
         """Delete the entry in the background."""
@@ -249,6 +270,9 @@ class _Keeper:
             raise OperationTimeout(
                 f"{self._path} is not confirmed within {seconds:g} s; it is retried in the background"
             ) from None
+        finally:
+            if settled in self._waiting:
+                self._waiting.remove(settled)
 
     def _ended(self, task: asyncio.Task[None]) -> None:
         """Wake the callers that wait, because the task has ended."""
@@ -272,6 +296,7 @@ class _Keeper:
 
     async def _keep(self) -> None:
         """Update the entry whenever the wanted state or the entry changes, and after the end of a session."""
+        waiting: list[asyncio.Future[None]] = []
         try:
             while True:
                 self._changed.clear()
@@ -293,6 +318,7 @@ class _Keeper:
         except Unavailable:  # the client is closed, and the end of its session deletes the entry
             return
         finally:
+            self._waiting += waiting  # `_ended` wakes them
             self._cell.unwatch(self._path, self._ring)
 
     def _ring(self, _event: object) -> None:
@@ -396,10 +422,12 @@ class _Keeper:
 
     async def _delete(self, stat: Stat) -> None:
         """Delete our entry, and show clients that the instance has left on purpose: see `_discovery`."""
-        change = self._cell.transaction()
-        change.delete(self._path, version=stat.version)
-        change.set(self._path.rpartition("/")[0], b"")
+        service = self._path.rpartition("/")[0]
         try:
+            value, of_service = await self._cell.get(service)  # users may keep a value there
+            change = self._cell.transaction()
+            change.delete(self._path, version=stat.version)
+            change.set(service, value, version=of_service.version if value else -1)
             await change.commit()
         except NoAuth:  # the access list of the service's znode does not let us change it
             await self._cell.delete(self._path, version=stat.version)

@@ -58,9 +58,19 @@ class Reports:
         if task is not None:
             task.cancel()
             await asyncio.wait({task})
-            if self._own and self._cell.state == "connected":
-                with contextlib.suppress(SynodError):
+            if self._own and not self._cell.is_closed:
+                withdrawing = self._cell.run_in_background(self._withdraw_at_last())
+                if self._cell.state == "connected":
+                    await asyncio.wait({withdrawing}, timeout=waiting.ANSWER_PATIENCE_S)
+
+    async def _withdraw_at_last(self) -> None:
+        """Delete the report; retry until it is gone, or the client is closed."""
+        with contextlib.suppress(SynodError):
+            while self._own:
+                try:
                     await self._withdraw()
+                except waiting.PASSING as error:
+                    await waiting.ask_again(self._cell, error)
 
     async def _follow(self) -> None:
         loop, changes, is_first = asyncio.get_running_loop(), self._cell.watch(self._path), True
@@ -105,9 +115,9 @@ class Reports:
         self._own = await self._cell.create(f"{self._path}/c-", data, ephemeral=True, sequential=True)
 
     async def _withdraw(self) -> None:
-        own, self._own = self._own, ""
         with contextlib.suppress(NoNode):
-            await self._cell.delete(own)
+            await self._cell.delete(self._own)
+        self._own = ""
 
 
 def _share(data: bytes) -> float:

@@ -6,14 +6,17 @@ import asyncio
 import random
 import time
 from collections.abc import Callable
+from typing import TypeVar
 
 from synod.balance import Balancer, BalancerOptions, Rule, View, make_policy
 from synod.base import Micros, NoNode, UserError
-from synod.client import Cell, arguments
+from synod.client import Cell, Unavailable, arguments
 
 from ._discovery import Discovery
 from ._entry import SERVICES, service_path
 from ._http import CONNECTIONS_MAX
+
+T = TypeVar("T")
 
 PolicyChoice = str | Callable[[], Rule]
 """A policy's name, or a function that makes a new rule, because each service needs its own."""
@@ -34,6 +37,21 @@ def make_balancer(policy: PolicyChoice, *, seed: int | None = None) -> Balancer:
         raise UserError(f"a policy is a name or a function that makes a rule, not {policy!r}; nothing was started")
     options = BalancerOptions(in_flight_max=CONNECTIONS_MAX)  # further requests would wait for a connection
     return make_policy(policy if isinstance(policy, str) else policy(), rng=random.Random(seed), options=options)
+
+
+async def result_of_lookup(lookup: asyncio.Task[T]) -> T:
+    """Wait for a task that other callers may wait for as well.
+
+    Raises:
+        Unavailable: `close` has cancelled it.
+    """
+    try:
+        return await asyncio.shield(lookup)
+    except asyncio.CancelledError:
+        caller = asyncio.current_task()
+        if caller is None or caller.cancelling() or not lookup.cancelled():
+            raise
+        raise Unavailable("the transport was closed; nothing was sent") from None
 
 
 class Router:
@@ -67,7 +85,7 @@ class Router:
         if starting is None:
             starting = self._starting[service] = asyncio.get_running_loop().create_task(self._start(service))
             starting.add_done_callback(lambda _done: self._starting.pop(service, None))
-        return await asyncio.shield(starting)  # other callers may wait for the same task
+        return await result_of_lookup(starting)
 
     async def _start(self, service: str) -> Balancer:
         name = self._names[service] = await self._registered(service)

@@ -21,9 +21,9 @@ from typing import Any, Final
 from urllib.parse import quote_from_bytes, unquote
 
 from synod.balance import LoadReport, Outcome
-from synod.base import BadArguments, NotApplied, OutcomeUnknown, SynodError
+from synod.base import BadArguments, NotApplied, OutcomeUnknown, SynodError, UserError
 
-from ._http import CONNECT_S, TOKEN_HEADER, Progress, http_module, meaning
+from ._http import ATTEMPTS_MAX, CONNECT_S, TOKEN_HEADER, Progress, http_module, meaning
 from ._keys import key_bytes
 from ._load import LOAD_HEADER, parse_report
 from ._pools import LOCATION, make_client
@@ -94,14 +94,16 @@ class Sender:
     Args:
         http: `httpx2` or `httpx`; None takes the one that is installed.
         timeout: seconds from getting a connection to the last byte of the response; None is no limit. If all connections
-            are in use, a request waits for one for the same time, and is then not sent.
+            are in use, a request waits for one for the same time, and is then not sent. With a `transport`, a read may
+            take `ATTEMPTS_MAX` times as long in all, and an instance may be silent for this time.
     """
 
     def __init__(self, http: ModuleType | None, timeout: float | None) -> None:
-        self.transport: Any = None  # of the HTTP library; None makes one
+        self.transport: Any = None  # a `Transport` that picks the instances itself; None sends to the address
         self._module = http
         self._timeout = timeout
         self._client: Any = None
+        self._loop: asyncio.AbstractEventLoop | None = None  # of its connections
 
     async def send(
         self,
@@ -130,8 +132,11 @@ class Sender:
             NodeError: the response is an HTTP error.
         """
         http: Any = self._module or http_module()
-        if self._client is None:
-            self._client = make_client(http, self.transport)
+        loop = asyncio.get_running_loop()
+        if self._client is None or (self._loop is not None and self._loop.is_closed()):
+            self._client, self._loop = make_client(http, self.transport), loop
+        if self._loop not in (None, loop):
+            raise UserError("this system belongs to another event loop; nothing was sent: make one for each loop")
         headers = http.Headers(getattr(request, "headers", None) or {})
         for counted in ("content-length", "transfer-encoding"):  # the library sets these
             headers.pop(counted, None)
@@ -140,6 +145,8 @@ class Sender:
         path, body = _path_of(request, http), _body_of(request, headers)
         method = (getattr(request, "method", None) or ("PUT" if is_write else "GET")).upper()
         exchange = _Exchange(self._client, http, address, self._timeout, connect, longest, is_write=is_write)
+        if self.transport is not None and not is_write:
+            exchange.leave_attempts_to_transport(key_bytes(request.key))
         if getattr(request, "path", None) is None and "%" in path:
             exchange.quoted_key = unquote(path)
         try:
@@ -187,10 +194,19 @@ class _Exchange:
         self._is_write = is_write
         self._progress = Progress(is_traced=True)
         self._has_begun = False
+        self._wishes: dict[str, object] = {}
         self.quoted_key = ""
         """The key, if it is the path of the request and has characters that are quoted there."""
         self.applied: Any = None
         """The response 303 to a write, which says that the write was applied."""
+
+    def leave_attempts_to_transport(self, key: bytes) -> None:
+        """Give each attempt of a read the whole timeout, so that the transport can try other instances."""
+        self._wishes = {"synod": {"key": key, "read": True}}
+        if self._seconds is not None:
+            self._timeout = self._http.Timeout(None, connect=self._timeout.connect, read=self._seconds)
+            end = asyncio.get_running_loop().time() + self._seconds * ATTEMPTS_MAX
+            self.limit = asyncio.timeout_at(end if self._end is None else min(end, self._end))
 
     async def _begun(self, event: str, _info: dict[str, Any]) -> None:
         """Start the instance's timeout when the request has a connection, and send nothing after its end.
@@ -266,8 +282,9 @@ class _Exchange:
 
     async def _ask(self, method: str, url: Any, headers: Any, body: bytes | None) -> Any:  # noqa: ANN401 - of either library
         self._progress = Progress(is_traced=True, is_repeatable=not self._is_write, also=self._begun)
+        extensions = {"trace": self._progress, **self._wishes}
         return await self._client.request(
-            method, url, headers=headers, content=body, timeout=self._timeout, extensions={"trace": self._progress}
+            method, url, headers=headers, content=body, timeout=self._timeout, extensions=extensions
         )
 
     def _target_of(self, answer: Any) -> Any:  # noqa: ANN401 - of either library

@@ -36,7 +36,7 @@ from ._functions import PREFIX, FunctionsApp, KeyedFunction, as_request
 from ._ids import chain_of, passing_on
 from ._joining import Joining
 from ._lifespan import Lifespan
-from ._marks import OWN_KEYS, Keyed, marks_of
+from ._marks import OWN_KEYS, Keyed, marks_of, template_of
 from ._member import Member
 from ._passage import PASSAGE, Passage
 from ._problems import Problem, without_claim
@@ -106,11 +106,11 @@ class Service:
         self._around: App | None = None
         self._root = _root_of(self._app)
         self._strict = strict
-        self._given = {template: keyed.checked() for template, keyed in (keys or {}).items()}
-        self._given |= dict.fromkeys([key] if isinstance(key, str) else key, _NO_MARK)
-        KeyRules(self._given)  # checks them
+        self._given = {template_of(text, keyed): keyed.checked() for text, keyed in (keys or {}).items()}
+        self._plain = dict.fromkeys([key] if isinstance(key, str) else key, _NO_MARK)
+        KeyRules(self._plain | self._given)  # checks them
         self._functions = FunctionsApp()
-        self._rules = KeyRules(())
+        self._rules = KeyRules((), self._root)
         self._marks: dict[str, Keyed] = {}
         self._unprotected: set[str] = set()
         self._member_arguments = {"hosts": cell, "host": host, "fenced": fenced, "weight": weight}
@@ -148,14 +148,14 @@ class Service:
         Raises:
             UserError: there is none, or two contradict each other.
         """
-        marks = dict(marks_of(self._app)) | self._given
+        marks = self._plain | dict(marks_of(self._app)) | self._given  # `key` has no options, so the others win
         marks |= {function.template: function.keyed for function in self._functions.functions.values()}
         if not marks:
             raise UserError(
                 f"the service {self.name} has no keys; nothing was started: give `key`, such as key='/items/{{id}}', or "
                 "mark its routes with @synod.writes()"
             )
-        self._rules = KeyRules(marks)
+        self._rules = KeyRules(marks, self._root)
         self._marks = {KeyRules([template]).texts[0]: keyed for template, keyed in marks.items()}
 
     # -- start and end --------------------------------------------------------------------------------
@@ -319,19 +319,14 @@ class Service:
 
     async def _serve(self, scope: Scope, receive: Receive, send: Send, *, is_inside: bool) -> None:
         path = scope["path"]
-        root = self._root
-        if not root or not path.startswith(f"{root}/"):
-            root = scope.get("root_path", "")  # where a server or an outer application has mounted this one
-        below = _below(path, root) if root else path
+        mount = scope.get("root_path", "")  # where a server or an outer application has mounted this one
         try:
-            if below == READY_PATH:
+            if path.endswith(READY_PATH) and self._rules.below_root(path, mount) == READY_PATH:
                 await self._tell_ready(send)
                 return
             if not self._marks:
                 await self._joining.joined()
-            found = self._rules.match(scope["method"], below)
-            if found is None and self._root:  # a template may have been written with it
-                found = self._rules.match(scope["method"], path)
+            found = self._rules.match_request(scope["method"], path, mount)
             if found is None:
                 if path.startswith(PREFIX):
                     raise Problem(
@@ -412,11 +407,6 @@ def _root_of(app: object) -> str:
         if app is outer:
             break
     return ""
-
-
-def _below(path: str, root: str) -> str:
-    """Return a path without its root, if it is below that."""
-    return path.removeprefix(root) if path.startswith(f"{root}/") else path
 
 
 async def _no_app(scope: Scope, _receive: Receive, send: Send) -> None:

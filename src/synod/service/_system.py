@@ -137,6 +137,7 @@ class AsyncDistributedSystem:
         self._discovery: Discovery | None = None
         self._uses_default_cell = False
         self._home: Home | None = None
+        self._started: asyncio.Event | None = None  # while `start` is under way
         self._closed: asyncio.Event | None = None  # while `close` is under way
 
     async def __aenter__(self) -> Self:
@@ -154,17 +155,24 @@ class AsyncDistributedSystem:
         Raises:
             NotApplied: no replica accepted the client; nothing was done.
         """
-        if self._closed is not None:
-            await self._closed.wait()  # the caller of `close` was cancelled
+        # Another task may be starting it, and the caller of `close` may have been cancelled.
+        while (change := self._started or self._closed) is not None:
+            if self._home is not None:
+                self._home.check()
+            await change.wait()
         if self._home is not None:
             self._home.check()
             return
         self._home = Home("this system")
+        started = self._started = asyncio.Event()
         try:
             await self._start()
         except BaseException:
             await self.close()
             raise
+        finally:
+            self._started = None
+            started.set()
 
     async def _start(self) -> None:
         self._nodes.start()
@@ -317,9 +325,13 @@ class AsyncDistributedSystem:
     async def _run(self, request: Any, key: str | bytes, lock: KeyLock | None, deadline: Deadline) -> RequestOutcome:  # noqa: ANN401
         attempts = Attempts(self._nodes, key, lock, deadline, is_write=check_request(request)[0])
         while True:
+            if self._locks is None and (self._owned or self._nodes.service is not None):
+                # Its instances are not known, or no longer. The name of the service might be that of some host.
+                raise NotApplied("this system is not started, or closed: use `async with`; nothing was done")
             with attempts.one() as attempt:
                 handler = self._nodes.handler(attempt.lease)
                 if handler is None:
+                    self._check_loop()
                     await attempt.send(self._sender, request)
                 else:
                     with _token_set(attempt.token):

@@ -92,6 +92,7 @@ class Transport(_Base):
         self._is_library_open = http is None  # until the first request
         self._has_own_inner = inner is None
         self._service = service
+        self._cell = cell
         self._router = Router(cell, policy, seed=seed)
         self._owned = OwnedServices(cell, policy, seed=seed)
         self._inner = make_transport(self._http) if inner is None else inner
@@ -166,13 +167,13 @@ class Transport(_Base):
             balancer = await self._look_up(service, request, self._router.balancer)
             if self._router.known(service) is None:
                 owned = self._owned.get_empty(service)  # which waits for the next instance
+        key = None if wishes.get("key") is None else key_bytes(wishes["key"])
         if owned is not None:
             began = now_micros()
-            response, lease, attempts = await owned.send(self._http, request, is_read=is_read)
+            response, lease, attempts = await owned.send(self._http, request, is_read=is_read, affinity=key)
             return self._answered(request, response, lease, began, attempts=attempts)
         assert balancer is not None
         is_repeatable = is_read and isinstance(request.stream, self._http.ByteStream)
-        key = None if wishes.get("key") is None else key_bytes(wishes["key"])
         tried: set[str] = set()
         reached = 0
         last: Exception | None = None
@@ -210,6 +211,7 @@ class Transport(_Base):
         if self._home is None:
             self._home = Home("this transport")
         self._home.check()
+        self._cell.check_owner()  # the connections belong to the event loop of the client as well
 
     def _check_library(self, request: Any) -> None:  # noqa: ANN401 - of either library
         """Serve the library of the first request, unless the constructor was given one.

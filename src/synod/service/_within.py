@@ -10,9 +10,11 @@ from __future__ import annotations
 import asyncio
 import types
 from collections.abc import Awaitable, Generator
-from typing import Any, TypeVar
+from typing import Any, Final, TypeVar
 
 T = TypeVar("T")
+
+_DONE: Final = object()
 
 
 async def within(seconds: float, work: Awaitable[T]) -> T:
@@ -27,8 +29,19 @@ async def within(seconds: float, work: Awaitable[T]) -> T:
     except StopIteration as done:
         result: T = done.value
         return result
+    return await _finish(seconds, steps, waits_for)  # type: ignore[no-any-return]  # the result of `work`
+
+
+def begin(seconds: float, work: Awaitable[None]) -> Awaitable[None] | None:
+    """Like `within` for work without a result, and cheaper: return None if it is done, else the rest, which must be awaited."""
+    steps = work.__await__()
+    waits_for = next(steps, _DONE)
+    return None if waits_for is _DONE else _finish(seconds, steps, waits_for)
+
+
+async def _finish(seconds: float, steps: Any, waits_for: object) -> Any:  # noqa: ANN401 -- the result of the steps
     async with asyncio.timeout(seconds):
-        return await _go_on(steps, waits_for)  # type: ignore[no-any-return]
+        return await _go_on(steps, waits_for)
 
 
 @types.coroutine

@@ -1,6 +1,6 @@
 """A write on its way: to the instance that owns its key, and there to its turn at the key.
 
-    1. its body is read; nothing is held meanwhile
+    1. its body is read, before any key is held
     2. if this instance owns the key, the write waits in memory until the key is free, and runs
     3. if another one does, the write is passed on to it, and its answer back
 
@@ -13,7 +13,7 @@ from __future__ import annotations
 import asyncio
 from typing import Final
 
-from synod.shards import KEY_BYTES_MAX, CallerLeft, Elsewhere, Hold, Instance, KeyBusy, Run, RunIds
+from synod.shards import KEY_BYTES_MAX, CallerLeft, Elsewhere, Hold, Instance, KeyBusy, Run, RunElsewhere, RunIds
 
 from ._answer import Answer, problem_of
 from ._asgi import LEFT, App, Scope, Send, run_with_token
@@ -26,8 +26,9 @@ from ._http import ATTEMPTS_MAX
 from ._ids import chain_header, chain_of, ids_of
 from ._marks import Keyed
 from ._member import Member
-from ._problems import UNAPPLIED, Problem, without_claim
+from ._problems import UNAPPLIED, Problem
 from ._question import peer_of
+from ._streams import close_streams, note_streams
 from ._upload import Message, Receive, Upload
 
 UPLOAD_S: Final = 10.0
@@ -57,6 +58,7 @@ class Write:
     __slots__ = (
         "_app",
         "_chain",
+        "_follows_run",
         "_key",
         "_keyed",
         "_may_forward",
@@ -87,6 +89,8 @@ class Write:
         self._keyed = keyed
         self._chain = chain_of(scope) if is_inside or "synod.chain" in scope else ()  # others have lost the header
         self._may_forward = not is_inside or any(name == FORWARD_HEADER for name, _ in scope["headers"])
+        self._follows_run = True
+        """Whether it may go to a former owner that has kept the run of its key. That is tried once."""
         self._upload = Upload(receive)
         self._perhaps = ""
         """Why an earlier attempt may have been applied."""
@@ -105,16 +109,19 @@ class Write:
         try:
             await self._read()
             loop = asyncio.get_running_loop()
-            until = loop.time() + self._keyed.wait_s
+            wait_s = self._keyed.wait_s
+            until = loop.time() + wait_s
             ids = ids_of(self._scope, self._upload, self._chain)
             if ids.idempotency_key is not None and len(ids.idempotency_key.encode()) > KEY_BYTES_MAX:
                 raise Problem(400, f"the Idempotency-Key is longer than {KEY_BYTES_MAX:,} bytes; nothing was done")
             losses = 0
             while True:
                 try:
-                    return await self._run(ids, until - loop.time())
+                    return await self._run(ids, wait_s)
                 except Elsewhere as elsewhere:
-                    if not self._may_forward:
+                    if isinstance(elsewhere, RunElsewhere):  # only the owner knows of it, so it always passes this on
+                        self._follows_run = False
+                    elif not self._may_forward:
                         raise Problem(421, str(elsewhere)) from None
                     broken = await self._forward(elsewhere.instance)
                     if broken is None:
@@ -125,12 +132,14 @@ class Write:
                         is_repeatable = member.ownership.settings.fenced and ids.idempotency_key is not None
                         if not is_repeatable or losses >= ATTEMPTS_MAX:
                             raise Problem(502, f"the owner of the key was lost: {broken}", applied=True) from None
+                        until = loop.time() + self._keyed.wait_s  # the run that was lost may have used it up
                 if loop.time() > until:
                     raise Problem(
                         503, f"the owner of {key} could not be reached in time; nothing was done", retry_after_s=1
                     )
                 self._upload.rewind()
                 await self._news()
+                wait_s = max(until - loop.time(), 0.0)
         except Problem as problem:
             if self._perhaps and not problem.applied:
                 raise Problem(502, f"{self._perhaps}; the next attempt: {problem.detail}", applied=True) from None
@@ -174,19 +183,27 @@ class Write:
             self._key,
             busy=keyed.busy,
             what=f"{scope['method']} {scope['path']}",
-            wait_s=max(wait_s, 0.0),
+            wait_s=wait_s,
             run_s=keyed.run_s,
             ids=ids,
+            follows_run=self._follows_run,
             when_abandoned=upload.when_abandoned,
             ask_to_end=upload.ask_to_end,
         )
-        answer = Answer(without_claim(self._send), hold)
+        answer = Answer(self._send, hold)
         run: Run | None = None
-        attempts[attempt] += 1
+        if ids.idempotency_key is not None:
+            attempts[attempt] += 1
         try:
             async with hold as run:
                 with run.as_current():
-                    await run_with_token(self._app, run.token, self._key, scope, upload.receive, answer.send)
+                    note_streams()
+                    try:
+                        await run_with_token(self._app, run.token, self._key, scope, upload.receive, answer.send)
+                    finally:
+                        streams, run.streams = run.streams, None
+                        if streams:
+                            await close_streams(streams)
         except CallerLeft:
             raise Problem(LEFT, "the caller has left") from None
         except KeyBusy as busy:
@@ -209,9 +226,10 @@ class Write:
                 End.of(scope).is_broken_off = True
             raise
         finally:
-            attempts[attempt] -= 1
-            if not attempts[attempt]:
-                del attempts[attempt]
+            if ids.idempotency_key is not None:
+                attempts[attempt] -= 1
+                if not attempts[attempt]:
+                    del attempts[attempt]
         if not answer.is_begun:  # some frameworks answer for an error, and do not pass it on
             cause = hold.cancelled or (run.refusal if answer.is_held else None)
             if cause is not None and (problem := self._problem_of(cause, hold, run)) is not None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from ._directory import ROOT, Directory, Settings
 from ._drain import DRAINS, Drain
-from ._hold import RUN_S, WAIT_S, CallerLeft, Elsewhere, Hold, KeyBusy, RunCancelled, RunIds
+from ._hold import NO_IDS, RUN_S, WAIT_S, CallerLeft, Elsewhere, Hold, KeyBusy, RunCancelled, RunElsewhere, RunIds
 from ._instances import Instance
 from ._ownership import Ownership
 from ._planner import Planner, plan
@@ -22,6 +22,7 @@ from ._templates import KEY_BYTES_MAX, TYPES, KeyRules, KeyTooLong
 __all__ = [
     "DRAINS",
     "KEY_BYTES_MAX",
+    "NO_IDS",
     "ROOT",
     "RUN_S",
     "SILENT_S",
@@ -43,6 +44,7 @@ __all__ = [
     "Reply",
     "Run",
     "RunCancelled",
+    "RunElsewhere",
     "RunIds",
     "Settings",
     "Table",

@@ -33,11 +33,13 @@ class Settings(NamedTuple):
         shards: their number, which never changes.
         keys: the templates that say which request writes to which key.
         fenced: whether the store checks the token of every write.
+        root: the application's root path, which is no part of a key.
     """
 
     shards: int
     keys: tuple[str, ...]
     fenced: bool
+    root: str = ""
 
     def encode(self) -> bytes:
         """Return the value of the settings' znode."""
@@ -52,7 +54,7 @@ class Settings(NamedTuple):
         """
         try:
             entry = json.loads(value)
-            return cls(int(entry["shards"]), tuple(entry["keys"]), bool(entry["fenced"]))
+            return cls(int(entry["shards"]), tuple(entry["keys"]), bool(entry["fenced"]), str(entry.get("root", "")))
         except (ValueError, KeyError, TypeError) as error:
             raise UserError(
                 f"{path} does not describe a service ({error!r}); nothing was changed: delete it if no instance runs"
@@ -78,7 +80,7 @@ class Directory:
         self.members = Cache(cell, f"{self.path}/instances", on_change=self._members_changed)
         self._service = Cache(cell, self.path, on_change=self._service_changed)
         self._on_change = on_change
-        self._news: list[asyncio.Future[None]] = []
+        self._news: dict[asyncio.Future[None], None] = {}
 
     async def start(self) -> None:
         """Begin to follow the service, and wait for the first state, which may be empty."""
@@ -94,7 +96,7 @@ class Directory:
         if "settings" in view:
             settings = Settings.decode(f"{self.path}/settings", view["settings"])
             if settings != self.settings:
-                self.settings, self.rules = settings, KeyRules(settings.keys)
+                self.settings, self.rules = settings, KeyRules(settings.keys, settings.root)
         if "table" in view:
             try:
                 self.table = Table.decode(view["table"])
@@ -108,7 +110,7 @@ class Directory:
         self._tell()
 
     def _tell(self) -> None:
-        news, self._news = self._news, []
+        news, self._news = self._news, {}
         for waiting in news:
             if not waiting.done():
                 waiting.set_result(None)
@@ -123,5 +125,8 @@ class Directory:
     async def changed(self) -> None:
         """Wait for the next change."""
         waiting: asyncio.Future[None] = asyncio.get_running_loop().create_future()
-        self._news.append(waiting)
-        await waiting
+        self._news[waiting] = None
+        try:
+            await waiting
+        finally:
+            self._news.pop(waiting, None)  # callers give up many times a second while a service is down

@@ -13,6 +13,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from synod.base import NotApplied, SynodError
 
+from ._deadlines import Deadlines
 from ._ending import Ending
 from ._instances import Instance
 from ._queue import WAITING_MAX, Holder, Phase, Turn
@@ -40,6 +41,10 @@ class Elsewhere(NotApplied):
     def __init__(self, key: str, instance: Instance) -> None:
         super().__init__(f"{instance.name} owns {key}; nothing was done here: send the request there")
         self.instance = instance
+
+
+class RunElsewhere(Elsewhere):
+    """This instance owns the key, but the request shall run beside a run that the former owner has kept."""
 
 
 class KeyBusy(NotApplied):
@@ -93,12 +98,13 @@ class Hold:
     However the body ends, the key stays taken until the threads have ended that the body has started.
 
     Raises:
-        Elsewhere: another instance owns the key.
+        Elsewhere: another instance owns the key, or has the run with which the request shares it.
         KeyBusy: the key was not free in time.
     """
 
     __slots__ = (
         "_cancelling",
+        "_deadlines",
         "_ending",
         "_is_over",
         "_key",
@@ -107,18 +113,20 @@ class Hold:
         "_run_s",
         "_shard",
         "_task",
-        "_timer",
         "_wait_s",
         "_waked",
         "_why",
         "ask_to_end",
+        "follows_run",
         "ids",
         "turn",
         "when_abandoned",
     )
 
+    _deadlines: Deadlines
     turn: Turn
     ids: RunIds
+    follows_run: bool
     when_abandoned: Callable[[Callable[[], None] | None], None] | None
     ask_to_end: Callable[[], bool] | None
 
@@ -129,7 +137,6 @@ class Hold:
         self._wait_s = wait_s
         self._run_s = run_s
         self._waked: asyncio.Future[None] | None = None
-        self._timer: asyncio.TimerHandle | None = None
         self._task: asyncio.Task[Any] | None = None
         self._cancelling = 0
         self._run: Run | None = None
@@ -160,9 +167,10 @@ class Hold:
         if self._run is None:
             return  # its turn has just come: see `_take`
         self._run.lose(why)
-        if self._timer is not None:
-            self._timer.cancel()
-            self._ending = Ending(self._run, self.turn.what, why, task=self._task, ask_to_end=self.ask_to_end)
+        self._ending = Ending(self._run, self.turn.what, why, task=self._task, ask_to_end=self.ask_to_end)
+
+    def _time_out(self) -> None:
+        self.cancel(self._late)
 
     async def __aenter__(self) -> Run:
         await self._take()
@@ -176,10 +184,13 @@ class Hold:
             chain=self.ids.chain,
             service=self._ownership.directory.service,
         )
+        if self.turn.busy == "share":
+            self._run.chain = self.ids.chain  # no request waits for this one, so it may call its own key
         self._task = task = asyncio.current_task()
         assert task is not None, "a request runs in a task"
         self._cancelling = task.cancelling()
-        self._timer = asyncio.get_running_loop().call_later(self._run_s, self.cancel, self._late)
+        self._deadlines = self._ownership.deadlines(self._run_s)
+        self._deadlines.add(self._time_out)
         return self._run
 
     @property
@@ -192,6 +203,8 @@ class Hold:
         until: float | None = None
         while True:
             if not shard.is_wanted:
+                if turn.busy == "share" and shard.join_kept(turn):
+                    return
                 owner = self._ownership.directory.owner_of(self._key)
                 if owner is not None and owner.name != self._ownership.name:
                     raise Elsewhere(self._key, owner)
@@ -201,6 +214,8 @@ class Hold:
                 until = until or asyncio.get_running_loop().time() + self._wait_s
                 await self._wait(until)
             if turn.phase is Phase.RUNNING:
+                if turn.busy == "share" and self.follows_run:
+                    self._follow_run()
                 if shard.may_start and not self._why:
                     return
                 shard.leave(turn)
@@ -216,6 +231,18 @@ class Hold:
                 raise KeyBusy(f"{WAITING_MAX} requests wait for {self._key} already", holder)
             elif turn.phase is Phase.REPLACED:
                 raise KeyBusy(f"a newer request to {self._key} has replaced this one", None, refused=True)
+
+    def _follow_run(self) -> None:
+        """Give up this turn if another instance has kept the run of the key: the state of a run is in its memory.
+
+        Raises:
+            RunElsewhere: it has.
+        """
+        holder = self._shard.queue.holder_of(self._key)
+        keeper = None if holder is None else self._ownership.directory.instances.get(holder.instance)
+        if keeper is not None:
+            self._shard.leave(self.turn)
+            raise RunElsewhere(self._key, keeper)
 
     async def _wait(self, until: float) -> None:
         shard, turn = self._shard, self.turn
@@ -246,9 +273,8 @@ class Hold:
     ) -> None:
         assert self._run is not None
         assert self._task is not None
-        assert self._timer is not None
         self._is_over = True
-        self._timer.cancel()
+        self._deadlines.remove(self._time_out)
         ending = self._ending
         if ending is not None:
             ending.stop()

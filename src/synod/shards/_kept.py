@@ -35,15 +35,16 @@ class KeptRun:
         directory: of the entries.
         shard: the number of the shard.
         turn: the run.
+        instance: the name of this instance, where requests that share the key find the run.
         fenced: whether the store checks the token of every write; if not, the run ends with the lease.
     """
 
-    def __init__(self, cell: Cell, directory: str, shard: int, turn: Turn, *, fenced: bool) -> None:
+    def __init__(self, cell: Cell, directory: str, shard: int, turn: Turn, *, instance: str, fenced: bool) -> None:
         entry = {"key": turn.key, "what": turn.what, "since": turn.since, "idempotency_key": turn.idempotency_key}
         self._cell = cell
         self._turn = turn
         self._fenced = fenced
-        self._entry = Contender(cell, directory, _mark(shard), json.dumps(entry).encode())
+        self._entry = Contender(cell, directory, _mark(shard), json.dumps(entry | {"instance": instance}).encode())
         self._lease: Lease | None = None
         self._listening: asyncio.Task[None] | None = None
 
@@ -102,7 +103,9 @@ class KeptElsewhere:
         self._data = data
         self.path = path
         self.key = str(entry["key"])
-        self.holder = Holder(str(entry["what"]), float(entry["since"]), entry.get("idempotency_key"))
+        self.holder = Holder(
+            str(entry["what"]), float(entry["since"]), entry.get("idempotency_key"), entry.get("instance", "")
+        )
 
     async def ended(self) -> None:
         """Wait until the run has ended."""

@@ -27,6 +27,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 from synod.base import BadVersion, NodeExists, NoNode, NotEmpty, OutcomeUnknown, UserError
 from synod.client import waiting
 
+from ._deadlines import Deadlines
 from ._directory import Directory, Settings
 from ._drain import Drain
 from ._hold import NO_IDS, RUN_S, WAIT_S, Hold, RunIds
@@ -73,7 +74,7 @@ class Ownership:
     ) -> None:
         self.name = name
         self.directory = Directory(cell, service, self._follow_table)
-        self.settings = Settings(count, rules.texts, fenced)
+        self.settings = Settings(count, rules.texts, fenced, rules.root)
         self._cell = cell
         self._rules = rules
         self._shards: list[Shard] = []
@@ -85,6 +86,7 @@ class Ownership:
         self._has_left = False
         self._opened = asyncio.Event()
         self._has_been_ready = False
+        self._deadlines: dict[float, Deadlines] = {}  # by the maximum time of a run; each route has one
 
     # -- joining and leaving --------------------------------------------------------------------------
 
@@ -127,7 +129,7 @@ class Ownership:
                     f"the running instances of this service disagree with this one about its keys: {conflict}; this "
                     "instance does not join them: stop the others first"
                 )
-            self.settings = found._replace(keys=self.settings.keys)
+            self.settings = found._replace(keys=self.settings.keys, root=self.settings.root)
             if self.settings != found:
                 try:
                     await self._cell.set(path, self.settings.encode(), version=stat.version)
@@ -322,6 +324,7 @@ class Ownership:
         wait_s: float = WAIT_S,
         run_s: float = RUN_S,
         ids: RunIds = NO_IDS,
+        follows_run: bool = False,
         when_abandoned: Callable[[Callable[[], None] | None], None] | None = None,
         ask_to_end: Callable[[], bool] | None = None,
     ) -> Hold:
@@ -334,6 +337,7 @@ class Ownership:
             wait_s: maximum seconds to wait for the key.
             run_s: maximum seconds of the body.
             ids: of the request; see `Run`.
+            follows_run: whether a request that shares the key goes to another instance that has kept its run.
             when_abandoned: registers a function to call when the caller leaves while it waits; None cancels that.
             ask_to_end: called when the body shall end; returns whether the body was asked to end by itself, and may have a
                 moment for it. It is called again after that.
@@ -342,6 +346,14 @@ class Ownership:
         hold = Hold(self, shard, key, wait_s, run_s)
         hold.turn = Turn(key, busy, what, time.time(), hold.wake, hold.cancel, ids.idempotency_key)
         hold.ids = ids
+        hold.follows_run = follows_run
         hold.when_abandoned = when_abandoned
         hold.ask_to_end = ask_to_end
         return hold
+
+    def deadlines(self, run_s: float) -> Deadlines:
+        """Return those of the runs that may take so many seconds."""
+        found = self._deadlines.get(run_s)
+        if found is None or found.loop is not asyncio.get_running_loop():  # a test client has a loop for each request
+            found = self._deadlines[run_s] = Deadlines(run_s)
+        return found

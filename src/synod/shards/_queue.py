@@ -50,6 +50,8 @@ class Holder(NamedTuple):
     since: float
     idempotency_key: str | None = None
     """The same for each attempt of one request, if it has any."""
+    instance: str = ""
+    """The name of the other instance that has kept the run, if it is known."""
 
 
 class Turn:
@@ -258,6 +260,15 @@ class ShardQueue:
         if key is not None and key.elsewhere.pop(entry, None) is not None:
             self._start_next(key)
             self._forget(name, key)
+
+    def join_run(self, turn: Turn) -> bool:
+        """Let a request share its key with a run that goes on here, also in a closed queue; return whether there is one."""
+        key = self._keys.get(turn.key)
+        if key is None or key.run is None:
+            return False
+        key.shared.add(turn)
+        turn.phase = Phase.RUNNING
+        return True
 
     def holder_of(self, name: str) -> Holder | None:
         """Return the run that keeps a key busy, or None."""

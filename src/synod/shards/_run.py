@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from contextvars import ContextVar
+from types import AsyncGeneratorType, GeneratorType
 from typing import Any, Final
 
 from synod.base import LockLost, NotApplied, UserError
@@ -43,6 +44,7 @@ class Run:
         "refusal",
         "service",
         "since",
+        "streams",
         "token",
         "works",
     )
@@ -69,11 +71,13 @@ class Run:
         self.refusal: NotApplied | None = None
         """Why `synod.fenced` has refused this run. Some frameworks answer for the error, and do not pass it on."""
         self.has_written = False
-        """Whether a block of `synod.fenced` was committed, or may have been: the connection broke meanwhile."""
+        """Whether a block of `synod.fenced` was committed, or may have been: the connection broke during the commit."""
         self.answered: list[str] = []
         """The idempotency keys that blocks of `synod.fenced` have answered. The request's threads and tasks share this list."""
         self.works: set[Future[Any]] = set()
         """What the request has started in threads and in other processes, and what goes on: see `_threads`."""
+        self.streams: list[AsyncGeneratorType[Any, Any] | GeneratorType[Any, Any, Any]] | None = []
+        """The generators of its streamed answer, which the service closes before the run ends; None after that."""
         self._lease_left = lease_left
         self._lost = ""
 
@@ -109,14 +113,25 @@ class Run:
         """Note that the key is lost, or that the request has ended while its threads go on. The first reason stays."""
         self._lost = self._lost or reason or "its request has ended"
 
-    @contextlib.contextmanager
-    def as_current(self) -> Iterator[Run]:
-        """Make this the current run of the body, and of the tasks and threads that the body starts."""
-        before = _run.set(self)
-        try:
-            yield self
-        finally:
-            _run.reset(before)
+    def as_current(self) -> _Current:
+        """Make this the current run of the body of a `with`, and of the tasks and threads that the body starts."""
+        return _Current(self)
+
+
+class _Current:
+    """See `Run.as_current`. Each write passes here, and a generator would take three times as long."""
+
+    __slots__ = ("_before", "_run")
+
+    def __init__(self, run: Run) -> None:
+        self._run = run
+
+    def __enter__(self) -> Run:
+        self._before = _run.set(self._run)
+        return self._run
+
+    def __exit__(self, kind: object, error: object, trace: object) -> None:
+        _run.reset(self._before)
 
 
 def current_run() -> Run:

@@ -103,6 +103,10 @@ class Shard:
         """Whether a run may start now. Compared for every request, so that a process that wakes from a pause refuses."""
         return self._fenced or (self._lock is not None and self._lock.is_valid)
 
+    def join_kept(self, turn: Turn) -> bool:
+        """Let a request share its key with a run that goes on here after the shard has moved; return whether it does."""
+        return (self._fenced or self.lease_left(self._session_id) > 0) and self.queue.join_run(turn)
+
     def has_lapsed(self) -> None:
         """Let requests wait until the shard is held again: its lease has ended, and the event loop has not noticed it yet."""
         self.queue.pause()
@@ -316,7 +320,10 @@ class Shard:
 
     async def _keep_runs(self, turns: list[Turn]) -> None:
         """Write an entry for each of these runs."""
-        new = {turn: KeptRun(self._cell, self._kept_path, self.number, turn, fenced=self._fenced) for turn in turns}
+        new = {
+            turn: KeptRun(self._cell, self._kept_path, self.number, turn, instance=self._instance, fenced=self._fenced)
+            for turn in turns
+        }
         written = await asyncio.gather(*(kept.write() for kept in new.values()), return_exceptions=True)
         running = set(self.queue.runs())
         for (turn, kept), error in zip(new.items(), written, strict=True):

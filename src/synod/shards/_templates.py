@@ -31,11 +31,9 @@ KEY_BYTES_MAX: Final = 1024
 
 SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE"})  # RFC 9110 s9.2.1
 
-ROOT_SEGMENTS_MAX: Final = 8
-"""Maximum number of segments at the start of a path that a caller considers as the root path of an application."""
-
 _TEMPLATE: Final = re.compile(r"(?:([A-Za-z]+) +)?(/.*?)(?: +key=(/.*))?")
 _PARAMETER: Final = re.compile(r"\{([A-Za-z_]\w*)(?::(\w+))?\}", re.ASCII)
+_SLASHES: Final = re.compile("//+")
 
 _ACCEPTS: Final[dict[str, Callable[[str], object]]] = {
     "uuid": re.compile("[0-9a-fA-F]{8}(?:-?[0-9a-fA-F]{4}){3}-?[0-9a-fA-F]{12}").fullmatch,
@@ -60,19 +58,21 @@ class KeyRules:
 
     Args:
         texts: templates in the forms of the table above.
+        root: the path that the application leaves out of its requests' paths, such as `/api`.
 
     Raises:
         UserError: a template cannot be used, or two templates give the same requests different keys.
     """
 
-    __slots__ = ("_others", "_routes", "_templates", "texts")
+    __slots__ = ("_others", "_routes", "_templates", "root", "texts")
 
-    def __init__(self, texts: Iterable[str]) -> None:
+    def __init__(self, texts: Iterable[str], root: str = "") -> None:
         if isinstance(texts, str):
             raise UserError(f"the templates of keys are a list, not one text: write [{texts!r}]")
         templates = {template.text: template for template in map(_parse, texts)}
         self.texts: Final = tuple(sorted(templates))
         """The templates in a canonical form and order, to be stored and compared."""
+        self.root: Final = root
         self._templates = [templates[text] for text in self.texts]
         self._routes: dict[str, _Node] = {}  # by method
         self._others = _Node()
@@ -86,7 +86,7 @@ class KeyRules:
         Args:
             method: in capitals, as ASGI's `scope["method"]`.
             path: decoded, as ASGI's `scope["path"]` without the `root_path`; a caller gets it from a URL's path by
-                `urllib.parse.unquote`. Slashes at its end have no meaning.
+                `urllib.parse.unquote`. Slashes at its end have no meaning, and several slashes count as one.
 
         Raises:
             KeyTooLong: the key is longer than 1,024 bytes in UTF-8.
@@ -94,13 +94,21 @@ class KeyRules:
         found = self.match(method, path)
         return None if found is None else found[1]
 
-    def may_write_below_a_root(self, method: str, path: str) -> bool:
-        """Whether a route that writes with a safe method would cover the path if its first segments were a root path."""
-        if SAFE_METHODS.isdisjoint(self._routes):
-            return False
-        segments = path.rstrip("/").split("/")
-        belows = (["", *segments[at:]] for at in range(2, min(len(segments), ROOT_SEGMENTS_MAX + 1) + 1))
-        return any(self._route_of(method, below) is not None for below in belows)
+    def below_root(self, path: str, mount: str = "") -> str:
+        """Return a path without the application's root, or else without the path at which the application is mounted."""
+        for root in (self.root, mount):
+            if root and path.startswith(f"{root}/"):
+                return path.removeprefix(root)
+        return path
+
+    def match_request(self, method: str, path: str, mount: str = "") -> tuple[str, str] | None:
+        """Like `match`, for the whole path of a request. Callers and instances both use it, so that they agree."""
+        found = self.match(method, self.below_root(path, mount) if self.root or mount else path)
+        if found is None and self.root:  # a template may have been written with the root
+            found = self.match(method, path)
+        if found is None and path.endswith("\n"):  # Starlette's routes end with `$`, which accepts a line end
+            return self.match_request(method, path.rstrip("\n"), mount)
+        return found
 
     def _route_of(self, method: str, segments: list[str]) -> _Template | None:
         routes = self._routes.get(method)
@@ -111,10 +119,12 @@ class KeyRules:
 
     def match(self, method: str, path: str) -> tuple[str, str] | None:
         """Return the canonical text of the template that covers a request, and the key. See `key_of`."""
+        if "//" in path:  # Litestar serves `//items//5` as `/items/5`
+            path = _SLASHES.sub("/", path)
         segments = path.rstrip("/").split("/")
         if segments[0]:
             return None
-        template = self._route_of(method, segments)
+        template = self._route_of(method, segments) if self._routes else None
         if template is None:
             if method in SAFE_METHODS:
                 return None

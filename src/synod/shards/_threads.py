@@ -6,7 +6,7 @@ of the application has given the work up. If the next run of the key began then,
 How a coroutine waits for a thread does not tell whether one is at work. Where work is started does: that happens in the
 context of the run, and a future says for certain when the work has ended.
 
-    who runs the work                                                   where it is started
+    runner of the work                                                  where it is started
     ------------------------------------------------------------------  ------------------------------------------------
     an executor: `asyncio.to_thread`, Litestar, Django's plain views    `submit` of the standard library's executors
     anyio: plain functions of Starlette and FastAPI                     `AsyncIOBackend.run_sync_in_worker_thread`
