@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import ssl
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
@@ -9,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from _certificates import CELL_ID, authority, replica_files
-from synod.certs import CertError, Files, Identity, explain, load, names_of, replica_uri
+from synod.certs import CertError, Files, Identity, _issue, explain, load, names_of, replica_uri
 from synod.certs._greet import Refused, greet
 
 NOW = datetime.now(UTC)
@@ -135,4 +136,77 @@ def test_each_side_says_what_the_other_did_wrong(tmp_path: Path) -> None:
     ours, theirs = load(replica_files(tmp_path / "1")), load(replica_files(tmp_path / "2", signer="new", trusted="new"))
     assert meet(ours.client, theirs.peers) == (
         "replica 2 has a certificate that ca.pem did not sign: copy the cell's ca.pem to both machines"
+    )
+
+
+def unchecked(files: Files, *, dials: bool) -> ssl.SSLContext:
+    """Make a context from files that `load` refuses."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT if dials else ssl.PROTOCOL_TLS_SERVER)
+    context.check_hostname = False
+    context.load_verify_locations(files.ca)
+    context.load_cert_chain(files.cert, files.key)
+    return context
+
+
+def rejected(files: Files, peer: Identity, *, dials: bool) -> tuple[str, str]:
+    """Let replica 3 reject the files of replica 1 in a handshake. Returns the sentences of replica 1 and of replica 3."""
+    to_us, to_peer = ssl.MemoryBIO(), ssl.MemoryBIO()
+    ends = {
+        "replica 3": unchecked(files, dials=dials).wrap_bio(to_us, to_peer, server_side=not dials),
+        "replica 1": (peer.peers if dials else peer.client).wrap_bio(to_peer, to_us, server_side=dials),
+    }
+    about: dict[str, str] = {}
+    for other in 3 * list(ends):  # TLS 1.3 has three rounds
+        if other not in about:
+            try:
+                with contextlib.suppress(ssl.SSLWantReadError):
+                    ends[other].do_handshake()
+                    ends[other].read()  # the side that dials gets the alert after its handshake has ended
+            except ssl.SSLError as error:
+                about[other] = explain(error, peer=other)
+    return about["replica 3"], about["replica 1"]
+
+
+@pytest.mark.parametrize("dials", [True, False], ids=["we dial", "we accept"])
+@pytest.mark.parametrize(
+    ("dates", "ours", "theirs"),
+    [
+        (
+            {"days": -2, "begins": NOW - timedelta(days=9)},
+            "replica 3 rejects our certificate because of its dates, but it is valid here: compare the two clocks",
+            (
+                "replica 1 has a certificate that has expired: run `synod certs renew` where the CA is and copy the file "
+                "there, or set this machine's clock if that is wrong"
+            ),
+        ),
+        (
+            {"begins": NOW + timedelta(days=2)},
+            "replica 3 rejects our certificate, most likely because its clock is behind: compare the two clocks",
+            "replica 1 has a certificate that is not valid yet: compare the two clocks",
+        ),
+    ],
+    ids=["ahead", "behind"],
+)
+def test_both_sides_name_the_clock_if_a_peer_rejects_our_dates(
+    tmp_path: Path, dates: dict[str, object], ours: str, theirs: str, dials: bool
+) -> None:
+    """The real clock stands for the peer's wrong one, because Python cannot give OpenSSL another time."""
+    peer = load(replica_files(tmp_path / "3", 3))
+    assert rejected(replica_files(tmp_path / "1", **dates), peer, dials=dials) == (ours, theirs)
+
+
+def test_a_replica_needs_a_certificate_with_the_client_usage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Public CAs issue certificates for servers only. The replica refuses such a one, and so would its peers."""
+    monkeypatch.setitem(_issue._EXTENSIONS, "server", _issue._EXTENSIONS["replica"].replace(", clientAuth", ""))
+    files = replica_files(tmp_path / "1", usage="server")
+    with pytest.raises(CertError) as refused:
+        load(files)
+    assert str(refused.value) == (
+        f"{files.cert} cannot be used as a client certificate. Public CAs no longer issue certificates for both uses: "
+        "use `synod certs replica`"
+    )
+    advice = "replicas use one of `synod certs replica`, clients one of `synod certs user`"
+    assert rejected(files, load(replica_files(tmp_path / "3", 3)), dials=True) == (
+        f"replica 3 rejects our certificate, because it is not made for this use: {advice}",
+        f"replica 1 has a certificate that is not made for this use: {advice}",
     )

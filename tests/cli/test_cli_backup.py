@@ -162,6 +162,20 @@ def test_a_restore_interrupted_by_a_power_cut_can_be_repeated(good, tmp_path):
         begin_replica(path, config)
 
 
+def test_a_restore_into_new_directories_prints_json(good, tmp_path):
+    """With --json, both forms print one document that describes the new cell."""
+    path = written(tmp_path / "good", good)
+    document = config_document(tmp_path)
+    done = synod("restore", path, str(write_config(tmp_path / "replica.toml", document)), "--json")
+    assert json.loads(done.stdout) == {"cell_id": document["cell_id"], "id": 1, "data_dir": str(tmp_path / "data")}
+    new = tmp_path / "new"
+    done = synod(
+        "restore", path, "--data-dir", str(new), "--replicas", "2", "--client-port", str(free_ports(1)[0]), "--json"
+    )
+    config = load_config(str(new / "replica-2" / "synod.toml"), ())
+    assert json.loads(done.stdout) == {"cell_id": config.cell_id, "replicas": 2, "data_dir": str(new)}
+
+
 @pytest.mark.slow
 def test_usage_errors_with_a_valid_backup(good, tmp_path):
     """For example no target, the same cell id, a directory that is not empty, an empty path, or an existing file."""

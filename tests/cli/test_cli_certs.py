@@ -37,6 +37,7 @@ from synod.certs import (
     Machine,
     _bundle,
     _issue,
+    certificates_in,
     demand_host,
     load,
     read_pem,
@@ -68,6 +69,12 @@ def made_once(tmp_path_factory: pytest.TempPathFactory) -> Path:
 def made(made_once: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
     """Return the directory of `synod init` for three replicas on this machine."""
     return shutil.copytree(made_once, tmp_path_factory.mktemp("laptop") / "prod")
+
+
+@pytest.fixture
+def no_cell(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Let commands give up soon when they ask a cell that does not run."""
+    monkeypatch.setattr(_certs, "ASK_S", 0.05)
 
 
 @pytest.fixture
@@ -157,6 +164,7 @@ def test_an_ended_init_leaves_no_key(run: Run, tmp_path: Path, monkeypatch: pyte
 
 
 @pytest.mark.parametrize("command", [("restore", "saved", "--force", "--bundle"), ("certs", "renew")])
+@pytest.mark.usefixtures("no_cell")
 def test_an_ended_command_leaves_no_key_of_a_replica(
     run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, command: tuple[str, ...]
 ) -> None:
@@ -177,6 +185,7 @@ def test_an_ended_command_leaves_no_key_of_a_replica(
 
 
 @pytest.mark.parametrize("moved", ["admin/client.toml", "admin/*", "admin"])
+@pytest.mark.usefixtures("no_cell")
 def test_a_login_that_was_moved_to_its_place_is_renewed(run: Run, made: Path, tmp_path: Path, moved: str) -> None:
     """Else the operator would be locked out by a new CA, and could get no other login of that name."""
     (home := tmp_path / "home").mkdir()
@@ -193,6 +202,7 @@ def test_a_login_that_was_moved_to_its_place_is_renewed(run: Run, made: Path, tm
         assert run("certs", "user", name, "--bundle", made)[0] == 2
 
 
+@pytest.mark.usefixtures("no_cell")
 def test_certs_find_the_directory_of_the_cell(run: Run, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It can be the working directory or one in it. If there are several, the user must name one."""
     monkeypatch.chdir(tmp_path)
@@ -219,7 +229,8 @@ def test_certs_find_the_directory_of_the_cell(run: Run, tmp_path: Path, monkeypa
 def machine(made: Path, room: Path, number: int = 1) -> Path:
     """Unpack the files of a machine; return the path of its config."""
     with tarfile.open(made / f"127.0.0.{number}.tar") as archive:
-        archive.extractall(room, filter="data")
+        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.2 has none
+        archive.extractall(room)
     return room / "replica.toml"
 
 
@@ -267,7 +278,7 @@ NOW = datetime.now(UTC)
 MISTAKES = {
     "wrong CA": (another_ca, "ca.pem did not sign .*replica.pem: copy the cell's ca.pem to every machine"),
     "expired": (shown(days=-1, begins=NOW - timedelta(days=9)), "replica.pem expired on .*run `synod certs renew`"),
-    "soon": (shown(days=20), "replica 1, valid until .*: run `synod certs renew`"),
+    "soon": (shown(days=20, begins=NOW - timedelta(days=300)), "replica 1, valid until .*: run `synod certs renew`"),
     "not yet valid": (shown(begins=NOW + timedelta(days=9)), "replica.pem is valid from .*: set the clock"),
     "swapped": (another_machine, "replica.pem belongs to synod://.*/replica/2, not to replica 1"),
     "host name": (another_host, "replica.pem is not for db1.example.com: .*--name db1.example.com"),
@@ -433,6 +444,7 @@ def test_install_of_a_replica_that_was_replaced(run: Run, made: Path, tmp_path: 
     assert load_identity(RealFileSystem(), str(root / "var/lib/synod")).incarnation == 2
 
 
+@pytest.mark.usefixtures("no_cell")
 def test_install_refuses_a_file_from_before_a_change_of_the_ca(
     run: Run, made: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -466,6 +478,7 @@ def test_install_accepts_a_certificate_that_a_clock_ahead_made_look_older(
     assert (root / "etc/synod/replica.pem").read_text() == unpacked(right)["replica.pem"]
 
 
+@pytest.mark.usefixtures("no_cell")
 def test_a_cell_with_configs_of_its_own_gets_no_second_replica(run: Run, tmp_path: Path) -> None:
     """`synod install` would set up an empty replica beside the one that runs, with the same id and cell_id.
 
@@ -691,6 +704,7 @@ def test_the_service_gets_its_data_while_the_replica_runs(tmp_path: Path, monkey
     assert given == [tmp_path, "."]
 
 
+@pytest.mark.usefixtures("no_cell")
 def test_a_renewed_file_makes_no_new_replica(run: Run, made: Path, tmp_path: Path) -> None:
     """An empty first member could lead a cell of its own, on the machine of a replica that was removed or lost its data."""
     root = tmp_path / "machine"
@@ -1310,6 +1324,30 @@ def test_a_restore_into_a_new_secured_cell_brings_its_users(secured: tuple[Bundl
     assert synod("user", "remove", "app", environment=admin).returncode == 0
     done = synod("restore", file, "--cell", bundle.clients, "--force", environment=admin)
     assert (done.returncode, "were not restored: app" in sentence(done.stderr)) == (0, True)
+    assert synod("rm", "/zookeeper/synod/users/app", environment=admin).returncode == 0  # as in another cell with users
+    assert synod("restore", file, "--cell", bundle.clients, "--force", environment=admin).returncode == 0
+    assert synod("get", "/zookeeper/synod/users/app", environment=admin).stdout.strip() == identity.decode()
+
+
+@pytest.mark.parametrize("copy", ["a-copy", "prod.bak", "z-copy"])
+def test_an_older_copy_of_the_directory_gives_no_login_its_authorities(
+    tmp_path: Path, run: Run, monkeypatch, copy: str
+) -> None:
+    """Operators make one before they change the CA. A login with its CAs could not connect."""
+    monkeypatch.chdir(tmp_path)
+    with monkeypatch.context() as earlier:
+        earlier.setattr("synod.certs._issue._BACKDATED", timedelta(days=2))
+        assert run("init", "prod", "127.0.0.1", "--client-port", str(free_ports(1)[0]))[0] == 0
+    bundle = Bundle.open(tmp_path / "prod")
+    monkeypatch.setenv("SYNOD_CONFIG", str(bundle.login))
+    for authorities in (2, 2, 1):
+        shutil.rmtree(copy, ignore_errors=True)
+        shutil.copytree("prod", copy)
+        with bundle.step_to_authority():
+            bundle.issue_user("admin")
+        Path(copy, "ca", "ca.pem").touch()  # as by a later `cp`
+        assert _user._authorities(bundle.clients) == bundle.authorities
+        assert len(certificates_in(bundle.authorities)) == authorities
 
 
 def test_a_restore_does_not_take_the_directory_of_a_cell_that_runs(
@@ -1340,6 +1378,7 @@ def test_a_restore_does_not_take_the_directory_of_a_cell_that_runs(
     assert (code, out.startswith("replica 1 has its new certificate")) == (0, True), err
 
 
+@pytest.mark.usefixtures("no_cell")
 def test_an_interrupted_step_to_a_new_ca_issues_its_files_again(
     run: Run, made: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -1506,7 +1545,8 @@ def test_a_running_cell_can_change_to_tls(run: Run, tmp_path: Path) -> None:
     assert lines is not None
     with tarfile.open(tmp_path / "prod" / "127.0.0.1.tar") as archive:
         for name in ("ca.pem", "replica.pem", "replica.key"):
-            archive.extract(name, tmp_path, filter="data")
+            archive.extraction_filter = getattr(tarfile, "data_filter", None)  # Python 3.11.2 has none
+            archive.extract(name, tmp_path)
     config.write_text("\n".join([*lines.groups(), config.read_text()]))
     login = {"SYNOD_CONFIG": str(tmp_path / "prod" / "admin" / "client.toml")}
     serving = started([*SYNOD, "serve", str(config)])

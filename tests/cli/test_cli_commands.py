@@ -389,6 +389,16 @@ def test_missing_parents_are_named_or_created(run, root):
     assert run("create", "--parents", "-s", f"{root}/a/b/job-").code == 0
 
 
+def test_an_ephemeral_that_goes_with_its_session_ends_its_command(synod_cell):
+    """It would else wait for Ctrl-C, as if the znode were still there."""
+    arguments = [*SYNOD, "create", "-e", "/mine", "--cell", synod_cell.hosts]
+    with started(arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=clean_environment()) as command:
+        assert command.stderr.readline() == b"it lives until Ctrl-C\n"
+        synod_cell.local.expire(synod_cell.connect_blocking().exists("/mine").ephemeral_owner)
+        assert command.wait(timeout=PATIENCE_S) == 1
+        assert b"/mine is gone" in command.stderr.read()
+
+
 def test_an_ephemeral_lives_until_ctrl_c(hosts, root):
     """The znode exists while the command runs, and is deleted when it is interrupted; exit code 130."""
     command = started(

@@ -86,7 +86,7 @@ async def test_locks_are_shown_to_every_login_and_broken_by_operators(tmp_path) 
             await client.create("/locks/own/x__lock__", b"", ephemeral=True, sequential=True, acl=own)
             for user, hidden in (("app", False), ("admin", False), ("token", True)):
                 assert "holds  import" in (await machine.types(user, "locks", "/locks/a")).stdout
-                assert ("no client holds" in (await machine.types(user, "locks", "/locks/own")).stdout) == hidden
+                assert ("may not read" in (await machine.types(user, "locks", "/locks/own")).stdout) == hidden
             assert "login" in sentence((await machine.types("nobody", "locks")).stderr)
             for user in ("token", "app"):
                 done = await machine.types(user, "locks", "/locks/a", "--break")

@@ -240,19 +240,26 @@ async def test_an_interrupted_backup_leaves_no_file(tmp_path, number):
     """This holds for every kind of interruption, because a partial backup is useless."""
     ports = free_ports(2)
 
+    sent, closed = asyncio.Event(), asyncio.Event()
+
     async def send_a_part(reader, writer) -> None:
         await reader.readuntil(b"{}")
         writer.write(b"HTTP/1.1 200 OK\r\nContent-Length: 1000000\r\n\r\n" + bytes(2 << 10))
-        await reader.read()
+        sent.set()
+        with contextlib.suppress(ConnectionError):  # the command may end before it has read the part
+            await reader.read()
         writer.close()
+        closed.set()
 
     answer = said(1, leader=1, peers={}) | {"http": f"127.0.0.1:{ports[1]}"}
     async with answering(ports[:1], [answer]), await asyncio.start_server(send_a_part, "127.0.0.1", ports[1]):
         command = [*SYNOD, "backup", f"{tmp_path}/monday.synod", "--cell", f"127.0.0.1:{ports[0]}"]
         process = await asyncio.create_subprocess_exec(*command, env=clean_environment())
+        await asyncio.wait_for(sent.wait(), 60)
         await asyncio.to_thread(wait_for, lambda: list(tmp_path.iterdir()), "a part of the file")
         process.send_signal(number)
         assert await process.wait() == 128 + number
+        await asyncio.wait_for(closed.wait(), 60)
     assert list(tmp_path.iterdir()) == []
 
 

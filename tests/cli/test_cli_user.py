@@ -177,9 +177,20 @@ def test_a_user_is_added_renewed_and_removed(cell, tmp_path):
 
     assert synod("user", "list").stdout == "app\n"
     assert synod("user", "remove", "app").returncode == 0
-    with connected(tmp_path / "third.toml") as client, pytest.raises(LoginRequired, match="has no user app"):
-        client.get("/mine")
+    for path in (first, tmp_path / "third.toml"):  # so a client that resumes its session gives it up
+        with pytest.raises(AuthFailed), connected(path) as client:
+            client.get("/mine")
     assert "there is no user app" in sentence(synod("user", "remove", "app").stderr)
+    assert "there is no user app" in sentence(synod("user", "renew", "app", "--out", "third.toml").stderr)
+    assert "no user can log in" in synod("user", "list").stdout
+    stranger = tmp_path / "second.toml"
+    stranger.write_text(stranger.read_text().replace('user = "app"', 'user = "eve"'))
+    with connected(stranger) as client, pytest.raises(LoginRequired, match="has no user eve"):
+        client.get("/mine")
+
+    assert synod("user", "add", "app", "--out", "third.toml").returncode == 0
+    with connected(tmp_path / "third.toml") as client:
+        assert client.get("/mine")[0] == b"1", "it has its identity back"
 
 
 def test_only_operators_can_add_users(cell, tmp_path):

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from synod.demo import audit
 from synod.demo._audit import (
     Check,
     Row,
@@ -244,3 +245,16 @@ def test_the_page_of_the_demo_shows_what_is_printed_today() -> None:
 
 def shape(line: str) -> str:
     return re.sub(r"\d+(\.\d+)?", "0", line)
+
+
+def test_the_audit_waits_for_a_replica_that_starts_again(monkeypatch) -> None:
+    """A run of a few requests is over before the leader that it has killed listens again."""
+    replies = iter([ConnectionRefusedError(), {"id": 1}])
+
+    def status_of(_url, _timeout):
+        if isinstance(reply := next(replies), OSError):
+            raise reply
+        return reply
+
+    monkeypatch.setattr(audit, "status_of", status_of)
+    assert audit._statuses(["http://replica-1"]) == [{"id": 1}]

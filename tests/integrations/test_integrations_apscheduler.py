@@ -167,6 +167,45 @@ def test_jobs_that_the_copies_cannot_tell_apart_are_refused(
         Once(ThreadPoolExecutor(), app="a/b")
 
 
+def test_an_id_may_be_a_hash_or_any_text(synod_cell: CellFixture) -> None:
+    """An MD5 has 32 hex digits like the ids that APScheduler draws. No path may have an emoji or a tab."""
+    ended: queue.Queue[JobExecutionEvent] = queue.Queue()
+    scheduler = BackgroundScheduler(executors={"default": Once(ThreadPoolExecutor())}, timezone="UTC")
+    scheduler.add_listener(ended.put, EVENT_JOB_EXECUTED | EVENT_JOB_ERROR)
+    scheduler.start()
+    hashes = ["0cc175b9c0f1b6a831c399e269772661", "92eb5ffee6ae2fec3ad71c777531578f"]
+    for id_ in (*hashes, "\N{E-MAIL SYMBOL}\tmail"):
+        scheduler.add_job(report, id=id_, misfire_grace_time=None)
+        assert ended.get(timeout=PATIENCE_S).retval == "sent"
+    scheduler.shutdown()
+    assert sorted(synod_cell.connect_blocking().children("/jobs/apscheduler")) == ["%F0%9F%93%A7%09mail", *hashes]
+
+
+def test_any_function_that_no_other_job_has_needs_no_id(
+    synod_cell: CellFixture, caplog: pytest.LogCaptureFixture
+) -> None:
+    """APScheduler has no reference to a function in a `lifespan`, a lambda or a partial. Two lambdas have one name."""
+
+    def nested() -> str:
+        return "sent"
+
+    ended: queue.Queue[JobExecutionEvent] = queue.Queue()
+    scheduler = BackgroundScheduler(executors={"default": Once(ThreadPoolExecutor())}, timezone="UTC")
+    scheduler.add_listener(ended.put, EVENT_JOB_EXECUTED | EVENT_JOB_ERROR)
+    scheduler.start()
+    for function in (nested, lambda: "sent", partial(report)):
+        scheduler.add_job(function, misfire_grace_time=None)
+        assert "needs an `id`" not in caplog.text
+        assert ended.get(timeout=PATIENCE_S).retval == "sent"
+    for other in (lambda: "another", partial(report)):
+        scheduler.add_job(other, "interval", hours=1)
+    scheduler.shutdown()
+    assert caplog.text.count("needs an `id`") == 2
+    here = f"{__name__}.test_any_function_that_no_other_job_has_needs_no_id.<locals>"
+    names = {f"{here}.nested", f"{here}.<lambda>", f"{__name__}.report"}
+    assert set(synod_cell.connect_blocking().children("/jobs/apscheduler")) == names
+
+
 def test_a_program_may_load_its_jobs_again(synod_cell: CellFixture, caplog: pytest.LogCaptureFixture) -> None:
     """It removes them and adds the same functions, without an `id`, under which they ran before."""
     ended: queue.Queue[JobExecutionEvent] = queue.Queue()

@@ -6,7 +6,9 @@ import json
 import os
 import subprocess
 import sys
-from datetime import UTC, datetime, timedelta
+import time
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta, timezone
 from pathlib import Path
 from typing import IO, Any
 
@@ -211,3 +213,49 @@ def test_an_entry_with_a_new_schedule_begins_with_its_next_time(synod_cell: Cell
     assert deploy(nine) == 0
     change("since", 2)
     assert deploy(nine) == 1
+
+
+def sent_by_a_new_beat(cell: CellFixture, entries: dict[str, Any]) -> int:
+    """Start a beat with a schedule for each of these names, and count what it sends at once."""
+    beat = Beat(cell)
+    beat.app.conf.beat_schedule = {name: {"task": "report", "schedule": when} for name, when in entries.items()}
+    beat.schedule = {}
+    beat.setup_schedule()
+    for _ in range(5):
+        beat.tick()
+    beat.close()
+    return len(beat.sent)
+
+
+def test_the_name_of_an_entry_may_be_any_text(synod_cell: CellFixture) -> None:
+    """One name that no path may have would stop all entries."""
+    synod_cell.connect_blocking().create("/jobs/shop/report", b'{"due":1,"schedule":"<freq: 1.00 day>"}', makepath=True)
+    assert sent_by_a_new_beat(synod_cell, dict.fromkeys(("report", "\N{E-MAIL SYMBOL} mail"), timedelta(days=1))) == 1
+
+
+@pytest.fixture
+def in_tokyo() -> Iterator[None]:
+    """The zone of this machine is nine hours ahead of UTC."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setenv("TZ", "JST-9")
+        time.tzset()
+        yield
+    time.tzset()
+
+
+@pytest.mark.usefixtures("in_tokyo")
+def test_a_time_without_a_zone_is_read_as_celery_reads_it(synod_cell: CellFixture) -> None:
+    """With `nowfun=datetime.utcnow` each new leader would send again what was due in the last nine hours."""
+    hourly = crontab(minute=(datetime.now(UTC).minute + 30) % 60, nowfun=lambda: datetime.now(UTC).replace(tzinfo=None))
+    synod_cell.connect_blocking().create("/jobs/shop/report", b'{"due":1}', makepath=True)
+    assert [sent_by_a_new_beat(synod_cell, {"hourly": hourly}) for _ in range(2)] == [0, 0]
+
+
+def test_an_entry_keeps_the_zone_of_its_nowfun(synod_cell: CellFixture) -> None:
+    """Celery 5.4 reads the hours of a crontab in the zone of `last_run_at`: it would send the entry nine hours late."""
+    tokyo = timezone(timedelta(hours=9))
+    beat = Beat(synod_cell)
+    beat.update_from_dict({"report": {"task": "report", "schedule": crontab(0, 3, nowfun=lambda: datetime.now(tokyo))}})
+    beat.tick()
+    beat.close()
+    assert beat.schedule["report"].last_run_at.utcoffset() == timedelta(hours=9)

@@ -155,3 +155,40 @@ async def test_the_jobs_of_a_project_run_in_any_copy(tmp_path: Path, synod_cell:
     assert other.wait(PATIENCE_S) == 0
     ticks = [line.split()[2] for line in ledger(tmp_path)]
     assert len(set(ticks)) == len(ticks)
+
+
+TWO_COROUTINES = """
+import asyncio, pathlib, sys
+from asgiref.sync import sync_to_async
+from django.db import connection
+from integrations.django_project import make
+make(pathlib.Path(sys.argv[1]))
+from synod.django._synod_jobs import _with_database
+
+async def main():
+    is_reading, has_pinged = asyncio.Event(), asyncio.Event()
+
+    async def export():
+        cursor = await sync_to_async(lambda: connection.cursor().execute("SELECT 1 UNION SELECT 2"))()
+        is_reading.set()
+        await has_pinged.wait()
+        print(await sync_to_async(cursor.fetchall)())
+
+    async def ping():
+        pass
+
+    exporting = asyncio.create_task(_with_database(export)())
+    await is_reading.wait()
+    await _with_database(ping)()
+    has_pinged.set()
+    await exporting
+
+asyncio.run(main())
+"""
+
+
+def test_a_coroutine_does_not_close_the_connection_of_another(tmp_path: Path) -> None:
+    """One job reads rows in parts, as `aiterator` does, while another one begins and ends."""
+    command = [sys.executable, "-c", TWO_COROUTINES, str(tmp_path)]
+    ended = subprocess.run(command, cwd=TESTS, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
+    assert ended.stdout == "[(1,), (2,)]\n", ended.stderr

@@ -39,4 +39,4 @@ def test_an_example_prints_what_it_says(
     said = re.findall(r"^ *print\(.*\) +# (.*)$", example, flags=re.MULTILINE)
     assert capsys.readouterr().out.splitlines() == said
     if "Quick" in copies[0]:
-        assert copies[0]["Quick"](Celery("shop"), lazy=True).session_timeout_ms == 2_000
+        assert copies[0]["Quick"](Celery("shop"), lazy=True).session_timeout_ms == 4_000

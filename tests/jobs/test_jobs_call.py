@@ -163,7 +163,7 @@ async def test_a_timeout_ends_a_run_that_has_cancelled_itself_before(call):
 
 
 @pytest.mark.parametrize("is_coroutine", [False, True])
-async def test_what_is_no_exception_ends_the_run_and_nothing_else(call, is_coroutine):
+async def test_a_base_exception_ends_only_the_run(call, is_coroutine):
     """Such as gevent's Timeout or a panic in Rust. Else the job would never run again, or the process would end."""
 
     class Panic(BaseException):

@@ -80,6 +80,8 @@ def test_a_job_of_the_program_itself_has_the_name_with_which_others_import_it(mo
         (lambda: synod.every(0), "period"),
         (lambda: synod.every(5, timeout=-1), "timeout"),
         (lambda: synod.every(5, name="a/b"), "name"),
+        (lambda: synod.every(5, name="\N{E-MAIL SYMBOL} mail"), "U.1F4E7"),
+        (lambda: synod.Jobs("shop\n", report), "U.000A"),
         (lambda: synod.once(revision=""), "revision"),
         (lambda: synod.once(revision="1")(5), "function"),
         (lambda: synod.Jobs("a/b", report), "name"),

@@ -25,7 +25,7 @@ def record(due, state="done", **more) -> JobRecord:
     return JobRecord(due=due, state=state, schedule=str(MINUTELY), **{"starts": 1, "began": due, **more})
 
 
-def test_what_is_owed_after_a_time_without_any_process():
+def test_missed_ticks_run_as_the_job_says_after_a_time_without_any_process():
     """The latest missed tick, all of them in order, or none, as the job says; and none that is older than `late`."""
     last, now = record(600.0, took=5.0), 1_000.0
     assert next_tick(Rules(MINUTELY), last, now=now, since=0) == 960

@@ -195,7 +195,7 @@ async def test_processes_that_waited_for_failed_work_are_told(hosts, app, monkey
     assert len(tries) == 2
 
 
-async def test_who_waits_is_not_told_of_deaths_while_the_next_one_works(hosts, client, app, monkeypatch):
+async def test_a_waiting_process_is_not_told_of_deaths_while_the_next_one_works(hosts, client, app, monkeypatch):
     """Two processes have died. Before this one reads the record, the third has begun."""
     path = f"/jobs/{app}/migrate"
     await (await client.claim(path, revision="1")).end("interrupted")

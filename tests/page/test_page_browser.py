@@ -35,6 +35,9 @@ def test_a_lock_is_broken_by_keyboard(cell, browser):
         acquiring = threading.Thread(target=waiting.acquire, kwargs={"timeout": 60})
         acquiring.start()
         page = browser(url, viewport={"width": 390, "height": 800}, color_scheme="dark")
+        page.get_by_text("1 lock is held, 1 client waits.").wait_for()
+        page.keyboard.press("3")
+        page.get_by_text("No service runs.").wait_for()
         page.keyboard.press("2")
         page.get_by_text("/locks/nightly").first.wait_for()
         page.keyboard.press("/")
@@ -113,6 +116,25 @@ def test_a_question_says_what_happens_to_whom(cell, browser):
         page.get_by_role("button", name="settings").click()
         page.get_by_role("button", name="shop").click()
         page.get_by_text(f'"values": {{\n    "id": {large}\n  }}').wait_for()
+        client.delete("/settings", recursive=True)
+
+
+def test_overwritten_settings_come_back_and_a_text_keeps_its_lines(cell, browser):
+    """The history is the way back. A field of a form would drop the ends of lines, so such a text is edited as JSON."""
+    with synod.BlockingCell(cell.hosts) as client:
+        version = rb'{"version": 1, "values": {"text": "one\ntwo"}}'
+        client.create("/settings/mail/history/0000000001", version, makepath=True)
+        client.create("/settings/mail/trials")
+        client.set("/settings/mail", b"something else")
+        page = browser(f"http://127.0.0.1:{cell.http_ports[0]}/#settings")
+        page.get_by_role("button", name="Change…").click()
+        assert page.get_by_role("dialog").get_by_label("Value, as JSON or text").input_value() == '"one\\ntwo"'
+        page.keyboard.press("Escape")
+        page.get_by_text("Another program has overwritten").wait_for()
+        page.get_by_text("History", exact=True).click()
+        for name in ("Back to this…", "Try it", "Publish"):
+            page.get_by_role("button", name=name).click()
+        page.get_by_text("Another program has overwritten").wait_for(state="detached")
         client.delete("/settings", recursive=True)
 
 

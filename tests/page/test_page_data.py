@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import base64
 import itertools
 import json
 import os
@@ -11,6 +12,7 @@ import urllib.error
 import urllib.request
 from dataclasses import replace
 from types import SimpleNamespace
+from unittest.mock import Mock
 from urllib.parse import quote
 
 import pytest
@@ -18,12 +20,15 @@ import pytest
 import synod
 from _cells import STEADY, RealCell, wait_for
 from _cells import synod as typed
+from synod.base import read_json
 from synod.cli._look import show
 from synod.client import ACL, PERM_ALL, PERM_READ, Unavailable
 from synod.page import Sight
-from synod.page._lists import Lists, Written
-from synod.page._queues import Contender, Look, Queue, circles
+from synod.page._lists import jobs
+from synod.page._queues import Contender, Locks, Look, Queue, circles
 from synod.page._steps import Steps
+from synod.page._verdict import deadlocks, troubles
+from synod.replica import digest_identity
 from synod.tree._acl import OPEN_ACL
 
 pytestmark = pytest.mark.slow
@@ -40,10 +45,10 @@ def page(cell: RealCell, what: str, **headers: str):
     """Return a document of the page."""
     request = urllib.request.Request(f"http://127.0.0.1:{cell.http_ports[0]}/page/{what}", headers=headers)
     with urllib.request.urlopen(request, timeout=20) as answer:
-        return json.load(answer)
+        return read_json(answer.read())
 
 
-def test_a_lock_shows_its_holder_and_who_waits_and_can_be_broken(cell):
+def test_a_lock_shows_its_holder_and_waiters_and_can_be_broken(cell):
     """Page, command, log and holder agree."""
     with synod.BlockingCell(cell.hosts) as one, synod.BlockingCell(cell.hosts) as two:
         lock = one.lock("/locks/a", identifier="<b>import</b>")
@@ -63,6 +68,7 @@ def test_a_lock_shows_its_holder_and_who_waits_and_can_be_broken(cell):
         assert "lock: /locks/a was taken from <b>import</b> by an operator: hangs?forged" in "".join(
             cell.processes.output(i) for i in range(3)
         )
+    assert typed("locks", "/locks/a/", cell=cell.hosts).returncode == 2, "it is no path, and not a free lock"
     refused = typed("locks", "/locks/a", "--break", cell=cell.hosts)
     assert refused.returncode == 1
     assert "no client holds a lock at /locks/a" in refused.stderr
@@ -129,6 +135,38 @@ def test_a_path_below_a_hidden_directory_is_found_only_by_those_who_know_it(cell
             assert page(cell, "locks?find=merger")["locks"] == []
             assert page(cell, "tree?find=merger")["paths"] == []
             assert page(cell, "tree?find=/team/merger")["paths"][:2] == ["/team/merger", "/team/merger/plan"]
+            assert "your login may not read this lock" in typed("locks", "/team", cell=cell.hosts).stdout
+
+
+def test_a_busy_lock_stays_in_the_list(cell):
+    """All clients that the last look has found are gone, and others hold the lock and wait for it."""
+    with synod.BlockingCell(cell.hosts) as client:
+
+        def queue() -> list[str]:
+            return [client.create("/busy/x__lock__", ephemeral=True, sequential=True, makepath=True) for _ in range(2)]
+
+        def shown() -> list[int]:
+            return [one["waiting"] for one in page(cell, "now")["locks"] if one["path"] == "/busy"]
+
+        old = queue()
+        wait_for(shown, "a look that finds it")
+        queue()
+        for path in old:
+            client.delete(path)
+        assert shown()
+
+
+def test_what_one_login_has_seen_is_not_kept_for_another(cell):
+    """Viewers share answers only if they have the same identities."""
+    anna = {"Authorization": "Basic " + base64.b64encode(b"anna:x").decode()}
+    with synod.BlockingCell(cell.hosts) as client:
+        own = ACL(PERM_ALL, "digest", digest_identity(b"anna:x").decode())
+        client.create("/anna", acl=[own, ACL(PERM_ALL - PERM_READ, "world", "anyone")])
+        with client.lock("/anna/takeover"):
+            for what, key in (("locks?find=takeover", "locks"), ("tree?find=takeover", "paths")):
+                wait_for(lambda what=what, key=key: page(cell, what, **anna)[key], "a look that finds it")
+                assert page(cell, what)[key] == []
+            wait_for(lambda: page(cell, "now", **anna)["held"] == page(cell, "now")["held"] + 1, "one more for her")
 
 
 def test_what_others_write_does_not_end_the_page(cell):
@@ -138,6 +176,7 @@ def test_what_others_write_does_not_end_the_page(cell):
         b'{"version": 1, "values": {"a": NaN}}',
         b'{"instances": [[]], "owners": [0, {}]}',
         b'{"weight": []}',
+        b'{"weight": %s, "due": 1e308}' % (b"9" * 400),
     )
     with synod.BlockingCell(cell.hosts) as client:
         for number, data in enumerate(wrong):
@@ -229,22 +268,78 @@ async def test_a_writer_that_waits_for_the_second_reader_is_found():
     assert [{one.path for one in circle} for circle in view.circles] == [{readers[1].path, b"/other/c3__lock__1"}]
 
 
-async def test_long_lists_give_way_and_are_shared(monkeypatch):
-    """All viewers with the same rights get what was read once, and the replica works between its parts."""
+async def test_a_circle_ends_when_one_client_stops_waiting():
+    """At once: with many locks the next look is far away, and an operator would break a lock for nothing."""
+    queues = {
+        b"/a": Queue(b"/a", [contender("a", 1, 0), contender("a", 2, 1)]),
+        b"/b": Queue(b"/b", [contender("b", 2, 0), contender("b", 1, 1)]),
+    }
+    paths = (b"/", *queues, *(one.path for queue in queues.values() for one in queue.contenders))
+    sight = Sight(SimpleNamespace(nodes={path: _znode(b"") for path in paths}, sessions={}), [], {}, 0)
+    look = Look(queues, 100_000)
+    await look.sort(Steps())
+    view = await look.view(sight)
+    assert len(list(deadlocks(sight, view))) == 1
+    del sight.tree.nodes[b"/b/c1__lock__1"]
+    assert list(deadlocks(sight, view)) == []
+
+
+async def _seen(sessions: dict[str, tuple[int, ...]]):
+    """Return a sight and its view of locks, whose contenders came long ago."""
+    queues = {
+        f"/{name}".encode(): Queue(
+            f"/{name}".encode(), [contender(name, one, place) for place, one in enumerate(order)]
+        )
+        for name, order in sessions.items()
+    }
+    paths = [one.path for queue in queues.values() for one in queue.contenders]
+    nodes = {b"/".join(path.split(b"/")[:depth]) or b"/": _znode(b"") for path in paths for depth in range(1, 7)}
+    status = {"readable": True, "read_only": False, "dangers": [], "damage": [], "peers": []}
+    sight, look = Sight(SimpleNamespace(nodes=nodes, sessions={}), [], status, 100_000), Look(queues, 100_000)
+    await look.sort(Steps())
+    return sight, await look.view(sight)
+
+
+async def test_candidates_of_synods_own_elections_do_not_wait():
+    """A healthy service or job shows no wait. A user's lock below /jobs is a lock like any other."""
+    names = ("shards/shop/planner", "jobs/shop/feed/leader", "jobs/shop/.beat", "jobs/nightly")
+    sight, view = await _seen(dict.fromkeys(names, (1, 2)))
+    assert ([queue.path for queue in view.waited], view.waiting) == ([b"/jobs/nightly"], 1)
+    assert [one["id"] for one in troubles(sight, view, [], [])] == ["wait:/jobs/nightly"]
+
+
+async def test_a_circle_of_three_names_all_its_locks():
+    """The title is what an operator reads first."""
+    (circle,) = deadlocks(*await _seen({"a": (1, 2), "b": (2, 3), "c": (3, 1)}))
+    assert circle["title"][1:] == ["/a, /b", "/c"]
+
+
+async def test_long_lists_give_way(monkeypatch):
+    """The replica does its other work between the parts of a list."""
     clock = itertools.count()
     monkeypatch.setattr("synod.page._steps.time.perf_counter", lambda: next(clock))
     gave_way = []
     monkeypatch.setattr("synod.page._steps.asyncio.sleep", _noting(gave_way))
-    jobs = {f"/jobs/app/job{number}".encode(): _znode(b'{"state": "failed"}') for number in range(200)}
-    nodes = {b"/jobs": _znode(b"", b"/jobs/app"), b"/jobs/app": _znode(b"", *jobs), **jobs}
-    lists, sight = Lists(), Sight(SimpleNamespace(nodes=nodes), [], {}, 0)
-    found = await lists.get("jobs", sight)
+    records = {f"/jobs/app/job{number}".encode(): _znode(b'{"state": "failed"}') for number in range(200)}
+    nodes = {b"/jobs": _znode(b"", b"/jobs/app"), b"/jobs/app": _znode(b"", *records), **records}
+    found = await jobs(Sight(SimpleNamespace(nodes=nodes), [], {}, 0), Steps())
     assert (len(found), len(gave_way)) == (200, 200)
-    assert await lists.get("jobs", sight) is found
-    written, bodies = Written(), iter((b"first", b"second"))
-    for _ in range(3):
-        assert written.get("jobs", found, lambda _: next(bodies)) == b"first", "and is written once"
-    assert written.get("jobs", list(found), lambda _: next(bodies)) == b"second"
+
+
+async def test_a_look_reads_a_queue_again_only_if_it_has_changed():
+    """To read the names is most of a look's cost."""
+    path = b"/a/x__lock__1"
+    node = SimpleNamespace(owner=1, ctime=0, czxid=5, data=b"", acl=OPEN_ACL)
+    nodes = {b"/": _znode(b""), b"/a": SimpleNamespace(acl=OPEN_ACL, pzxid=5), path: node}
+    tree, locks = SimpleNamespace(nodes=nodes, sessions={1: SimpleNamespace(ephemerals=[path])}), Locks()
+
+    async def holder() -> Contender:
+        look = await locks.look(tree, 0, Steps())
+        return (await look.find(Sight(tree, [], {}, 0), "/a", Steps()))[0].contenders[0]
+
+    assert await holder() is await holder()
+    node.czxid = nodes[b"/a"].pzxid = 7
+    assert (await holder()).token == 7, "the same name was created again"
 
 
 def _znode(data: bytes, *children: bytes) -> SimpleNamespace:
@@ -274,3 +369,23 @@ def test_watching_prints_only_changes(monkeypatch, capsys):
     said = capsys.readouterr()
     assert [json.loads(line)["now_ms"] for line in said.out.splitlines()] == [1, 3]
     assert "it restarts" in said.err, "and a replica that is away for a moment does not end it"
+
+
+def test_watching_on_a_terminal_outlasts_a_restart(monkeypatch, capsys):
+    """A replica that is away for a moment does not end it."""
+    look = Mock(side_effect=[{"a": 1}, Unavailable("it restarts"), {"a": 2}])
+    monkeypatch.setattr("synod.cli._look.time.sleep", lambda _: None)
+    monkeypatch.setattr("sys.stdout.isatty", lambda: True)
+    with pytest.raises(StopIteration):
+        show(look, str, as_json=False, watch=True)
+    assert "{'a': 2}" in capsys.readouterr().out
+
+
+def test_the_commands_say_when_the_replica_hears_no_majority(tmp_path):
+    """What it last knew may be wrong by now."""
+    with RealCell(tmp_path) as cell:
+        for number in (1, 2):
+            cell.processes.kill(number)
+        wait_for(lambda: not page(cell, "now")["readable"], "the replica misses the others")
+        assert "hears no majority" in typed("locks", cell=cell.hosts).stdout
+        assert json.loads(typed("services", "--json", cell=cell.hosts).stdout)["readable"] is False

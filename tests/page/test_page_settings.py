@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
+import pytest
 from page_world import replica
 
 import synod
@@ -71,18 +72,17 @@ async def test_values_are_shown_and_published_as_they_are_written(tmp_path):
         assert str(large).encode() in (await cell.get(path))[0]
 
 
-async def test_overwritten_settings_are_no_directory(tmp_path):
-    """Another program has written something else there. The versions in the history are no settings of their own."""
+@pytest.mark.parametrize("written", [b"something else", b""])
+async def test_overwritten_settings_are_shown_with_a_way_back(tmp_path, written):
+    """Instances keep the last version, so the page shows it. The versions in the history are no settings of their own."""
     async with replica(tmp_path, edit=edit) as running, synod.connect(running.hosts) as cell:
-        for path in (PATH, "/settings/other"):
+        for path in (PATH, f"{PATH}/europe"):
             await running.operate("settings", path=path, values={"discount": 10})
-        await cell.set(PATH, b"something else")
-
-        def without_shop(found):
-            paths = [one["path"] for one in found["settings"]]
-            return paths if PATH not in paths else []
-
-        assert await running.until("settings", without_shop) == ["/settings/other"]
+        await cell.set(PATH, written)
+        shop, europe = (await running.page("settings"))["settings"]
+        assert (shop["now"]["values"], shop["is_overwritten"]) == ({"discount": "10"}, True)
+        assert (europe["path"], europe["is_overwritten"]) == (f"{PATH}/europe", False)
+        assert (await running.operate("settings", path=PATH, back=1, seen=shop["now"]["version"]))["version"] == 2
 
 
 async def test_requests_that_name_nothing_are_refused(tmp_path):

@@ -12,6 +12,7 @@ from hypothesis import strategies as st
 from synod.base import UserError
 from synod.paxos import PaxosOptions
 from synod.plan import Lock, Needs, as_text, availability, make_plan
+from synod.tree._limits import SESSIONS_MAX
 
 DAY = 86_400.0
 THREE = {("A", "B"): 10.0, ("A", "C"): 40.0, ("B", "C"): 36.0}
@@ -75,6 +76,14 @@ def test_more_writes_than_requests_allow_are_warned_of():
         assert any("need more requests at a time" in warning for warning in plan.warnings) == warned
 
 
+def test_large_values_cost_more():
+    """A thousand writes of a megabyte in a second are no light load."""
+    small, large = (make_plan(Needs(writes_per_s=1_000.0, value_bytes=size)) for size in (100, 1_000_000))
+    assert small.warnings == ()
+    assert large.load.writes_per_s_max < 1_000
+    assert any("more than a cell can do" in warning for warning in large.warnings)
+
+
 def test_the_memory_includes_the_end_of_the_log():
     """Each replica keeps the latest writes, so that even a small tree takes more than an empty replica does."""
     assert make_plan(Needs(znodes=0, sessions=0)).memory_bytes > (39 << 20) + PaxosOptions().cache_bytes_max
@@ -102,6 +111,13 @@ def test_sessions_are_long_enough_for_the_farthest_site():
     assert (plan.election_timeout_ms, plan.session_timeout_ms) == (500, 9_600)
 
 
+@pytest.mark.parametrize("per_s", [math.nan, math.inf, -1.0])
+def test_a_lock_is_wanted_at_a_rate_that_is_a_number(per_s):
+    """Else the plan would hold a wait that is none, and its JSON could not be read."""
+    with pytest.raises(UserError, match="from 0 on"):
+        Lock(hold_s=1.0, per_s=per_s)
+
+
 def test_waiting_for_a_lock_follows_the_queue():
     """Half used, a lock with constant holds is waited for as long as half of a hold; used up, without end."""
     plan = make_plan(Needs(lock=Lock(hold_s=0.997, per_s=0.5), own_ms=1.0))
@@ -109,6 +125,12 @@ def test_waiting_for_a_lock_follows_the_queue():
     full = make_plan(Needs(lock=Lock(hold_s=1.0, per_s=2.0)))
     assert full.lock_wait_s == math.inf
     assert any("the lock is wanted more often" in warning for warning in full.warnings)
+
+
+def test_the_wait_for_a_lock_is_not_given_as_the_time_to_take_it():
+    """Over distance a lock that is free takes a write and a read, and the figure of the queue is 0."""
+    far = Needs(sites=tuple("ABC"), round_trips_ms=THREE, lock=Lock(hold_s=0.1, per_s=0.0))
+    assert "waits 0 ms for other clients on average, besides a write and a read" in as_text(make_plan(far))
 
 
 def test_distance_costs_throughput_only_with_few_open_requests():
@@ -129,6 +151,7 @@ def test_distance_costs_throughput_only_with_few_open_requests():
         ({"sites": ("A",), "round_trips_ms": {("A", "X"): 1.0}}, "none of the sites"),
         ({"survive": 4}, "survive 0 to 3"),
         ({"value_bytes": 2_000_000}, "keep larger data in a store"),
+        ({"sessions": SESSIONS_MAX + 1}, f"at most {SESSIONS_MAX:,} sessions"),
         ({"repaired_in_s": 0.0}, "neither is 0"),
         ({"writes_per_s": math.nan}, "writes_per_s is a number from 0 on"),
     ],

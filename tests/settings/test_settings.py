@@ -9,9 +9,11 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 from datetime import timedelta
 from enum import Enum
+from typing import Annotated, Literal, NewType
 
 import pytest
-from pydantic import AliasChoices, AliasPath, BaseModel, Field, SecretStr
+from pydantic import AliasChoices, AliasPath, BaseModel, ConfigDict, Field, Secret, SecretStr
+from typing_extensions import TypeAliasType
 
 import synod
 from _cells import synod as synod_command
@@ -204,7 +206,7 @@ class Plans:
     plans: dict[int, int] = field(default_factory=dict)
 
 
-async def test_what_is_checked_is_what_is_stored(cell):
+async def test_values_are_checked_as_they_will_be_stored(cell):
     """JSON has only texts as keys, so whole numbers do not come back as such."""
     async with Settings(Plans, PATH, cell=cell) as plans:
         with pytest.raises(UserError, match='"1": 2'):
@@ -236,8 +238,80 @@ def test_a_secret_may_be_inside():
     assert Model(App).secret == {"databases"}
 
 
+class Key(SecretStr):
+    pass
+
+
+@dataclass
+class Login:
+    password: SecretStr
+
+
+class Secrets(BaseModel):
+    token: SecretStr
+
+
+class Secretary(BaseModel):
+    name: str = ""
+
+
+def test_secrets_are_told_by_their_type_and_not_by_a_name():
+    """Also a subclass, and a field of a dataclass. The variable of a nested model is JSON, whatever the model is called."""
+
+    class App(BaseModel):
+        key: Key
+        login: Login
+        secrets: Secrets
+        secretary: Secretary
+
+    model = Model(App)
+    assert model.secret == {"key", "login", "secrets"}
+    assert model.parse("key", "1234") == "1234"
+    assert model.parse("secrets", '{"token": "t"}') == {"token": "t"}
+
+
+async def test_a_strict_model_takes_the_objects_of_its_fields(cell):
+    """The cell has them as JSON, which has no enums, durations or tuples."""
+
+    class Mode(Enum):
+        SLOW = "slow"
+        FAST = "fast"
+
+    class Strict(BaseModel):
+        model_config = ConfigDict(strict=True)
+        mode: Mode = Mode.SLOW
+        pause: timedelta = timedelta(0)
+        count: int = 0
+
+    async with Settings(Strict, PATH, cell=cell) as strict:
+        await strict.change({"mode": Mode.FAST, "pause": timedelta(seconds=2)})
+        assert (strict.now.mode, strict.now.pause) == (Mode.FAST, timedelta(seconds=2))
+        with pytest.raises(UserError, match="count"):
+            await strict.change({"count": "1"})
+
+
+async def test_a_nested_model_arrives_as_it_was_given_or_is_refused(cell):
+    """A model may write other names than it reads. Its values must not turn into the defaults."""
+
+    class Writes(BaseModel):
+        most: int = Field(1, serialization_alias="Most")
+
+    class Reads(BaseModel):
+        most: int = Field(1, validation_alias="Most")
+
+    class App(BaseModel):
+        writes: Writes = Writes()
+        reads: Reads = Reads()
+
+    async with Settings(App, PATH, cell=cell) as app:
+        await app.change({"writes": Writes(most=5)})
+        assert app.now.writes.most == 5
+        with pytest.raises(UserError, match="nothing was published"):
+            await app.change({"reads": Reads(Most=5)})
+
+
 async def test_access_lists_hold_below_the_settings(cell):
-    """Programs that may only read them start; the history is hidden from those who may not read the settings."""
+    """Programs that may only read them start; clients that may not read the settings cannot read the history."""
     admin_only, readers = [ACL(PERM_ALL, "auth", "")], [ACL(PERM_READ, "world", "anyone"), ACL(PERM_ALL, "auth", "")]
     async with cell.connect() as anyone, cell.connect() as admin:
         await admin.add_auth("digest", "admin:x")
@@ -270,6 +344,52 @@ async def test_instances_with_a_login_of_their_own_are_asked(cell):
             with pytest.raises(UserError, match="less than or equal to 50"):
                 await try_elsewhere(admin, PATH, Version(2, {"discount": 60}))
         await admin.delete("/settings", recursive=True)
+
+
+@pytest.mark.parametrize("protected", ["/settings", PATH])
+async def test_an_instance_that_may_only_read_tries_the_first_version(cell, protected):
+    """The access list was set before anything was published, so the instance cannot create the directory for its entry."""
+    async with cell.connect() as admin:
+        await admin.add_auth("digest", "admin:x")
+        await admin.ensure_path(protected)
+        await admin.set_acl(protected, [ACL(PERM_READ, "world", "anyone"), ACL(PERM_ALL, "auth", "")])
+        try:
+            async with Settings(Shop, PATH, cell=cell):
+                with pytest.raises(UserError, match="less than or equal to 50"):
+                    await try_elsewhere(admin, PATH, Version(1, {"discount": 60}))
+        finally:
+            await admin.delete("/settings", recursive=True)
+
+
+@pytest.mark.parametrize("kind", [NewType("Token", SecretStr), TypeAliasType("Token", SecretStr)])
+def test_a_secret_under_another_name_is_a_secret(kind):
+    """Else the cell would store it."""
+
+    class App(BaseModel):
+        token: kind | None = None
+
+    assert Model(App).secret == {"token"}
+
+
+def test_a_variable_of_digits_is_a_text_where_the_field_takes_only_texts():
+    """A program must start with a password such as 12345."""
+
+    class App(BaseModel):
+        password: Secret[str]
+        code: Annotated[str, Field(min_length=1)] | None
+        api: Literal["1", "2"]
+        workers: Literal["auto"] | int
+
+    model = Model(App)
+    assert [model.parse(name, "2") for name in model.fields] == ["2", "2", "2", 2]
+
+
+async def test_true_in_place_of_one_is_tried(cell):
+    """For Python the two are equal, but the instances of that environment would refuse it."""
+    async with Settings(Plain, PATH, cell=cell) as plain:
+        await plain.change({"limit": 1})
+        with pytest.raises(UserError, match="is not of type int"):
+            await plain.editor.change({"limit": True}, environment="staging")
 
 
 async def test_an_instance_is_listed_as_long_as_it_runs(cell):
@@ -321,7 +441,7 @@ async def test_without_the_cell_a_program_starts_from_its_file(cell, tmp_path, m
                 pass
 
 
-async def test_what_comes_with_the_cell_is_a_change(cell, tmp_path, monkeypatch):
+async def test_the_first_values_from_the_cell_are_reported_as_a_change(cell, tmp_path, monkeypatch):
     """A program that started from its file is told of it."""
     kept, told = tmp_path / "shop.json", []
     kept.write_text('{"version": 1, "values": {"discount": 10}}')
@@ -395,9 +515,10 @@ class Stricter(Newer):
 
 
 async def test_each_kind_answers_itself(cell, monkeypatch):
-    """The second one waits for its turn with the first question when it is asked. No other kind may answer in its place."""
+    """The second process is asked while it still waits to answer the first question. No other kind may answer in its place."""
     monkeypatch.setattr("synod.settings._trials.TURN_S", 60)
     async with Settings(Shop, PATH, cell=cell), Settings(Stricter, PATH, cell=cell), cell.connect() as client:
+        await client.create(f"{PATH}/trials/0-open", b'{"asked": "one that hangs"}', makepath=True)
         with pytest.raises(UserError, match="less than or equal to 20"):
             await try_elsewhere(client, PATH, Version(1, {"discount": 30}))
 
@@ -496,6 +617,7 @@ async def test_a_running_instance_tries_what_a_command_proposes(cell):
         _, _, said = await asyncio.to_thread(typed, "set", PATH, "discuont=5")
         assert "does not know discuont, which only another build could use" in said
         assert (await asyncio.to_thread(typed, "back", PATH, "1"))[0] == 0
+        assert (await asyncio.to_thread(typed, "back", PATH, "77"))[0] == 1, "the cell is there, the version is not"
         await until(lambda: shop.now.discount == 10)
         _, printed, _ = await asyncio.to_thread(typed, "history", PATH, "--json")
         assert [version["why"] for version in json.loads(printed)["versions"]] == [

@@ -13,12 +13,13 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Iterable, Iterator
 from datetime import datetime
+from functools import partial
 from typing import Any, Final
 
 from apscheduler.events import EVENT_ALL_JOBS_REMOVED, EVENT_JOB_ADDED, EVENT_JOB_REMOVED
 from apscheduler.executors.base import BaseExecutor
 from apscheduler.executors.pool import ProcessPoolExecutor
-from apscheduler.util import iscoroutinefunction_partial
+from apscheduler.util import get_callable_name, iscoroutinefunction_partial
 
 from synod.base import BadArguments, UserError
 from synod.client import arguments, job_path, process_cell
@@ -26,8 +27,10 @@ from synod.jobs import CheckedClock
 
 from ._client import SharedClient
 
-_DRAWN: Final = re.compile("[0-9a-f]{32}")
-"""The ids that APScheduler draws for jobs without one. They differ in each copy of a program."""
+_DRAWN: Final = re.compile("[0-9a-f]{12}4[0-9a-f]{3}[89ab][0-9a-f]{15}")
+"""The form of `uuid4().hex`, which APScheduler draws for a job without an id. It differs in each copy of a program.
+
+APScheduler does not note that it has drawn an id, so one of the program that has this form counts as drawn."""
 
 _APART: Final = 0.99
 """Minimum distance of two runs of an `interval`, as a share of it. It is below 1, as the times are rounded."""
@@ -55,7 +58,7 @@ class Once(BaseExecutor):
 
     Times of `cron` and `date` are the same in all copies, so each of them is run once. With `interval`, every copy counts
     from its own start. There, a run begins only if the last one in any copy was an interval ago. A job without a trigger is
-    due when a copy adds it, which is another time in each, so it runs in all of them.
+    due when a copy adds it, which is another time in each, so it may run in several of them.
 
     A run whose process dies is not repeated. A run that cannot be claimed, because the cell does not answer, does not
     begin, and APScheduler logs the error.
@@ -148,15 +151,15 @@ class Once(BaseExecutor):
         """Return the path of a job's record, the same in all copies."""
         name = job.id
         if _DRAWN.fullmatch(name):
-            function = job.func_ref
-            if function is not None and hasattr(job.trigger, "run_date"):
+            function = job.func_ref or _reference(job.func)
+            if hasattr(job.trigger, "run_date"):
                 self._dated.add(function)
-            if function is None or self._users.setdefault(function, job.id) != job.id:
+            if self._users.setdefault(function, job.id) != job.id:
                 self._users[function] = None
                 raise UserError(
                     f"the job {job.name!r} needs an `id` in add_job, such as id='report', because other jobs have the same "
-                    f"function; until then it does not run here. If it belongs to this process only, give it an executor "
-                    f"without synod's Once"
+                    f"function; until then it does not run here. An id of 32 hex digits, as APScheduler draws them, needs a "
+                    f"prefix. If the job belongs to this process only, give it an executor without synod's Once"
                 )
             name = function.replace(":", ".")
         return job_path(self._app, name)
@@ -180,6 +183,13 @@ class Once(BaseExecutor):
                 _distance(job.trigger)
             except UserError as error:
                 self._logger.error("%s", error)  # noqa: TRY400 -- the traceback says nothing
+
+
+def _reference(function: Callable[..., Any]) -> str:
+    """Return `module:name` of a nested function, a lambda or a partial, for which APScheduler has no reference."""
+    while isinstance(function, partial):
+        function = function.func
+    return f"{getattr(function, '__module__', None)}:{get_callable_name(function)}"
 
 
 def _is_async(job: Any) -> bool:  # noqa: ANN401 -- as above

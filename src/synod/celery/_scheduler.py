@@ -20,7 +20,7 @@ import os
 import re
 import socket
 import uuid
-from datetime import datetime
+from datetime import UTC, datetime
 from typing import Any, ClassVar, Final
 
 from celery import beat
@@ -143,10 +143,11 @@ class Scheduler(beat.Scheduler):
         if self._sent is None:
             sent = SentTimes(self._cell.cell, self._app_name, by)
             for name, entry in self.schedule.items():
-                now, since = _seconds(entry.default_now()), round(self._clock.began, 3)
+                now, since = entry.default_now(), round(self._clock.began, 3)
                 schedule = _ADDRESS.sub("", str(entry.schedule))
-                last = self._cell.run(sent.read(name, now=now, since=since, schedule=schedule))
-                entry.last_run_at = datetime.fromtimestamp(last, self.app.timezone)
+                last = self._cell.run(sent.read(name, now=_seconds(now), since=since, schedule=schedule))
+                # An entry with a `nowfun` may have a zone of its own, in which Celery may read its hours.
+                entry.last_run_at = datetime.fromtimestamp(last, now.tzinfo or UTC)
             self._heap = None  # Celery's queue of the entries is sorted by the times that were just read
             self._sent = sent
             _log.info("beat leads, with %d entries", len(self.schedule))
@@ -168,5 +169,5 @@ class Scheduler(beat.Scheduler):
 
 
 def _seconds(time: datetime) -> float:
-    """Return a time as seconds since 1970, in whole milliseconds."""
-    return round(time.timestamp(), 3)
+    """Return a time as seconds since 1970, in whole milliseconds. Celery takes one without a zone for UTC."""
+    return round((time.replace(tzinfo=UTC) if time.tzinfo is None else time).timestamp(), 3)

@@ -12,9 +12,9 @@ from ._bundle import BACKUP, DATA_DIR, MOVES, SHARED, Bundle, Machine, backup_in
 from ._explain import explain
 from ._files import Pem, add_certificate, certificates_in, closing, read_pem
 from ._greet import CertError
-from ._identity import Files, Identity, demand_host, load, names_of, replica_uri
+from ._identity import Files, Identity, demand_host, expires_soon, load, names_of, replica_uri
 from ._issue import Pair, Request, checked_host, checked_name, inherit, issue, write_file
-from ._login import client_context, end_of_login
+from ._login import client_context, validity_of_login
 from ._subject import subject_in, subject_of
 
 __all__ = [
@@ -38,7 +38,7 @@ __all__ = [
     "client_context",
     "closing",
     "demand_host",
-    "end_of_login",
+    "expires_soon",
     "explain",
     "inherit",
     "issue",
@@ -49,5 +49,6 @@ __all__ = [
     "subject_in",
     "subject_of",
     "unpacked",
+    "validity_of_login",
     "write_file",
 ]

@@ -28,7 +28,7 @@ from typing import Final, Self
 
 from synod.base import BY_CLOCK, CELL_ID_DIGITS, REPLICA_ID_MAX, UserError, is_loopback, text_of
 
-from ._files import Pem, add_certificate, certificates_in
+from ._files import Pem, add_authorities, add_certificate, certificates_in
 from ._greet import CertError
 from ._identity import replica_uri
 from ._issue import DAYS, Pair, Request, checked_host, checked_name, inherit, issue, write_file
@@ -248,6 +248,15 @@ class Bundle:
     def authorities(self) -> str:
         """Content of the CA file for every machine."""
         return self._read(AUTHORITIES)
+
+    @property
+    def progress(self) -> tuple[int, int]:
+        """When the newest CA began, and how many steps to it were taken. It is lower in an older copy of the directory."""
+        store = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+        add_authorities(store, Pem(self.authorities, str(self.directory / "ca" / AUTHORITIES)))
+        began = max((ssl.cert_time_to_seconds(str(known["notBefore"])) for known in store.get_ca_certs()), default=0)
+        taken = self._step_by_files - 1 or 3  # if the first step is next, all three of the last change were taken
+        return began, taken
 
     @property
     def users(self) -> list[str]:
@@ -521,7 +530,7 @@ class Bundle:
         """
         room = self.directory / checked_name(name)
         is_free = not room.exists() or (room.is_dir() and not any(room.iterdir()))
-        if name == "ca" or not (is_free or _is_of_user(room)):
+        if name in ("ca", SHARED) or not (is_free or _is_of_user(room)):
             raise UserError(f"{room} is not a login; nothing was issued: choose another name")
         pair = self._issue(Request(name, self.name, "user"), days)
         _make_room(room)

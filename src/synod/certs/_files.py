@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import contextlib
 import grp
 import os
@@ -40,7 +41,8 @@ def read_pem(path: Path, *, is_secret: bool = False) -> Pem:
     try:
         with path.open("rb") as file:
             status = os.fstat(file.fileno())
-            text = file.read().decode("ascii", "replace")  # other characters appear only in comments
+            data = file.read().removeprefix(codecs.BOM_UTF8)
+            text = data.decode("ascii", "replace")  # other characters appear only in comments
     except PermissionError as failure:
         how = f": run `{_opening(path)}`" if os.access(path.parent, os.X_OK) else ""
         raise CertError(f"{path} cannot be read: {failure.strerror}{how}") from failure

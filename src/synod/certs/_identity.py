@@ -6,16 +6,20 @@ import ssl
 import time
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Final, Literal
 
 from ._explain import EXPIRED, NOT_YET_VALID, UNKNOWN_CA, WRONG_NAME, WRONG_USAGE
-from ._files import Pem, add_authorities, add_certificate, read_pem
+from ._files import Pem, add_authorities, add_certificate, certificates_in, read_pem
 from ._greet import CertError, Refused, greet
 
 IGNORE_DATES: Final = 0x200000
 """OpenSSL's `X509_V_FLAG_NO_CHECK_TIME`, for which Python has no name."""
+
+WARNED_BEFORE: Final = timedelta(days=30)
+"""Time before a certificate expires from which it should be renewed; at most a quarter of its validity, because short-lived
+certificates are renewed automatically."""
 
 Side = Literal["server", "peers", "client"]
 
@@ -43,7 +47,7 @@ class Identity:
         server: for connections from clients: asks for a certificate, and does not demand one.
         peers: for connections from replicas: demands a certificate, and TLS 1.3.
         client: for connections to replicas. It does not check host names: the caller checks `names_of` instead.
-        expires: the end of the certificate, or of the authority that signed it, whichever is earlier.
+        expires: the end of the certificate, or of an authority above it, whichever is first.
         names: the URIs of the certificate; see `replica_uri`.
         begins: the start of the certificate's validity.
     """
@@ -54,6 +58,11 @@ class Identity:
     expires: datetime
     names: frozenset[str]
     begins: datetime
+
+
+def expires_soon(now: datetime, *, begins: datetime, expires: datetime) -> bool:
+    """Return whether a certificate should be renewed now."""
+    return expires - now < min(WARNED_BEFORE, (expires - begins) / 4)
 
 
 def replica_uri(cell_id: str, replica_id: int) -> str:
@@ -84,12 +93,21 @@ def load(files: Files) -> Identity:
         refuse_dates(material.shown(), files.cert, new)
         raise
     refuse_dates(shown, files.cert, new)
-    ends = [_seconds(shown, "notAfter")]
-    signers = [_seconds(known, "notAfter") for known in client.get_ca_certs() if known["subject"] == shown["issuer"]]
-    if signers:
-        ends.append(max(signers))
-    begins, expires = (datetime.fromtimestamp(at, UTC) for at in (_seconds(shown, "notBefore"), min(ends)))
-    return Identity(server, peers, client, expires, _uris(shown), begins)
+    return Identity(server, peers, client, material.end(shown), _uris(shown), _utc(_seconds(shown, "notBefore")))
+
+
+def end_of_chain(shown: Mapping[str, Any], *sources: Pem) -> datetime:
+    """Return when a certificate expires, or the first of the authorities above it that these files have."""
+    store = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    for source in sources:
+        add_authorities(store, source)
+    unused: list[Mapping[str, Any]] = [*store.get_ca_certs()]
+    end = _seconds(shown, "notAfter")
+    while signers := [known for known in unused if known["subject"] == shown["issuer"]]:
+        unused = [known for known in unused if known not in signers]
+        shown = max(signers, key=lambda known: _seconds(known, "notAfter"))
+        end = min(end, _seconds(shown, "notAfter"))
+    return _utc(end)
 
 
 def demand_host(files: Files, host: str) -> None:
@@ -129,6 +147,10 @@ class _Material:
         add_authorities(context, self._ca)
         return context
 
+    def end(self, shown: Mapping[str, Any]) -> datetime:
+        """When the certificate with these fields can no longer be used."""
+        return end_of_chain(shown, self._cert, self._ca)
+
     def shown(self) -> Mapping[str, Any]:
         """The fields of the certificate, whatever its dates are.
 
@@ -162,7 +184,10 @@ class _Material:
         if code in WRONG_NAME:
             return CertError(f"{cert} is not for {host}: issue one with `synod certs replica --name {host}`")
         if code in (EXPIRED, NOT_YET_VALID):  # the dates of the certificate itself were checked before
-            return CertError(f"the CA in {ca} has expired or is not valid yet: compare `date` with the other machines")
+            where = f"{ca} or {cert}" if len(certificates_in(self._cert.text)) > 1 else ca
+            return CertError(
+                f"the CA in {where} has expired or is not valid yet: compare `date` with the other machines"
+            )
         return CertError(f"{cert} cannot be used: {getattr(refused.error, 'verify_message', None) or refused}")
 
 

@@ -168,8 +168,9 @@ def checked_host(host: str, *, or_pattern: bool = False) -> str:
         return str(address)
     name = host.removeprefix("*.") if or_pattern else host
     if not _HOST.fullmatch(name) or name.replace(".", "").isdigit():
+        without = "commas" if "," in name else "its last dot" if name.endswith(".") else "a port"
         raise UserError(
-            f"{host!r} is neither a host name nor an IP address: give it without a port; nothing was issued"
+            f"{host!r} is neither a host name nor an IP address: give it without {without}; nothing was issued"
         )
     return host.lower()
 

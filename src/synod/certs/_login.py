@@ -11,7 +11,7 @@ from typing import Any, Final
 from ._explain import WRONG_USAGE
 from ._files import Pem, add_authorities, add_certificate
 from ._greet import CertError, Refused, greet
-from ._identity import IGNORE_DATES, refuse_dates
+from ._identity import IGNORE_DATES, end_of_chain, refuse_dates
 
 CONTEXTS_MAX: Final = 4
 """Number of cached contexts. Making one takes longer than a handshake, and a program may have hundreds of clients."""
@@ -46,13 +46,14 @@ def _made(ca: Pem, login: tuple[Pem, Pem] | None) -> tuple[ssl.SSLContext, Mappi
     return context, _fields(*login)
 
 
-def end_of_login(cert: Pem, key: Pem) -> datetime:
-    """Return when a user's certificate expires.
+def validity_of_login(cert: Pem, key: Pem, ca: Pem) -> tuple[datetime, datetime]:
+    """Return when a user's certificate begins to be valid, and when it expires.
 
     Raises:
         CertError: it cannot be used as a client certificate.
     """
-    return datetime.fromtimestamp(ssl.cert_time_to_seconds(_fields(cert, key)["notAfter"]), UTC)
+    shown = _fields(cert, key)
+    return datetime.fromtimestamp(ssl.cert_time_to_seconds(shown["notBefore"]), UTC), end_of_chain(shown, cert, ca)
 
 
 def _fields(cert: Pem, key: Pem) -> Mapping[str, Any]:

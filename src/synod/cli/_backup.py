@@ -45,7 +45,7 @@ def make_backup(hosts: str, target: str, *, force: bool, timeout: float, as_json
     """
     path = Path(target)
     if path.is_dir():
-        raise UserError(f"{path} is a directory; name the file that is to be written")
+        raise UserError(f"{path} is a directory; nothing was written: give the name of a file")
     if path.exists() and not force:
         raise UserError(f"{path} exists already, and was left as it is: give another name, or --force to replace it")
     temporary = path.with_name(f".{path.name}.{os.getpid()}.tmp")

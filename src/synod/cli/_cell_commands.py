@@ -18,7 +18,7 @@ from ._output import REFUSED, print_error, print_json, report_errors
 @flag("--details", about="also show batch sizes, disk syncs, delays and elections")
 @cell_options(5.0)
 def status(details: bool, cell: str, as_json: bool, timeout: float) -> None:
-    """Show role, progress and last election of each replica of a cell.
+    """Show role, progress and last election of each replica.
 
     Example: synod status --cell 127.0.0.1:2181,127.0.0.1:2182,127.0.0.1:2183
     """
@@ -37,7 +37,9 @@ def status(details: bool, cell: str, as_json: bool, timeout: float) -> None:
 )
 @cell_options()
 def transfer_leader(to: int | None, cell: str, as_json: bool, timeout: float) -> None:
-    """Make another replica the leader, for example before maintenance of the present one.
+    """Make another replica the leader.
+
+    Use it before maintenance of the present one.
 
     Example: synod transfer-leader --cell 127.0.0.1:2181,127.0.0.1:2182,127.0.0.1:2183
     """
@@ -117,9 +119,9 @@ def restore(
     as_json: bool,
     timeout: float,
 ) -> None:
-    """Start a new cell from a backup, or write a backup's contents into a running cell.
+    """Restore a backup as a new cell, or into a running one.
 
-    Example: synod restore monday.synod --data-dir ./restored; then synod up --data-dir ./restored
+    Example: synod restore monday.synod --data-dir ./restored && synod up --data-dir ./restored
     """
     with report_errors():
         if sum(way is not None for way in (config, data_dir, bundle, cell)) != 1:
@@ -140,6 +142,8 @@ def restore(
             loaded = load_config(config, settings)
             begin_replica(file, loaded)
             how = ": sudo systemctl start synod" if give_to_service(config, loaded.data_dir) else ""
+            if as_json:
+                print_json({"cell_id": loaded.cell_id, "id": loaded.id, "data_dir": loaded.data_dir})
             sys.stderr.write(
                 f"replica {loaded.id} of the cell {loaded.cell_id} begins with {file}; do the same with every replica, "
                 f"then start them{how}\n"
@@ -155,7 +159,15 @@ def restore(
                 settings=list(settings),
                 as_json=as_json,
             )
-            made.make_from(file)
+            configs = made.make_from(file)
+            if as_json:
+                print_json(
+                    {
+                        "cell_id": configs[0].cell_id,
+                        "replicas": replicas,
+                        "data_dir": str(Path(str(data_dir)).absolute()),
+                    }
+                )
             sys.stderr.write(
                 f"made a cell of {replicas} that begins with {file}; synod up --data-dir {data_dir} runs it\n"
             )
@@ -165,7 +177,9 @@ def restore(
 @argument("path", "FILE|DIR", "a backup, or the data directory of a stopped replica")
 @json_option
 def verify(path: str, as_json: bool) -> None:
-    """Check a backup, or a data directory that is not in use, without changing it. Exit code 1 if it is damaged.
+    """Check a backup, or a data directory that is not in use.
+
+    Changes nothing. Exit code 1 if it is damaged.
 
     Example: synod verify monday.synod
     """

@@ -10,12 +10,12 @@ from collections.abc import Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
-from synod.base import ConfigError, Configuration, NoNode, SynodError, UserError
+from synod.base import ConfigError, Configuration, SynodError, UserError
 from synod.certs import Bundle, Machine
-from synod.client import Cell, connect, credentials_in
+from synod.client import connect, credentials_in
 
 from ._run import raise_on_signals
-from ._user import ROOM, marks, marks_in
+from ._user import marks, marks_in, records
 
 BESIDE: Final = "replace ca.pem, replica.pem and replica.key beside its config by those of the .tar"
 """How a replica that `synod install` has not set up gets a new certificate."""
@@ -151,6 +151,11 @@ def change_authority(given: str | None, *, days: int, force: bool) -> None:
         "then restart the replicas one at a time"
     )
     sys.stderr.write(f"step {step} of {STEPS}: {_install_all(bundle)}; {then}\n")
+    if step == STEPS:
+        sys.stderr.write(
+            "logins of `synod user add` still trust the old CA, and so a machine that has one of its certificates: run `synod "
+            f"user renew NAME --out FILE` for each once more. Other clients need the new {bundle.directory}/ca/ca.pem\n"
+        )
     if step == STEPS - 1 and users is None:
         sys.stderr.write(
             "the cell was not reached: a login of `synod user add` that was not renewed since step 1 cannot connect once the "
@@ -196,22 +201,9 @@ async def _token_users(bundle: Bundle) -> dict[str, frozenset[str]] | None:
     """Return the CAs that each user's last login knows, as `marks`; None if the cell does not answer."""
     try:
         async with connect(bundle.clients, tls=context_of(bundle), timeout=ASK_S) as cell:
-            try:
-                names = await cell.children(ROOM)
-            except NoNode:
-                return {}
-            records = await asyncio.gather(*(_record(cell, name) for name in names))
-            return {name: marks_in(record) for name, record in sorted(zip(names, records, strict=True)) if record}
+            return {name: marks_in(record) for name, record in (await records(cell)).items()}
     except SynodError:
         return None
-
-
-async def _record(cell: Cell, name: str) -> bytes:
-    """Return a user's record; nothing if the user was removed in the meantime."""
-    try:
-        return (await cell.get(f"{ROOM}/{name}"))[0]
-    except NoNode:
-        return b""
 
 
 def _without_removed(bundle: Bundle) -> Bundle:

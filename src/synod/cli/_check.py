@@ -7,21 +7,31 @@ import tempfile
 import tomllib
 from collections.abc import Iterator, Sequence
 from dataclasses import asdict, dataclass
-from datetime import UTC, datetime, timedelta
+from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
 from synod.base import UserError, text_of
-from synod.certs import Bundle, CertError, Files, certificates_in, demand_host, load, replica_uri, unpacked, write_file
+from synod.certs import (
+    Bundle,
+    CertError,
+    Files,
+    certificates_in,
+    demand_host,
+    expires_soon,
+    load,
+    replica_uri,
+    unpacked,
+    write_file,
+)
 from synod.client import Credentials, credentials_file, credentials_in
 
 from ._format import CONFIG as NAME
 from ._format import ETC, USER
 from ._output import DONE, REFUSED, print_json
-from ._user import bundles_here
+from ._user import bundle_here
 
 CONFIG: Final = ETC / NAME
-SOON: Final = timedelta(days=30)
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,7 +115,7 @@ def _check_tar(path: Path) -> Finding:
             identity = load(Files(room / "ca.pem", room / "replica.pem", room / "replica.key"))
         except UserError as wrong:
             raise UserError(str(wrong).replace(f"{room}/", "")) from wrong
-    return _verdict(path, identity.expires, "a replica's certificate, without a config")
+    return _verdict(path, (identity.begins, identity.expires), "a replica's certificate, without a config")
 
 
 def _check_replica(path: Path, at: Path) -> Finding:
@@ -137,7 +147,7 @@ def _check_replica(path: Path, at: Path) -> Finding:
     hosts += [at.host for at in (config.advertised_client, config.advertised_http) if at is not None]
     for host in dict.fromkeys(hosts):
         demand_host(config.tls, host)
-    return _verdict(path, identity.expires, f"replica {config.id}")
+    return _verdict(path, (identity.begins, identity.expires), f"replica {config.id}")
 
 
 def _check_key_permissions(key: Path) -> None:
@@ -166,31 +176,33 @@ def _check_login(path: Path) -> Finding:
     """
     login = credentials_in(path)
     _check_authorities(path, login)
-    expires = login.expires
+    validity = login.validity
     what = "a login"
-    return Finding(str(path), what, is_good=True) if expires is None else _verdict(path, expires, what)
+    return Finding(str(path), what, is_good=True) if validity is None else _verdict(path, validity, what)
 
 
 def _check_authorities(path: Path, login: Credentials) -> None:
     """Check that a login knows the CA of its cell, if the cell's directory is here: the CA may be newer.
 
     Raises:
-        CertError: the login would refuse replicas with a certificate of the new CA.
+        CertError: the login would refuse replicas with a certificate of the new CA, or accept one of the old CA.
     """
     if login.hosts is None or login.authorities is None:
         return
     known = {*certificates_in(login.authorities)}
-    for bundle in bundles_here(login.hosts, *path.resolve().parent.parent.glob("ca/cell.toml")):
-        if not {*certificates_in(bundle.authorities)} <= known:
-            raise CertError(
-                f"does not know the CA that {bundle.directory} has by now: run `synod user renew NAME --out {path.name}` "
-                f"for a login of `synod user add`, or copy the client.toml of its user again"
-            )
+    bundle = bundle_here(login.hosts, known, *path.resolve().parent.parent.glob("ca/cell.toml"))
+    if bundle is not None and (present := {*certificates_in(bundle.authorities)}) != known:
+        what = "trusts another CA beside the one" if present < known else "does not know the CA"
+        raise CertError(
+            f"{what} that {bundle.directory} has by now: run `synod user renew NAME --out {path.name}` "
+            f"for a login of `synod user add`, or copy the client.toml of its user again"
+        )
 
 
-def _verdict(path: Path, expires: datetime, what: str) -> Finding:
+def _verdict(path: Path, validity: tuple[datetime, datetime], what: str) -> Finding:
+    begins, expires = validity
     text = f"{what}, valid until {expires:%Y-%m-%d}"
-    is_good = expires - datetime.now(UTC) > SOON
+    is_good = not expires_soon(datetime.now(UTC), begins=begins, expires=expires)
     if not is_good:
         how = "copy the new one here" if what == "a login" else "run `sudo synod install FILE` here with the new file"
         text += f": run `synod certs renew` where the CA is, and {how}"

@@ -17,7 +17,9 @@ from ._output import report_errors
 @option("--seed", type=int, metavar="SEED", about="run this seed and print its trace hash")
 @json_option
 def sim(seeds: int | None, jobs: int, start: int, seed: int | None, as_json: bool) -> None:
-    """Run whole cells in a simulator that injects faults, one run per seed.
+    """Run whole cells in a simulator that injects faults.
+
+    Each seed is one run.
 
     Example: synod sim --seeds 200 --jobs 2
     """
@@ -31,9 +33,11 @@ def sim(seeds: int | None, jobs: int, start: int, seed: int | None, as_json: boo
 @argument("file", "FILE", "recording-*.synodrec in a replica's data directory")
 @json_option
 def replay(file: str, as_json: bool) -> None:
-    """Replay a replica's recorded inputs and compare every output. `[recorder] bytes` in its config turns recording on.
+    """Replay a replica's recording and compare every output.
 
-    Example: synod replay synod-data/replica-1/recording-00000002.synodrec
+    `[recorder] bytes` in its config turns recording on.
+
+    Example: synod replay synod-data/replica-1/data/recording-00000001.synodrec
     """
     with report_errors():
         from synod.server import replay_command
@@ -55,7 +59,9 @@ def replay(file: str, as_json: bool) -> None:
 def demo(
     requests: str | None, keep: bool, seed: int, broken: Literal["guard", "duplicates"] | None, as_json: bool
 ) -> None:
-    """Run a demo: a cell, three instances of a service, thousands of requests, kills, and an audit.
+    """Run a cell and a service under load, and audit them.
+
+    Three instances get thousands of requests while processes are killed.
 
     Example: synod demo
     """
@@ -93,7 +99,9 @@ def torment(
     check: str | None,
     as_json: bool,
 ) -> None:
-    """Inject faults into a real cell under load, and check that it keeps every guarantee.
+    """Inject faults into a real cell under load.
+
+    Then checks that the cell has kept every guarantee.
 
     Example: synod torment --seconds 60 --replicas 5 --faults kill,pause,partition
     """

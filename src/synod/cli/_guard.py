@@ -149,7 +149,7 @@ def guard(pipe: int, run: str) -> None:
 
 
 def _kill(started: Started) -> None:
-    """Kill the processes, also those that they start meanwhile."""
+    """Kill the processes, and any that they start while they are being killed."""
     until = time.monotonic() + KILL_S
     started.signal(signal.SIGKILL)
     while started.are_running() and time.monotonic() < until:

@@ -366,8 +366,8 @@ def _load_checked(file: Path, files: Mapping[str, str], stop: str, *, source: Pa
     if replica_uri(config.cell_id, config.id) not in names:
         raise UserError(
             f"this machine is replica {config.id} of the cell {config.cell_id}, and {file} belongs to "
-            f"{' and '.join(sorted(names))}; nothing was changed: install each machine's own file. If this machine is to "
-            f"become another replica, and its data is not needed, first run `{stop}sudo rm -r {ETC} && "
+            f"{' and '.join(sorted(names))}; nothing was changed: install each machine's own file. If you want another "
+            f"replica on this machine, and its data is not needed, first run `{stop}sudo rm -r {ETC} && "
             f"{_empty_command(config.data_dir)}`"
         )
     return config

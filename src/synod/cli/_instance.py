@@ -201,9 +201,7 @@ class Instance(uvicorn.Server):
         A second SIGTERM changes nothing: the kernel sends one when the supervisor dies.
         """
         if self._loop is None or not self.started:
-            if not hasattr(
-                self, "servers"
-            ):  # uvicorn has not opened the port, which would accept connections meanwhile
+            if not hasattr(self, "servers"):  # uvicorn will not close the port, and callers could still connect to it
                 self._sockets.clear()
                 self._listening.close()
             super().handle_exit(sig, frame)  # there is nothing to hand over

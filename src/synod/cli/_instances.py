@@ -302,7 +302,7 @@ class Instances:
                 _say("a new instance did not start: the others stay as they are", sys.stderr)
                 return False
             self._end(old)
-            self._fill()  # another one may have ended meanwhile
+            self._fill()  # another instance may have ended by now
             await old.left.wait()
         return not self._is_stopping
 

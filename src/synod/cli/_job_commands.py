@@ -70,12 +70,14 @@ def once(
     code: int,
     session_timeout: float,
 ) -> None:
-    """Run a command on one host only, though several start it: once for each revision, or once within a time.
+    """Run a command on one host, though several start it.
+
+    It runs once for each revision, or once within a time, as in a crontab with `--within 1h`.
 
     The exit code is that of the command, and 0 if nothing was left to do. It is 1 if another host has failed for this revision
     while this one waited.
 
-    Example: synod once --revision "$(git rev-parse HEAD)" -- ./migrate.sh; in a crontab: synod once --within 1h -- ./nightly.sh
+    Example: synod once --revision "$(git rev-parse HEAD)" -- ./migrate.sh
     """
     with report_errors():
         words = words_of(command, "synod once", "COMMAND")
@@ -130,7 +132,9 @@ def cron_(
     timeout: float,
     session_timeout: float,
 ) -> None:
-    """Run a command on a schedule, each time on one of the hosts where this runs, until SIGTERM.
+    """Run a command on a schedule, each time on one host.
+
+    Start it on every host. It stays in the foreground until SIGTERM.
 
     The time at which the run was due is in SYNOD_DUE, and its token in SYNOD_FENCING_TOKEN.
 
@@ -176,7 +180,9 @@ _any_app = option("--app", metavar="NAME", about="only jobs of this application"
 @cell_options()
 @click.pass_context
 def jobs(context: click.Context, app: str | None, cell: str, as_json: bool, timeout: float) -> None:
-    """List the jobs that run once in the cluster: when they are due, and what became of the last run.
+    """List the jobs that run once in the cluster.
+
+    Shows when each is due, and the outcome of its last run.
 
     Times are those of this machine's zone; with --json they are in UTC.
 
@@ -203,7 +209,9 @@ def jobs(context: click.Context, app: str | None, cell: str, as_json: bool, time
 @_any_app
 @cell_options()
 def jobs_forget(name: str, app: str | None, cell: str, as_json: bool, timeout: float) -> None:
-    """Delete what the cell knows of a job: one that is no more, or whose work must be done again.
+    """Delete the cell's record of a job.
+
+    Use it for a job that no longer exists, or whose work must be done again.
 
     Example: synod jobs forget shop/nightly-report
     """

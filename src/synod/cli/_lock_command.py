@@ -89,7 +89,9 @@ def lock(
     at_least: float,
     session_timeout: float,
 ) -> None:
-    """Run a command while holding a lock; its token is in SYNOD_FENCING_TOKEN.
+    """Run a command while holding a lock.
+
+    The lock's token is in SYNOD_FENCING_TOKEN.
 
     The command is stopped (TERM, then KILL) before another client could acquire the lock.
 

@@ -26,6 +26,8 @@ TICKING: Final = frozenset({"now_ms", "looked_ms", "silent_ms", "passes_in_ms"})
 
 CLEAR: Final = "\x1b[H\x1b[2J"
 
+CUT_OFF: Final = "the replica hears no majority of the cell: this is what it last knew\n"
+
 _UNITS: Final = ((86_400, "d"), (3_600, "h"), (60, "min"), (1, "s"))
 
 
@@ -48,6 +50,7 @@ def look(hosts: str, page: str, timeout: float) -> dict[str, Any]:
         if answer.status != 200:
             raise Unavailable(f"replica {replica.id} shows nothing: {body.decode(errors='replace').strip()[:300]}")
         document: dict[str, Any] = {**json.loads(body), "now_ms": int(answer.headers["X-Time"])}
+        document["readable"] = answer.headers["X-Readable"] != "false"
     except (OSError, ValueError, http.client.HTTPException) as failure:
         raise Unavailable(f"replica {replica.id} did not answer: {failure}") from failure
     finally:
@@ -69,14 +72,15 @@ def show(
             print_error(str(away))  # a replica restarts, or the cell elects a leader: that is what many watch
             time.sleep(WATCH_S)  # until the next look
             continue
+        notice = "" if found.get("readable", True) else CUT_OFF
         if watch and not as_json and sys.stdout.isatty():
-            print(f"{CLEAR}{text(found)}", flush=True)
+            print(f"{CLEAR}{notice}{text(found)}", flush=True)
         elif _timeless(found) != before:
-            before = _timeless(found)
             if as_json:
                 print_json(found)
             else:
-                print(text(found), flush=True)
+                print(f"{notice}{text(found)}", flush=True)
+        before = _timeless(found)
         if not watch:
             return
         time.sleep(WATCH_S)  # until the next look
@@ -109,7 +113,7 @@ def locks_text(found: dict[str, Any], path: str, *, finds: bool = False) -> str:
             left = lock["holders"] + lock["waiting"] - len(lock["queue"])
             lines += [f"{left} more clients wait"] * bool(left)
         if not found["locks"]:
-            lines.append("no client holds this lock")
+            lines.append("your login may not read this lock" if found.get("is_hidden") else "no client holds this lock")
         return "\n".join([*lines, *_former(found.get("before", ()), now)])
     rows = [
         (

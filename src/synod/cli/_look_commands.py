@@ -24,13 +24,19 @@ _watch = flag("--watch", about="look again each second; without a terminal, prin
 def locks(
     path: str | None, find: str, breaks: bool, why: str, watch: bool, cell: str, as_json: bool, timeout: float
 ) -> None:
-    """Show the locks, the clients that hold them, and those that wait; deadlocks first.
+    """Show locks, their holders and waiting clients.
+
+    Deadlocks come first.
 
     Example: synod locks /locks/nightly
     """
     with report_errors():
+        from synod.client import validate_path
+
         from ._look import locks_text, look, show
 
+        if path:
+            validate_path(path)
         query = f"?path={quote(path, safe='')}" if path else f"?find={quote(find, safe='')}" if find else ""
         if breaks:
             _break(cell, path or "", why, timeout)
@@ -76,7 +82,9 @@ def services(
     as_json: bool,
     timeout: float,
 ) -> None:
-    """Show the instances of each service, and how the keys are divided among them.
+    """Show the instances of each service, and their shares.
+
+    An instance's share is the part of the keys that it owns.
 
     Example: synod services inventory
     """

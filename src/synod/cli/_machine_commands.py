@@ -50,10 +50,12 @@ def _one_of(bundle: str | None, named: str | None) -> str | None:
 @option(
     "--cell-id",
     metavar="ID",
-    about="of a cell without TLS that is to change to TLS; then list the hosts in the order of their ids, or each as ID=HOST",
+    about="the id of an existing cell that you are switching to TLS; then list the hosts in the order of their ids, or each as ID=HOST",
 )
 def init(name: str, hosts: tuple[str, ...], days: int, client_port: int, cell_id: str | None) -> None:
-    """Make the certificates and configs of a cell on several machines, one file for each.
+    """Prepare a cell on several machines.
+
+    Writes one file for each machine, with its config and certificate.
 
     Example: synod init prod db1.example.com db2.example.com db3.example.com
     """
@@ -68,7 +70,9 @@ def init(name: str, hosts: tuple[str, ...], days: int, client_port: int, cell_id
 @flag("--no-service", about="only install the files, for machines without systemd")
 @option("--root", default="/", hidden=True)
 def install(file: str, no_service: bool, root: str) -> None:
-    """Make this machine a replica that systemd runs: user, files in /etc/synod, data directory, service.
+    """Make this machine a replica that systemd runs.
+
+    Creates the user, the files in /etc/synod, the data directory and the service.
 
     Can be run again: with a file of `synod certs renew` it replaces only the certificate.
 
@@ -82,7 +86,7 @@ def install(file: str, no_service: bool, root: str) -> None:
 
 @click.group(cls=Group)
 def user() -> None:
-    """Names and tokens for programs that log in without a certificate.
+    """Manage users that log in with a name and a token.
 
     Example: synod user add app
     """
@@ -101,6 +105,8 @@ def _asks_for_login(command: F) -> F:
 def user_add(name: str, out: str | None, cell: str, timeout: float) -> None:
     """Add a user, and write its login: one file for SYNOD_CONFIG.
 
+    Needs a cell with TLS, and an operator's login.
+
     Example: synod user add app --out app.toml
     """
     with report_errors():
@@ -112,7 +118,9 @@ def user_add(name: str, out: str | None, cell: str, timeout: float) -> None:
 @user.command("renew")
 @_asks_for_login
 def user_renew(name: str, out: str | None, cell: str, timeout: float) -> None:
-    """Write a login with a new token; the one before it works until the next renewal.
+    """Write a login with a new token.
+
+    The previous token works until the next renewal.
 
     Example: synod user renew app --out app.toml
     """
@@ -168,7 +176,9 @@ def certs() -> None:
 @_bundle
 @_days
 def certs_user(name: str, bundle: str | None, days: int) -> None:
-    """Issue a login: one file for SYNOD_CONFIG, and the same as PEM for other clients.
+    """Issue a login with a certificate.
+
+    Writes one file for SYNOD_CONFIG, and the same as PEM for other clients.
 
     Example: synod certs user app
     """
@@ -185,7 +195,9 @@ def certs_user(name: str, bundle: str | None, days: int) -> None:
 @_bundle
 @_days
 def certs_replica(id_: int, host: str, names: tuple[str, ...], bundle: str | None, days: int) -> None:
-    """Issue the certificate of a replica that joins later, or one with other names.
+    """Issue the certificate of one replica.
+
+    Use it for a replica that joins later, or that needs other names.
 
     Example: synod certs replica 1 db1.example.com --name db1
     """
@@ -199,7 +211,9 @@ def certs_replica(id_: int, host: str, names: tuple[str, ...], bundle: str | Non
 @_bundle
 @_days
 def certs_shared(bundle: str | None, days: int) -> None:
-    """Issue one certificate for all replicas of a cell, for pods that share a secret.
+    """Issue one certificate for all replicas of a cell.
+
+    Use it for pods that share a secret.
 
     Example: synod certs shared
     """
@@ -214,7 +228,9 @@ def certs_shared(bundle: str | None, days: int) -> None:
 @_bundle_option
 @_days
 def certs_renew(bundle: str | None, named: str | None, days: int) -> None:
-    """Issue new certificates for all replicas of a cell, and for the logins in its directory.
+    """Issue new certificates for all replicas of a cell.
+
+    The logins in its directory are renewed too.
 
     Example: synod certs renew prod
     """
@@ -230,7 +246,9 @@ def certs_renew(bundle: str | None, named: str | None, days: int) -> None:
 @_days
 @flag("--force", about="continue even if programs that log in with a token would be locked out")
 def certs_new_ca(bundle: str | None, named: str | None, days: int, force: bool) -> None:
-    """Replace the CA in three steps while the cell runs, for example after a key was stolen.
+    """Replace the CA in three steps while the cell runs.
+
+    Use it after a key was stolen, for example.
 
     Run it three times, and install the issued files on all machines each time. Between the first and the second run,
     renew the logins of `synod user add`.

@@ -285,5 +285,5 @@ def show_config(answer: dict[str, Any], *, as_json: bool, has_data: bool = False
             f"# Beside it must be ca.pem, replica.pem and replica.key: `synod certs replica {id_} HOST` issues them, and with "
             f"`--bundle DIR` this command writes everything into one file"
         )
-    print(f"# It is a learner until `synod member promote {id_}`; an observer stays one.")
+    print(f"# It does not vote. Unless it is an observer, `synod member promote {id_}` makes it a voter.")
     print(answer["config"], end="")

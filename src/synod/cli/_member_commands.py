@@ -24,7 +24,7 @@ _id = argument("id_", "ID", "of the replica, 1 to 255", type=int)
 
 @click.group(cls=Group)
 def member() -> None:
-    """Show and change the members of a cell, one replica at a time.
+    """Show and change the members of a cell, one at a time.
 
     Example: synod member list
     """
@@ -33,7 +33,7 @@ def member() -> None:
 @member.command("list")
 @cell_options()
 def member_list(cell: str, as_json: bool, timeout: float) -> None:
-    """Show the members of the cell, and how far behind the leader each is.
+    """Show the members, and how far each is behind the leader.
 
     Example: synod member list --cell 127.0.0.1:2181
     """
@@ -68,7 +68,9 @@ def member_add(
     as_json: bool,
     timeout: float,
 ) -> None:
-    """Add a replica that does not vote yet, and print its config and the two commands that start it.
+    """Add a replica that does not vote yet.
+
+    Prints its config and the two commands that start it.
 
     With --bundle, write one file with config and certificate for its machine, as `synod init` does.
 
@@ -162,7 +164,9 @@ def member_move(
     as_json: bool,
     timeout: float,
 ) -> None:
-    """Change the address of a replica that keeps its data, and print its new config. It may run or be down.
+    """Change the address of a replica that keeps its data.
+
+    Prints its new config. The replica may run or be down.
 
     Example: synod member move 3 127.0.0.1:7009 > replica-3.toml
     """

@@ -57,7 +57,7 @@ def _now() -> float:
 
 
 class _Once:
-    """A command that is to run once, for a revision or within a time.
+    """A command that runs once, for a revision or within a time.
 
     Args:
         cell: the client.
@@ -75,7 +75,7 @@ class _Once:
         self._within = within
 
     async def begin(self) -> Claim | None:
-        """Return the claim if this host is to run the command; None if nothing is left to do.
+        """Return the claim if this host must run the command; None if nothing is left to do.
 
         Raises:
             JobFailed: another host ran it for this revision while this one waited, and failed.

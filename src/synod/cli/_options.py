@@ -88,8 +88,8 @@ def argument(name: str, metavar: str, about: str = "", **attributes: Any) -> Cal
 
 
 def option(*names: str, about: str = "", **attributes: Any) -> Callable[[F], F]:  # noqa: ANN401 -- click's
-    """Declare an option. Its default is shown, except for a flag."""
-    is_shown = attributes.get("default") is not None and not attributes.get("is_flag")
+    """Declare an option. Its default is shown, unless it is empty or the option is a flag."""
+    is_shown = attributes.get("default") not in (None, "") and not attributes.get("is_flag")
     return click.option(*names, **{"help": about, "show_default": is_shown, **attributes})
 
 

@@ -23,9 +23,7 @@ _RATE = click.FloatRange(min=0)
 @option("--rtt", metavar="A-B=MS,...", default="", about="round trips between sites, in milliseconds")
 @option("--readers", metavar="NAME,...", default="", about="further sites, whose clients mostly read")
 @option("--survive", type=_COUNT, metavar="N", default=1, about="failed machines at one time")
-@option(
-    "--machine-fails", type=Seconds(1), metavar="SECONDS", default=90 * 86_400.0, about="how often one machine fails"
-)
+@option("--machine-fails", type=Seconds(1), metavar="SECONDS", default="90d", about="how often one machine fails")
 @option("--repair", type=Seconds(1), metavar="SECONDS", default=3_600.0, about="how long it then takes to be back")
 @option(
     "--together", type=Seconds(), metavar="SECONDS", default=3_600.0, about="time a year that hits all machines at once"
@@ -43,7 +41,9 @@ _RATE = click.FloatRange(min=0)
 @option("--measure", metavar="DIR", about="run a cell below this directory for some seconds, to time its writes here")
 @json_option
 def plan(**given: Any) -> None:  # noqa: ANN401 -- one value for each option above
-    """Say how many replicas a cell needs and where, and what latency, throughput and availability to expect.
+    """Say how many replicas a cell needs, and where.
+
+    Also estimates latency, throughput and availability.
 
     Example: synod plan --sites A,B,C --rtt A-B=10,A-C=40,B-C=36 --machine-fails 30d --repair 30m
     """

@@ -13,6 +13,7 @@ from typing import Final
 import click
 
 from ._app import app
+from ._options import DEFAULT_CELL
 
 BEGIN: Final = "<!-- commands: written by `python -m synod.cli._reference`; do not edit -->\n"
 END: Final = "<!-- end of commands -->\n"
@@ -38,7 +39,7 @@ def _all(path: str, group: click.Group) -> Iterator[tuple[str, click.Command]]:
             if command.invoke_without_command:
                 yield f"{path} {name}", command
             yield from _all(f"{path} {name}", command)
-        else:
+        elif not command.hidden:
             yield f"{path} {name}", command
 
 
@@ -61,7 +62,7 @@ def _section(path: str, command: click.Command) -> str:
 
 def _is_shared(option: click.Option) -> bool:
     """Whether it means here what the page says of all commands."""
-    return option.envvar is not None if option.name == "cell" else not _is_own_timeout(option)
+    return option.default == DEFAULT_CELL if option.name == "cell" else not _is_own_timeout(option)
 
 
 def _is_own_timeout(option: click.Option) -> bool:
@@ -85,7 +86,7 @@ def _shared(options: list[click.Option]) -> str:
 
 def _default(option: click.Option) -> str:
     value = option.default
-    return f"{value:g}" if isinstance(value, float) else str(value)
+    return f"{value:.15g}" if isinstance(value, float) else str(value)
 
 
 def _cell(text: str) -> str:

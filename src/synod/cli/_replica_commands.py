@@ -19,9 +19,11 @@ from ._output import report_errors
 @flag("--new-cell", about="print a new random cell_id for the configs")
 @settings_option("override a key of the config")
 def format_(config: str | None, new_cell: bool, settings: tuple[str, ...]) -> None:
-    """Format a replica's data directory, once, before its first start.
+    """Format a replica's data directory before its first start.
 
-    Example: synod format --new-cell; then, with that cell_id in every config: synod format replica-1.toml
+    Run it once. For a new cell, first put the cell_id that --new-cell prints into every config.
+
+    Example: synod format replica-1.toml
     """
     with report_errors():
         import secrets
@@ -78,7 +80,9 @@ def serve(config: str, settings: tuple[str, ...], formats: bool) -> None:
 @argument("config", "CONFIG", "the replica's TOML file")
 @option("--wait", type=Seconds(), metavar="SECONDS", default=0.0, about="longest wait for that")
 def stoppable(config: str, wait: float) -> None:
-    """Check that the cell keeps a majority without this replica, before a restart or in Kubernetes's preStop.
+    """Check that a replica can be stopped.
+
+    It can if the cell keeps a majority without it. Use it before a restart, or in Kubernetes's preStop.
 
     Example: synod stoppable /etc/synod/replica.toml --wait 600 && systemctl restart synod
     """

@@ -31,7 +31,7 @@ from ._operator import RefusedByCell
 from ._output import print_error, print_json
 from ._run import raise_on_signals, with_cell
 from ._survey import Login, ask, read
-from ._user import OPERATORS_ONLY, ROOM
+from ._user import OPERATORS_ONLY, ROOM, identity_in, records, tokens_in
 
 if TYPE_CHECKING:
     from synod.base import Configuration
@@ -390,23 +390,36 @@ def users_of(tree: Tree) -> dict[str, bytes]:
 async def restore_users(cell: Cell, users: dict[str, bytes]) -> None:
     """Restore users if the cell has none; otherwise name the users that were not restored.
 
-    If the cell has users, a missing one may have been removed on purpose.
+    If the cell has users, a missing one may have been removed on purpose. It is restored as a removed one, so that
+    `synod user add` gives it the identity that the restored access lists name.
     """
     if not users:
         return
     try:
         try:
-            known = await cell.children(ROOM)
+            there = {f"{ROOM}/{name}" for name in await cell.children(ROOM)}
+            wanted = {path: identity_in(record) for path, record in users.items() if path not in there}
         except NoNode:
             await cell.ensure_path(ROOM, acl=OPERATORS_ONLY)
-            for batch in _batches(Create(path, record, OPERATORS_ONLY, 0) for path, record in users.items()):
-                await cell.multi(batch)
-            return
+            wanted = users
+        for batch in _batches(Create(path, record, OPERATORS_ONLY, 0) for path, record in wanted.items()):
+            await cell.multi(batch)
+        known = await records(cell)
     except NoAuth:
-        known = []
-    missing = sorted({path.rpartition("/")[2] for path in users} - {*known})
+        known = {}
+    missing = sorted({path.rpartition("/")[2] for path, record in users.items() if tokens_in(record)} - {*known})
     if missing:
         print_error(f"these users of the backup were not restored: {', '.join(missing)}; `synod user add` adds them")
+    others = [
+        name
+        for name, record in known.items()
+        if identity_in(users.get(f"{ROOM}/{name}", record)) != identity_in(record)
+    ]
+    if others:
+        print_error(
+            f"these users have another identity than in the backup: {', '.join(others)}; an operator must correct the access "
+            "lists that name them"
+        )
 
 
 def _permitted_by_both(one: Sequence[ACL], other: Sequence[ACL]) -> list[ACL]:

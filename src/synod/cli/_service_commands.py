@@ -46,7 +46,7 @@ _about_service = (
     envvar="SYNOD_CELL",
     show_envvar=True,
     metavar="HOSTS",
-    about="the cell; by default one for these instances",
+    about="the cell; by default that of SYNOD_CELL or your login, else a new one for these instances only",
 )
 @option(
     "--start",

@@ -69,7 +69,9 @@ def set_(
     as_json: bool,
     timeout: float,
 ) -> None:
-    """Change settings for all running instances, after one of them has tried the new values.
+    """Change settings for all running instances.
+
+    One of them tries the new values first.
 
     Example: synod settings set /settings/shop discount=10 --why "January sale"
     """

@@ -111,6 +111,9 @@ def table(rows: list[Row], width: int, *, bold: bool = False, now: float | None 
                 lines += textwrap.wrap(more, max(width, 20), initial_indent=INDENT, subsequent_indent=2 * INDENT)
     if bold:
         lines[0] = f"\x1b[1m{lines[0]}\x1b[0m"
+    ends = [row["tls"]["expires_ms"] for row in rows if row.get("tls")]
+    if ends:
+        lines.append(f"the first certificate expires on {time.strftime('%Y-%m-%d', time.gmtime(min(ends) // 1000))}")
     lines += [row["reason"] for row in rows if "reason" in row]
     for member in silent_members(rows):
         heard = ", ".join(map(str, member["connected_to"]))

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 import click
 
-from synod.base import NoNode, NotEmpty, UserError, text_of
+from synod.base import NoNode, NotEmpty, SessionExpired, UserError, text_of
 
 from ._options import Command, argument, cell_options, flag, option
 from ._output import print_json, report_errors
@@ -123,7 +123,9 @@ def get(path: str, raw: bool, hexadecimal: bool, cell: str, as_json: bool, timeo
 
     With --json, `value_hex` contains the bytes of a value that is not UTF-8.
 
-    Example: synod get /config/limits; a copy for `synod set --file`: synod get --raw /config/limits > limits
+    Use --raw for a copy that `synod set --file` can write back.
+
+    Example: synod get /config/limits
     """
     with report_errors():
         _check_path(path)
@@ -194,7 +196,7 @@ def create(
 ) -> None:
     """Create a znode and print its path. An ephemeral one lives until Ctrl-C.
 
-    Example: synod create -s /jobs/job- first
+    Example: synod create -p -s /orders/order- first
     """
     with report_errors():
         _check_path(path, sequential=sequential)
@@ -214,7 +216,10 @@ def create(
 
                 sys.stdout.flush()
                 sys.stderr.write("it lives until Ctrl-C\n")
-                await asyncio.Event().wait()
+                expired = asyncio.Event()
+                c.add_listener(lambda state: expired.set() if state in ("expired", "closed") else None)
+                await expired.wait()
+                raise SessionExpired(f"the session is over, and {created} is gone: run this command again")
 
         _with_cell(cell, timeout, work)
 
@@ -245,7 +250,7 @@ def list_(path: str, cell: str, as_json: bool, timeout: float) -> None:
 def remove(path: str, recursive: bool, version: int, cell: str, as_json: bool, timeout: float) -> None:
     """Delete a znode.
 
-    Example: synod rm -r /jobs
+    Example: synod rm -r /orders
     """
     with report_errors():
         _check_path(path)

@@ -220,8 +220,8 @@ class Up:
         """Return the ids of the replicas that have a directory here."""
         return sorted(int(p.name[8:]) for p in self._data_dir.glob("replica-*") if p.name[8:].isdecimal())
 
-    def make_from(self, file: str) -> None:
-        """Create the cell from a backup. `synod up` runs it later.
+    def make_from(self, file: str) -> list[Config]:
+        """Create the cell from a backup, and return the configs of its replicas. `synod up` runs it later.
 
         Raises:
             UserError: there is a cell already, or the file is not a backup; nothing was changed.
@@ -234,8 +234,10 @@ class Up:
             if self._existing_ids():
                 raise UserError(f"{self._data_dir} holds a cell already; choose another --data-dir")
             with self._all_or_nothing():
-                for config in self._make(by_clock=False):
+                configs = self._make(by_clock=False)
+                for config in configs:
                     begin_from(reader, file, config)
+        return configs
 
     @contextlib.contextmanager
     def _all_or_nothing(self) -> Iterator[None]:

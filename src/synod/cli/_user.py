@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import hashlib
 import secrets
 import ssl
@@ -49,8 +51,51 @@ def marks_in(record: bytes) -> frozenset[str]:
     return frozenset(line for line in record.decode(errors="replace").split("\n") if line.startswith(MARK))
 
 
+def tokens_in(record: bytes) -> list[str]:
+    """Return the hashes of the tokens in a user's record. That of a removed user has none, and keeps the identity."""
+    return [line for line in record.decode(errors="replace").split("\n")[1:] if not line.startswith(MARK)]
+
+
+async def records(cell: Cell) -> dict[str, bytes]:
+    """Return the records of the users that can log in, in the order of their names."""
+
+    async def record_of(name: str) -> bytes:
+        try:
+            return (await cell.get(f"{ROOM}/{name}"))[0]
+        except NoNode:
+            return b""
+
+    try:
+        names = sorted(await cell.children(ROOM))
+    except NoNode:
+        return {}
+    found = await asyncio.gather(*map(record_of, names))
+    return {name: record for name, record in zip(names, found, strict=True) if tokens_in(record)}
+
+
+async def _record(cell: Cell, name: str) -> tuple[bytes, int]:
+    """Return a user's record and its version.
+
+    Raises:
+        UserError: the user does not exist, or was removed.
+    """
+    with contextlib.suppress(NoNode):
+        record, stat = await cell.get(f"{ROOM}/{checked_name(name)}")
+        if tokens_in(record):
+            return record, stat.version
+    raise UserError(
+        f"there is no user {name}; nothing was changed: `synod user list` names them. A login "
+        "by certificate ends only with `synod certs new-ca`"
+    )
+
+
+def identity_in(record: bytes) -> bytes:
+    """Return the identity in a user's record. Alone, it is the record of a removed user."""
+    return record.partition(b"\n")[0]
+
+
 def add(name: str, out: str | None, hosts: str, timeout: float) -> None:
-    """Add a user, and write the login file.
+    """Add a user, and write the login file. One that was removed gets its identity back, and so its znodes.
 
     Raises:
         UserError: the user exists, or the name or the file cannot be used.
@@ -64,18 +109,20 @@ def add(name: str, out: str | None, hosts: str, timeout: float) -> None:
     assert identity is not None
 
     authorities = _authorities(hosts)
-    record = user_record(identity, [token_hash(token.encode()), *marks(authorities)])
+    lines = [token_hash(token.encode()), *marks(authorities)]
 
     async def work(cell: Cell) -> None:
         try:
             await cell.ensure_path(ROOM, acl=OPERATORS_ONLY)
-            await cell.create(f"{ROOM}/{name}", record, acl=OPERATORS_ONLY)
+            await cell.create(f"{ROOM}/{name}", user_record(identity, lines), acl=OPERATORS_ONLY)
         except NodeExists:
-            if (await cell.get(f"{ROOM}/{name}"))[0] == record:
-                return  # the answer to the first attempt was lost
-            raise UserError(
-                f"there is a user {name}; nothing was changed: `synod user renew {name}` issues a new token"
-            ) from None
+            known, stat = await cell.get(f"{ROOM}/{name}")
+            if not tokens_in(known):
+                await cell.set(f"{ROOM}/{name}", user_record(identity_in(known), lines), version=stat.version)
+            elif lines[0] not in tokens_in(known):  # else the answer to the first attempt was lost
+                raise UserError(
+                    f"there is a user {name}; nothing was changed: `synod user renew {name}` issues a new token"
+                ) from None
 
     _write_login(name, token, authorities, out, hosts, timeout, work)
 
@@ -95,17 +142,13 @@ def renew(name: str, out: str | None, hosts: str, timeout: float) -> None:
     authorities = _authorities(hosts)
 
     async def work(cell: Cell) -> None:
-        try:
-            data, stat = await cell.get(f"{ROOM}/{checked_name(name)}")
-        except NoNode:
-            raise UserError(f"there is no user {name}; nothing was changed: `synod user list` names them") from None
-        identity, *known = data.split(b"\n")
-        previous = [one.decode() for one in known if not one.startswith(MARK.encode())]
+        known, version = await _record(cell, name)
+        previous = tokens_in(known)
         if token_hash(token.encode()) in previous:
             return  # the answer to the first attempt was lost
         hashes = [token_hash(token.encode()), *previous][:TOKENS_MAX]
-        record = user_record(identity, [*hashes, *marks(authorities)])
-        await cell.set(f"{ROOM}/{name}", record, version=stat.version)
+        record = user_record(identity_in(known), [*hashes, *marks(authorities)])
+        await cell.set(f"{ROOM}/{name}", record, version=version)
 
     _write_login(name, token, authorities, out, hosts, timeout, work)
 
@@ -113,16 +156,17 @@ def renew(name: str, out: str | None, hosts: str, timeout: float) -> None:
 def remove(name: str, hosts: str, timeout: float) -> None:
     """Remove a user. Open connections of the user stay until they are closed.
 
+    Its record stays, without a token. Otherwise the name would be that of an ordinary `digest` identity: the cell would
+    accept it from a client that resumes its session, and the first token would pass the user's access lists again.
+
     Raises:
         UserError: the user does not exist.
         RefusedByCell: this login is not an operator's.
     """
 
     async def work(cell: Cell) -> None:
-        try:
-            await cell.delete(f"{ROOM}/{checked_name(name)}")
-        except NoNode:
-            raise UserError(f"there is no user {name}; nothing was changed: `synod user list` names them") from None
+        known, _ = await _record(cell, name)
+        await cell.set(f"{ROOM}/{name}", identity_in(known))
 
     _as_operator(hosts, timeout, work)
     print(f"{name} can no longer log in; open connections of {name} stay until they are closed")
@@ -134,14 +178,7 @@ def show(hosts: str, timeout: float, *, as_json: bool) -> None:
     Raises:
         RefusedByCell: this login is not an operator's.
     """
-
-    async def work(cell: Cell) -> list[str]:
-        try:
-            return sorted(await cell.children(ROOM))
-        except NoNode:
-            return []
-
-    names = _as_operator(hosts, timeout, work)
+    names = list(_as_operator(hosts, timeout, records))
     if as_json:
         print_json({"users": names})
     else:
@@ -190,16 +227,22 @@ def _authorities(hosts: str) -> str:
     if known is None:
         raise UserError("a token is sent over TLS only, and your login names no `ca`; nothing was changed")
     trusted = {*certificates_in(known)}
-    here = (bundle.authorities for bundle in bundles_here(hosts))
-    return next((found for found in here if not trusted.isdisjoint(certificates_in(found))), known)
+    here = bundle_here(hosts, trusted)
+    return known if here is None or trusted.isdisjoint(certificates_in(here.authorities)) else here.authorities
 
 
-def bundles_here(hosts: str, *more: Path) -> Iterator[Bundle]:
-    """Return the directories of `synod init` for the cell at these addresses, in the working directory or at it."""
+def bundle_here(hosts: str, trusted: set[str], *more: Path) -> Bundle | None:
+    """Return the directory of `synod init` for the cell at these addresses, in the working directory or at it.
+
+    Of several, one with a trusted CA goes first, and then the one whose CAs have changed last: the others are older copies.
+    """
+
+    def rank(bundle: Bundle) -> tuple[bool, tuple[int, int]]:
+        return not trusted.isdisjoint(certificates_in(bundle.authorities)), bundle.progress
+
     served = {*parse_hosts(hosts)}
-    for bundle in directories_here(*more):
-        if not served.isdisjoint(parse_hosts(bundle.clients)):
-            yield bundle
+    found = (bundle for bundle in directories_here(*more) if not served.isdisjoint(parse_hosts(bundle.clients)))
+    return max(found, key=rank, default=None)
 
 
 def directories_here(*more: Path) -> Iterator[Bundle]:
@@ -239,7 +282,7 @@ def _write_login(
     if path.is_dir() or not path.parent.is_dir():
         raise UserError(f"{path} cannot be written; nothing was changed: name a file in a directory that is there")
     if path.exists() and out is None:
-        raise UserError(f"{path} exists; nothing was changed: say with --out where the login is to be written")
+        raise UserError(f"{path} exists; nothing was changed: name another file for the login with --out")
     if path.exists() and not _may_replace(path, name):
         raise UserError(
             f"{path} is not a login of {name}, and may be the only copy of what it holds; nothing was changed: name another file, "

@@ -80,7 +80,15 @@ async def _nudge(hosts: str, urls: list[str], beyond: int) -> None:
 
 
 def _statuses(urls: list[str]) -> list[dict[str, Any]]:
-    return [status_of(url, STATUS_S) for url in urls]
+    """Ask each replica. After a short run, the one that was killed may not listen yet."""
+    until = time.monotonic() + DIGESTS_S
+    while True:
+        try:
+            return [status_of(url, STATUS_S) for url in urls]
+        except OSError:
+            if time.monotonic() > until:
+                raise
+            time.sleep(0.05)
 
 
 def _equal_slots(urls: list[str], beyond: int) -> list[dict[str, Any]]:

@@ -14,10 +14,10 @@ from collections.abc import Callable, Iterator
 from importlib import import_module
 from typing import Any, Final
 
-from asgiref.sync import sync_to_async
+from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.apps import apps
 from django.core.management.base import BaseCommand, CommandError, CommandParser
-from django.db import close_old_connections
+from django.db import close_old_connections, connections
 from django.utils.module_loading import module_has_submodule
 
 from synod.base import SynodError
@@ -73,17 +73,18 @@ def _marked() -> Iterator[Callable[..., Any]]:
 def _with_database(function: Callable[..., Any]) -> Callable[..., Any]:
     """Return the same job, which gets a fresh connection to the database, as a request does.
 
-    Without this, a job that runs once a night would use the connection of the night before.
+    Without this, a job that runs once a night would use the connection of the night before. The queries of a coroutine get a
+    thread of their own, as those of a request do: jobs that shared one would close each other's connection.
     """
     if inspect.iscoroutinefunction(function):
 
         @functools.wraps(function)
         async def run_async(*arguments: object) -> object:
-            await sync_to_async(close_old_connections)()
-            try:
-                return await function(*arguments)
-            finally:
-                await sync_to_async(close_old_connections)()
+            async with ThreadSensitiveContext():
+                try:
+                    return await function(*arguments)
+                finally:
+                    await sync_to_async(connections.close_all)()  # the thread ends with the run
 
         return run_async
 

@@ -14,7 +14,7 @@ from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from types import ModuleType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
-from synod.base import BadArguments, LocalProtocolError, UserError
+from synod.base import LocalProtocolError, UserError
 from synod.client import Cell, GivenCell, arguments, claims, threads
 
 from ._leader import lead
@@ -64,8 +64,7 @@ class Jobs:
         cell: str | Cell | LocalCell | None = None,
         grace: float = 10.0,
     ) -> None:
-        if not arguments.text(app, "an application's name") or "/" in app or app.startswith("."):
-            raise BadArguments(f"an application's name has no '/' and does not begin with a dot, unlike {app!r}")
+        claims.check_name(app, "an application's name")
         GivenCell(cell, _local)  # refuses what is no cell at once
         self._grace = arguments.seconds(grace, "grace")
         self._jobs = jobs_of(jobs)

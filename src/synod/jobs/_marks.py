@@ -195,8 +195,8 @@ def _positive(seconds: float | None, what: str) -> float | None:
 
 
 def _name(name: str | None) -> str | None:
-    if name is not None and (not arguments.text(name, "a name") or "/" in name or name.startswith(".")):
-        raise BadArguments(f"a job's name has no '/' and does not begin with a dot, unlike {name!r}; nothing was done")
+    if name is not None:
+        claims.check_name(name, "a job's name")
     return name
 
 

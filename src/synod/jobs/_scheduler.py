@@ -164,7 +164,7 @@ class Scheduler:
                 await compare(self._cell, self._path, self._clock)
             except SynodError as error:
                 await pause_after(self._cell, error, self._path)
-        measure("clock.offset", self._clock.offset)
+        measure("clock.offset", abs(self._clock.offset))  # a histogram drops values below 0
         if abs(self._clock.began - self._planner.since) > MOVED_S:  # it was wrong when this process began
             self._planner.since = self._clock.began
         if TOLD_S < abs(self._clock.offset) <= APART_MAX_S:

@@ -2,6 +2,7 @@
 
 Everything is read from this replica's own memory, in short steps, and only while a browser asks. Read `_sight` first: it is what
 the page may see. `_queues` finds the locks, `_verdict` says what is stuck, `_routes` serves the pages and their data.
+`_answers` shares results among viewers, and limits their cost.
 """
 
 from __future__ import annotations

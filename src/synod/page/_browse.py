@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from bisect import bisect_right
 from typing import Final
 
-from ._sight import TEXT_BYTES_MAX, Document, Identity, Sight, text
+from ._sight import TEXT_BYTES_MAX, Document, Sight, text
 from ._steps import Steps
 
 CHILDREN_MAX: Final = 200
@@ -15,16 +14,12 @@ CHILDREN_MAX: Final = 200
 
 HITS_MAX: Final = 100
 
-SEARCHES_MAX: Final = 100
-"""Searches whose results are kept."""
-
 
 class Browser:
     """Looks at the tree for all viewers of a page."""
 
     def __init__(self) -> None:
         self._searching = asyncio.Lock()
-        self._found: dict[tuple[bytes, tuple[Identity, ...]], tuple[float, Document]] = {}
         self._names: tuple[bytes, int, list[bytes]] = b"", -1, []  # the names in the latest directory
 
     def browse(self, sight: Sight, path: str, after: str) -> Document | None:
@@ -57,17 +52,13 @@ class Browser:
             "is_ephemeral": node.owner in sight.tree.sessions,
         }
 
-    async def search(self, sight: Sight, wanted: str) -> Document:
-        """Return the first paths that contain a text. One search runs at a time, and its result is kept for a while."""
+    async def search(self, sight: Sight, wanted: str, steps: Steps) -> Document:
+        """Return the first paths that contain a text. One search runs at a time."""
         named = wanted.encode(errors="surrogatepass")
         part, found = named.lower(), []
-        key = named, tuple(sight.identities)
         sight = sight.knowing(wanted)
         async with self._searching:
-            until, before = self._found.get(key, (0.0, {}))
-            if time.monotonic() < until:
-                return before
-            steps = Steps()
+            steps.resume()
             for path in list(sight.tree.nodes):
                 if part in path.lower() and (
                     sight.may_find(path.rpartition(b"/")[0]) or (path == named and sight.value(path) is not None)
@@ -76,8 +67,4 @@ class Browser:
                     if len(found) == HITS_MAX:
                         break
                 await steps.done()
-            document = {"paths": sorted(found), "more": len(found) == HITS_MAX}
-            if len(self._found) >= SEARCHES_MAX:
-                self._found.clear()
-            self._found[key] = time.monotonic() + steps.kept_s(), document
-            return document
+        return {"paths": sorted(found), "more": len(found) == HITS_MAX}

@@ -3,75 +3,25 @@
 from __future__ import annotations
 
 import json
-import math
-import time
 from collections import Counter
-from collections.abc import Callable
 from typing import Any, Final
 
 from ._callers import Reported, reported
 from ._drains import address_of, wishes
-from ._sight import Document, Identity, Sight, text
+from ._sight import Document, Sight, text
 from ._steps import Steps
 
 TEXT_CHARS_MAX: Final = 500
 """Maximum length of a text in a list."""
 
+NUMBER_MAX: Final = 1 << 53
+"""Maximum number in a list: a browser cannot hold larger ones exactly."""
+
+BELOW_SETTINGS: Final = (b"history", b"instances", b"trials")
+"""The children that settings have for their own use."""
+
 HISTORY_MAX: Final = 20
 """Versions of settings that are shown."""
-
-LISTS_MAX: Final = 100
-"""Lists that are kept for viewers with other rights."""
-
-
-WRITTEN_MAX: Final = 20
-"""Lists that are kept as JSON."""
-
-
-class Written:
-    """Lists as JSON, written once for all viewers until they are read again: one of thousands of jobs takes some milliseconds."""
-
-    def __init__(self) -> None:
-        self._kept: dict[int, tuple[list[Document], bytes]] = {}
-
-    def get(self, name: str, found: list[Document], write: Callable[[Document], bytes]) -> bytes:
-        """Return the document with a list.
-
-        Args:
-            name: of the list in the document.
-            found: the list.
-            write: makes the JSON.
-        """
-        known, body = self._kept.get(id(found), (None, b""))
-        if known is not found:
-            body = write({name: found})
-            if len(self._kept) >= WRITTEN_MAX:
-                self._kept.clear()
-            self._kept[id(found)] = found, body
-        return body
-
-
-class Lists:
-    """Answers with a list, which viewers with the same rights share for a while."""
-
-    def __init__(self) -> None:
-        self._kept: dict[tuple[str, tuple[Identity, ...]], tuple[float, list[Document]]] = {}
-
-    def forget(self) -> None:
-        """Read all again: an operator has changed something, and looks for it."""
-        self._kept.clear()
-
-    async def get(self, name: str, sight: Sight) -> list[Document]:
-        """Return one of the lists in `MAKERS`, as the viewer may see it."""
-        key = name, tuple(sight.identities)
-        until, found = self._kept.get(key, (0.0, []))
-        if time.monotonic() >= until:
-            steps = Steps()
-            found = await MAKERS[name](sight, steps)
-            if len(self._kept) >= LISTS_MAX:
-                self._kept.clear()
-            self._kept[key] = time.monotonic() + steps.kept_s(at_least=0), found
-        return found
 
 
 async def services(sight: Sight, steps: Steps) -> list[Document]:
@@ -173,17 +123,25 @@ async def settings(sight: Sight, steps: Steps) -> list[Document]:
     while left:
         await steps.done()
         path = left.pop()
-        now = _version(sight, path)
+        now, value = _version(sight, path), sight.value(path)
+        is_settings = now is not None or path + b"/trials" in sight.tree.nodes
+        names = [name for name in sight.names(path) if not (is_settings and name in BELOW_SETTINGS)]
+        left += [path + b"/" + name for name in reversed(names)]
+        kept = None  # what the instances go on with, if another program has written something else there
+        if is_settings and value is not None and not (value and now):
+            numbers = reversed(sight.names(path + b"/history"))
+            kept = next(filter(None, (_version(sight, path + b"/history/" + one) for one in numbers)), None)
+        now = kept or now
         if now is None:
-            if path + b"/trials" not in sight.tree.nodes:  # else these are settings, overwritten by another program
-                left += [path + b"/" + name for name in reversed(sight.names(path))]
             continue
         instances = [
             {"name": _text(one, "name"), "version": _number(one.get("version"), 0), "refused": _text(one, "refused")}
             for _, one in sight.documents(path + b"/instances")
         ]
         history = await _history(sight, path + b"/history", steps)
-        found.append({"path": text(path), "now": now, "history": history, "instances": instances})
+        found.append(
+            {"path": text(path), "now": now, "history": history, "instances": instances, "is_overwritten": bool(kept)}
+        )
     return found
 
 
@@ -249,7 +207,7 @@ def _text(one: Document, key: str) -> str:
 
 
 def _number(value: Any, default: float) -> float:  # noqa: ANN401 -- others have written it
-    is_number = isinstance(value, int | float) and not isinstance(value, bool) and math.isfinite(value)
+    is_number = isinstance(value, int | float) and not isinstance(value, bool) and abs(value) < NUMBER_MAX
     return value if is_number else default
 
 

@@ -7,12 +7,14 @@ are those of synod and kazoo (`__lock__`) and of Curator (`-lock-`). Names of sy
 
 from __future__ import annotations
 
-import asyncio
 import re
-import time
+from collections import Counter, defaultdict
 from collections.abc import Iterable
 from dataclasses import dataclass, field
+from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+
+from synod.tree import permits_read
 
 from ._sight import Document, Identity, Sight, text
 from ._steps import Steps
@@ -28,6 +30,9 @@ _CONTENDER: Final = re.compile(
 _TELLING: Final = re.compile(
     r"(?P<what>.+)\.(?P<host>[^.]+)\.(?P<pid>\d{1,10})\.(?P<task>\d{1,20})-[0-9a-f]{16}$", re.DOTALL
 )
+
+_OWN_ELECTION: Final = re.compile(rb"/shards/[^/]+/planner|/jobs/[^/]+/(?:[^/]+/leader|\.beat)")
+"""Paths of synod's own elections. Their candidates stand by for as long as the leader lives, which is no wait."""
 
 SHARED: Final = (b"__rlock__", b"__lease__")
 """Marks of contenders that do not exclude each other."""
@@ -47,8 +52,14 @@ HOLDERS_MAX: Final = 20
 CIRCLES_MAX: Final = 20
 """Maximum number of circles of clients that wait for each other."""
 
+IDENTIFIER_BYTES_MAX: Final = 200
+"""Maximum part of a contender's identifier that is shown."""
+
+AT_ONCE: Final = 1_000
+"""Paths that are sorted into their directories between two looks at the clock."""
+
 VIEWS_MAX: Final = 100
-"""Answers that are kept for viewers with other rights, or another search."""
+"""Views of one look that are kept for viewers with other rights."""
 
 
 class Teller(NamedTuple):
@@ -72,6 +83,9 @@ class Contender:
         is_shared: whether others of its kind may hold the lock at the same time.
         identifier: the text that it gave, shown only to users that may read its znode.
         teller: what its name tells; None if it tells nothing.
+
+    Attributes:
+        task: identifies what waits as one: the task if the name tells it, else the session.
     """
 
     path: bytes
@@ -82,6 +96,10 @@ class Contender:
     is_shared: bool
     identifier: str
     teller: Teller | None = None
+    task: object = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.task = (self.session, *self.teller[1:]) if self.teller else self.session
 
     def described(self, sight: Sight) -> Document:
         """Return what a page shows of it."""
@@ -100,18 +118,13 @@ class Contender:
 
     def named(self, sight: Sight) -> str:
         """Return its name, as far as the viewer may know it."""
-        identifier = "" if sight.value(self.path) is None else self.identifier
+        identifier = text((sight.value(self.path) or b"")[:IDENTIFIER_BYTES_MAX])
         return identifier or (self.teller.what if self.teller else "")
 
     def has(self, wanted: str, sight: Sight) -> bool:
         """Whether its name, host, process or session contains a text in lower case."""
         place = f"{self.teller.host}:{self.teller.pid}" if self.teller else ""
         return wanted in f"{self.named(sight)}\n{place}\n0x{self.session:x}".lower()
-
-    @property
-    def task(self) -> object:
-        """Identifies what waits as one: the task if the name tells it, else the session."""
-        return (self.session, *self.teller[1:]) if self.teller else self.session
 
 
 @dataclass(slots=True)
@@ -133,11 +146,14 @@ class Queue:
         return self.contenders[len(self.holders()) :]
 
     def present(self, tree: Tree) -> Queue | None:
-        """Return it without the contenders that have left since the look; None if all have."""
+        """Return it without the contenders that have left since the look; None if no client is in it any more.
+
+        A busy lock has only new contenders a moment after the look. So it is read again if few of the old ones are left.
+        """
         left = [one for one in self.contenders if one.path in tree.nodes]
         if len(left) == len(self.contenders):
             return self
-        return Queue(self.path, left) if left else None
+        return Queue(self.path, left) if len(left) > QUEUE_MAX else _read(tree, self.path)
 
 
 class View(NamedTuple):
@@ -148,12 +164,25 @@ class View(NamedTuple):
         held: how many there are in all.
         waiting: how many clients wait.
         circles: of clients that wait for each other: in each, the holders of the locks that it consists of.
+        queues: the locks in these circles, by their paths.
     """
 
     waited: list[Queue]
     held: int
     waiting: int
     circles: list[list[Contender]]
+    queues: dict[bytes, Queue]
+
+    def lasts(self, circle: list[Contender], tree: Tree) -> bool:
+        """Whether each holder in a circle is still there, and the one before it still waits for its lock."""
+        for before, holder in zip([circle[-1], *circle], circle, strict=False):
+            task, queue = before.task, self.queues[directory_of(holder)]
+            waits = any(
+                one.path in tree.nodes for one in queue.waiting() if one.session == before.session and one.task == task
+            )
+            if not waits or holder.path not in tree.nodes:
+                return False
+        return True
 
 
 class Look:
@@ -165,14 +194,17 @@ class Look:
         self._waited: list[Queue] = []
         self._circles: list[list[Contender]] = []
         self._views: dict[tuple[Identity, ...], View] = {}
-        self._found: dict[tuple[str, tuple[Identity, ...]], list[Queue]] = {}
+        self._alike: Counter[tuple[bytes, Any]] | None = None  # locks by their parent and access list
+        self._cost = Steps()
 
     async def sort(self, steps: Steps) -> None:
-        """Sort the queues, and find the contenders that wait."""
+        """Sort the queues, and find the contenders that wait. The time of later views is added to these steps."""
+        self._cost = steps
         for queue in self._queues.values():
-            queue.contenders.sort(key=lambda one: one.number)
-            if len(queue.contenders) > len(queue.holders()):
-                self._waited.append(queue)
+            if len(queue.contenders) > 1:
+                queue.contenders.sort(key=lambda one: one.number)
+                if len(queue.contenders) > len(queue.holders()) and not _OWN_ELECTION.fullmatch(queue.path):
+                    self._waited.append(queue)
             await steps.done()
         self._waited.sort(key=lambda queue: queue.waiting()[0].since_ms)
         self._circles = circles(await self._waits(steps))
@@ -184,88 +216,113 @@ class Look:
         tasks each. So without names that tell the task, only long waits count.
         """
         waits: dict[object, dict[object, Contender]] = {}
+        holding: set[object] = set()  # only these tasks can be in a circle
+        for queue in self._waited:
+            holding.update([one.task for one in queue.holders()])
+            await steps.done()
         for queue in self._waited:
             holders = queue.holders()[:HOLDERS_MAX]
-            for one in queue.waiting():
+            for one in [one for one in queue.waiting() if one.task in holding]:
                 waited_ms = self.looked_ms - one.since_ms
                 for ahead in holders:
                     is_known = one.teller is not None and ahead.teller is not None
                     if waited_ms >= (BRIEF_MS if is_known else LONG_MS) and one.task != ahead.task:
                         waits.setdefault(one.task, {}).setdefault(ahead.task, ahead)
                 await steps.done()
+            await steps.done()
         return {task: list(ahead.values()) for task, ahead in waits.items()}
 
     async def view(self, sight: Sight) -> View:
         """Return what a viewer may see of it."""
         key = tuple(sight.identities)
         if key not in self._views:
-            steps, held, waited = Steps(), 0, []
-            for queue in self._queues.values():
-                held += sight.may_find(queue.path)
-                await steps.done()
+            steps, waited = Steps(), []
+            held = await self._held(sight, steps)
             for queue in self._waited:
                 if sight.may_find(queue.path):
                     waited.append(queue)
                 await steps.done()
             shown = [one for one in self._circles if all(sight.may_find(directory_of(holder)) for holder in one)]
+            queues = {path: self._queues[path] for one in shown for path in map(directory_of, one)}
             if len(self._views) >= VIEWS_MAX:
                 self._views.clear()
-            self._views[key] = View(waited, held, sum(len(queue.waiting()) for queue in waited), shown)
+            self._views[key] = View(waited, held, sum(len(queue.waiting()) for queue in waited), shown, queues)
+            steps.pause()
+            self._cost.took += steps.took
         return self._views[key]
 
-    async def find(self, sight: Sight, wanted: str) -> list[Queue]:
+    async def _held(self, sight: Sight, steps: Steps) -> int:
+        """Count the locks that a viewer can find. Locks with the same parent and access list are judged together."""
+        if self._alike is None:
+            alike: Counter[tuple[bytes, Any]] = Counter()
+            for path in self._queues:
+                if (node := sight.tree.nodes.get(path or b"/")) is not None:
+                    alike[path.rpartition(b"/")[0], node.acl] += 1
+                await steps.done()
+            self._alike = alike
+        held = 0
+        for (parent, acl), count in self._alike.items():
+            held += count * (sight.may_find(parent) and permits_read(acl, sight.identities))
+            await steps.done()
+        return held
+
+    async def find(self, sight: Sight, wanted: str, steps: Steps) -> list[Queue]:
         """Return the locks with a text in their path or their clients, as far as a viewer may see them.
 
         Args:
             sight: of a viewer that knows `wanted`, which may be a path.
             wanted: the text.
+            steps: of this search.
         """
-        key = wanted, tuple(sight.identities)
-        wanted = wanted.lower()
-        if key not in self._found:
-            steps, found = Steps(), []
-            for queue in self._queues.values():
-                if sight.may_find(queue.path) and (
-                    wanted in text(queue.path).lower() or any(one.has(wanted, sight) for one in queue.contenders)
-                ):
-                    found.append(queue)
-                await steps.done()
-            if len(self._found) >= VIEWS_MAX:
-                self._found.clear()
-            self._found[key] = found
-        return self._found[key]
+        wanted, found = wanted.lower(), []
+        for queue in self._queues.values():
+            if sight.may_find(queue.path) and (
+                wanted in text(queue.path).lower() or any(one.has(wanted, sight) for one in queue.contenders)
+            ):
+                found.append(queue)
+            await steps.done()
+        return found
 
 
 class Locks:
-    """The last look at all locks of a cell. All viewers share it."""
+    """Looks at all locks of a cell. It keeps the queues of the last look: to read the names in them is most of the work."""
 
     def __init__(self) -> None:
-        self._look = Look({}, 0)
-        self._next_at = 0.0
-        self._looking: asyncio.Task[None] | None = None
+        self._known: dict[bytes, tuple[int, list[bytes], Queue]] = {}  # with the directory's pzxid and ephemerals
 
-    async def fresh(self, sight: Sight) -> Look:
-        """Look again, unless that was done a moment ago."""
-        if self._looking is None and time.monotonic() >= self._next_at:
-            self._looking = asyncio.get_running_loop().create_task(self._look_again(sight.tree, sight.wall_ms))
-            self._looking.add_done_callback(self._looked)
-        if self._looking is not None:
-            await asyncio.shield(self._looking)
-        return self._look
-
-    def _looked(self, _: object) -> None:
-        self._looking = None
-
-    async def _look_again(self, tree: Tree, wall_ms: int) -> None:
-        queues: dict[bytes, Queue] = {}
-        steps = Steps()
-        for session in list(tree.sessions.values()):
-            for path in list(session.ephemerals):
-                add(queues, tree, path)
-                await steps.done()
+    async def look(self, tree: Tree, wall_ms: int, steps: Steps) -> Look:
+        """Return what a new look finds."""
+        known, queues = {}, {}
+        for directory, paths in (await _ephemerals(tree, steps)).items():
+            node, kept = tree.nodes.get(directory or b"/"), self._known.get(directory)
+            if node is None:
+                continue
+            if kept is None or kept[0] != node.pzxid or kept[1] != paths:
+                kept = node.pzxid, paths, Queue(directory)
+                for path in paths:
+                    _add(kept[2], tree, path)
+                    await steps.done()
+            known[directory] = kept
+            if kept[2].contenders:
+                queues[directory] = kept[2]
+            await steps.done()
+        if not self._known:  # the first look reads all names, so its time says nothing about the next one
+            steps.took = 0
+        self._known = known
         look = Look(queues, wall_ms)
         await look.sort(steps)
-        self._look, self._next_at = look, time.monotonic() + steps.kept_s()
+        return look
+
+
+async def _ephemerals(tree: Tree, steps: Steps) -> dict[bytes, list[bytes]]:
+    """Return the paths of all ephemeral znodes, by their directories."""
+    found: defaultdict[bytes, list[bytes]] = defaultdict(list)
+    paths = list(chain.from_iterable(session.ephemerals for session in tree.sessions.values()))
+    for first in range(0, len(paths), AT_ONCE):
+        for path in paths[first : first + AT_ONCE]:
+            found[path.rpartition(b"/")[0]].append(path)
+        await steps.done()
+    return found
 
 
 def directory_of(one: Contender) -> bytes:
@@ -273,13 +330,12 @@ def directory_of(one: Contender) -> bytes:
     return one.path.rpartition(b"/")[0]
 
 
-def add(queues: dict[bytes, Queue], tree: Tree, path: bytes) -> None:
-    """Add an ephemeral znode to its lock, if it is a contender."""
+def _add(queue: Queue, tree: Tree, path: bytes) -> None:
+    """Add a znode to a queue, if it is a contender."""
     node = tree.nodes.get(path)
     one = None if node is None else contender_of(path, node)
     if one is not None:
-        directory = directory_of(one)
-        queues.setdefault(directory, Queue(directory)).contenders.append(one)
+        queue.contenders.append(one)
 
 
 class Ephemeral(Protocol):
@@ -304,7 +360,7 @@ def contender_of(path: bytes, node: Ephemeral) -> Contender | None:
         since_ms=node.ctime,
         token=node.czxid,
         is_shared=match["mark"] in SHARED,
-        identifier=text((node.data or b"")[:200]),
+        identifier=text((node.data or b"")[:IDENTIFIER_BYTES_MAX]),
         teller=Teller(told["what"], told["host"], int(told["pid"]), told["task"]) if told else None,
     )
 
@@ -341,14 +397,15 @@ def circles(waits: dict[object, list[Contender]]) -> list[list[Contender]]:
 
 def queue_at(tree: Tree, path: str) -> Queue | None:
     """Return the lock at a path as it is at this moment; None if no client is in its queue."""
-    directory = tree.nodes.get(path.encode(errors="surrogatepass"))
-    queues: dict[bytes, Queue] = {}
+    return _read(tree, path.encode(errors="surrogatepass"))
+
+
+def _read(tree: Tree, path: bytes) -> Queue | None:
+    directory, queue = tree.nodes.get(path or b"/"), Queue(path.rstrip(b"/"))
     for child in (directory.children or ()) if directory is not None else ():
-        add(queues, tree, child)
-    for queue in queues.values():
-        queue.contenders.sort(key=lambda one: one.number)
-        return queue
-    return None
+        _add(queue, tree, child)
+    queue.contenders.sort(key=lambda one: one.number)
+    return queue if queue.contenders else None
 
 
 def holder_named(tree: Tree, path: str, name: str) -> str:

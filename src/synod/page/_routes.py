@@ -5,20 +5,23 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Callable
+from functools import partial
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from starlette.requests import Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
 from starlette.routing import Route
 
+from ._answers import KEPT_S, Answers
 from ._browse import Browser
 from ._callers import Ask, Callers
 from ._events import Events
-from ._lists import MAKERS, Lists, Written
+from ._lists import MAKERS
 from ._losses import Losses
-from ._queues import Locks, Look, described, queue_at
+from ._queues import Locks, Look, Queue, View, described, queue_at
 from ._sight import Document, Sight
+from ._steps import Steps
 from ._verdict import deadlocks, troubles
 
 FILES: Final = {
@@ -48,6 +51,9 @@ LOCKS_MAX: Final = 50
 CONTENDERS_MAX: Final = 1_000
 """Contenders in the answer about one lock."""
 
+OLD_MS: Final = 5_000
+"""Minimum age of a look at the locks that the page mentions."""
+
 See = Callable[[Request], "Sight | str"]
 """Returns what the caller of a request may see, or why the request is refused."""
 
@@ -66,8 +72,15 @@ class Shared:
         self.callers = Callers(ask)
         self.locks = Locks()
         self.browser = Browser()
-        self.lists = Lists()
-        self.written = Written()
+        self.answers = Answers()
+
+
+class Written(NamedTuple):
+    """A document as it is sent, with its ETag."""
+
+    document: Document
+    body: bytes
+    tag: str
 
 
 def page_routes(see: See, shared: Shared) -> list[Route]:
@@ -80,7 +93,7 @@ def page_routes(see: See, shared: Shared) -> list[Route]:
 
     def served(name: str, kind: str) -> Callable[[Request], Response]:
         data = (Path(__file__).parent / "files" / name).read_bytes()
-        tag = f'"{hashlib.blake2b(data, digest_size=8).hexdigest()}"'
+        tag = _tag(data)
 
         def serve(request: Request) -> Response:
             if request.headers.get("if-none-match") == tag:
@@ -93,67 +106,97 @@ def page_routes(see: See, shared: Shared) -> list[Route]:
         sight = see(request)
         if isinstance(sight, str):
             return PlainTextResponse(f"{sight}\n", 403)
-        document = await _document(request.path_params["name"], request, sight, shared)
-        if document is None:
+        written = await _answer(request.path_params["name"], request, sight, shared)
+        if written is None:
             return JSONResponse({"error": "there is no such znode, or your login may not read it"}, 404, HEADERS)
-        name = request.path_params["name"]
-        body = shared.written.get(name, document[name], _write) if name in MAKERS else _write(document)
-        tag = f'"{hashlib.blake2b(body, digest_size=8).hexdigest()}"'
-        headers = {**HEADERS, "ETag": tag, "X-Time": str(sight.wall_ms)}
-        if request.headers.get("if-none-match") == tag:
+        headers = {**HEADERS, "ETag": written.tag, "X-Time": str(sight.wall_ms)}
+        headers["X-Readable"] = json.dumps(sight.status["readable"])
+        if request.headers.get("if-none-match") == written.tag:
             return Response(status_code=304, headers=headers)
-        return Response(body, media_type="application/json", headers=headers)
+        return Response(written.body, media_type="application/json", headers=headers)
 
     files = [Route(path, served(name, kind)) for path, (name, kind) in FILES.items()]
     return [*files, Route("/page/{name}", data)]
 
 
-def _write(document: Document) -> bytes:
-    return json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode("utf-8", "replace")
+def _tag(body: bytes) -> str:
+    return f'"{hashlib.blake2b(body, digest_size=8).hexdigest()}"'
 
 
-async def _document(name: str, request: Request, sight: Sight, shared: Shared) -> Document | None:
-    query = request.query_params
+def _write(document: Document) -> Written:
+    body = json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode("utf-8", "replace")
+    return Written(document, body, _tag(body))
+
+
+async def _answer(name: str, request: Request, sight: Sight, shared: Shared) -> Written | None:
+    find, path, after = (request.query_params.get(key, "") for key in ("find", "path", "after"))
     if name == "tree":
-        if query.get("find"):
-            return await shared.browser.search(sight, query["find"])
-        return shared.browser.browse(sight, query.get("path", "/"), query.get("after", ""))
+        return await _tree(sight, shared, find, path, after)
     if name in MAKERS:
-        found = await shared.lists.get(name, sight)
+        written = await _list(name, sight, shared)
         if name == "services":
-            shared.callers.looked(found)
-        return {name: found}
+            shared.callers.looked(written.document[name])
+        return written
     if name not in DATA:
         return None
-    look = await shared.locks.fresh(sight)
+    look = await shared.answers.get("look", partial(shared.locks.look, sight.tree, sight.wall_ms), KEPT_S)
     if name == "now":
-        return await _now(sight, look, shared) | {"events": shared.events.latest(12) if sight.may_act else []}
-    return await _locks(sight, look, shared.losses, query.get("find", ""), query.get("path", ""))
+        return _write(await _now(sight, look, shared) | {"events": shared.events.latest(12) if sight.may_act else []})
+    return await (_one_lock(sight, look, shared, path) if path else _locks(sight, look, shared, find))
 
 
-async def _locks(sight: Sight, look: Look, losses: Losses, find: str, path: str) -> Document:
-    """The locks for which clients wait; or those whose path or contenders contain a text; or one."""
-    view = await look.view(sight)
-    circles, before = list(deadlocks(sight, view)), list[Document]()
-    sight = sight.knowing(path or find)
-    if path:
-        one = queue_at(sight.tree, path)
-        shown, count = (
-            described([one] if one else [], sight, losses, 1, contenders=CONTENDERS_MAX),
-            int(one is not None),
-        )
-        before = losses.of(sight, path.encode(errors="surrogatepass"))
-    else:
-        wanted = await look.find(sight, find) if find else view.waited
-        shown, count = described(wanted, sight, losses, LOCKS_MAX), len(wanted)
+async def _tree(sight: Sight, shared: Shared, find: str, path: str, after: str) -> Written | None:
+    """Return the paths that contain a text, or one znode."""
+
+    async def make(steps: Steps) -> Written | None:
+        found = await shared.browser.search(sight, find, steps) if find else shared.browser.browse(sight, path, after)
+        return None if found is None else _write(found)
+
+    return await shared.answers.get(("tree", find, path, after, *sight.identities), make, KEPT_S if find else 0)
+
+
+async def _list(name: str, sight: Sight, shared: Shared) -> Written:
+    """Return one of the lists in `MAKERS`."""
+
+    async def make(steps: Steps) -> Written:
+        return _write({name: await MAKERS[name](sight, steps)})
+
+    return await shared.answers.get((name, *sight.identities), make)
+
+
+async def _one_lock(sight: Sight, look: Look, shared: Shared, path: str) -> Written:
+    """Return one lock as it is at this moment: `synod locks --break` takes the holder from this."""
+    about_all = _about_all(sight, look, await look.view(sight))
+    sight, one = sight.knowing(path), queue_at(sight.tree, path)
+    shown = described([one] if one else [], sight, shared.losses, 1, contenders=CONTENDERS_MAX)
+    raw = path.encode(errors="surrogatepass")
+    before = shared.losses.of(sight, raw)
+    is_hidden = raw in sight.tree.nodes and not sight.may_list(raw)  # a client gets NoAuth for it
+    return _write({"locks": shown, "more": 0, "before": before, "is_hidden": is_hidden, **about_all})
+
+
+async def _locks(sight: Sight, look: Look, shared: Shared, find: str) -> Written:
+    """Return the locks for which clients wait, or those whose path or contenders contain a text."""
+    view, knowing = await look.view(sight), sight.knowing(find)
+    wanted: list[Queue] = view.waited
+    if find:
+        wanted = await shared.answers.get(("find", find, *sight.identities), partial(look.find, knowing, find))
+
+    async def make(_: Steps) -> Written:
+        shown, more = described(wanted, knowing, shared.losses, LOCKS_MAX), max(0, len(wanted) - LOCKS_MAX)
+        return _write({"locks": shown, "more": more, "before": [], **_about_all(sight, look, view)})
+
+    return await shared.answers.get(("locks", find, *sight.identities), make)
+
+
+def _about_all(sight: Sight, look: Look, view: View) -> Document:
+    """Return what each answer about locks says of all of them."""
+    circles = list(deadlocks(sight, view))
     return {
-        "locks": shown,
-        "more": max(0, count - LOCKS_MAX),
         "held": view.held,
         "idle": view.held - len(view.waited),
         "deadlocks": [one["locks"] for one in circles if one["kind"] == "act"],
         "suspected": [one["locks"] for one in circles if one["kind"] != "act"],
-        "before": before,
         "looked_ms": look.looked_ms,
     }
 
@@ -173,15 +216,14 @@ async def _now(sight: Sight, look: Look, shared: Shared) -> Document:
         for one in status["peers"]
     ]
     tls = status["tls"]
+    jobs, services = [(await _list(name, sight, shared)).document[name] for name in ("jobs", "services")]
     return {
         "cell_id": status["cell_id"],
         "id": status["id"],
         "leader": status["leader"],
         "readable": status["readable"],
         "may_act": sight.may_act,
-        "troubles": troubles(
-            sight, view, await shared.lists.get("jobs", sight), await shared.lists.get("services", sight)
-        ),
+        "troubles": troubles(sight, view, jobs, services),
         "replicas": sorted(replicas, key=lambda one: one["id"]),
         "clients": status["connections"],
         "znodes": status["znodes"],
@@ -189,5 +231,6 @@ async def _now(sight: Sight, look: Look, shared: Shared) -> Document:
         "last_election": status["last_election"],
         "held": view.held,
         "waiting": view.waiting,
+        "looked_ms": look.looked_ms if sight.wall_ms - look.looked_ms > OLD_MS else None,
         "locks": described(view.waited, sight, shared.losses, 5),
     }

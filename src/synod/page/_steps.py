@@ -9,32 +9,29 @@ from typing import Final
 STEP_S: Final = 0.002
 """How long one piece takes at most, but for what one round of a loop does."""
 
-REST: Final = 200
-"""What a look has found is used for this many times what the look took, so that looking uses half a per cent of a core."""
-
-KEPT_S: Final = 1.0
-"""Minimum time for which the results of looks at the whole tree are used."""
-
 
 class Steps:
     """Call `done` after each round of a long loop.
 
     Attributes:
-        took: seconds of work, without the pauses.
+        took: seconds of CPU time, without the pauses: a busy machine shall not make the page slower still.
     """
 
     def __init__(self) -> None:
         self.took = 0.0
-        self._began = time.perf_counter()
+        self.resume()
 
     async def done(self) -> None:
         """Let the replica do its other work, if it is time."""
         if time.perf_counter() - self._began > STEP_S:
-            self.took += time.perf_counter() - self._began
+            self.pause()
             await asyncio.sleep(0)
-            self._began = time.perf_counter()
+            self.resume()
 
-    def kept_s(self, at_least: float = KEPT_S) -> float:
-        """End the work; return for how long its result is used."""
-        self.took += time.perf_counter() - self._began
-        return max(at_least, REST * self.took)
+    def pause(self) -> None:
+        """Count the work up to now."""
+        self.took += time.thread_time() - self._used
+
+    def resume(self) -> None:
+        """Go on after a wait, which is no work."""
+        self._began, self._used = time.perf_counter(), time.thread_time()

@@ -13,8 +13,8 @@ from typing import Any, Final
 from ._queues import LONG_MS, Contender, View, directory_of
 from ._sight import Document, Sight, text
 
-ELECTIONS: Final = (b"/shards/", b"/jobs/")
-"""Where synod's own elections are: those who stand for one wait for as long as another one leads."""
+SHARDS: Final = b"/shards/"
+"""Where the locks of shards are. A new owner waits there until the runs of the old one have ended, which is no trouble."""
 
 WAITS_MAX: Final = 5
 """Long waits that are named; the others are in the list of locks."""
@@ -64,7 +64,7 @@ def deadlocks(sight: Sight, view: View) -> Iterator[Document]:
     seen = set()
     for circle in view.circles:
         held = [directory_of(one) for one in circle]
-        if frozenset(held) in seen or any(one.path not in sight.tree.nodes for one in circle):
+        if frozenset(held) in seen or not view.lasts(circle, sight.tree):
             continue
         seen.add(frozenset(held))
         paths = sorted(map(text, held))
@@ -76,14 +76,14 @@ def deadlocks(sight: Sight, view: View) -> Iterator[Document]:
                 "The holders of {0} and {1} wait for each other"
                 if is_certain
                 else "The holders of {0} and {1} may wait for each other",
-                paths[0],
+                ", ".join(paths[:-1]),
                 paths[-1],
             ],
             [
                 ["{0} holds {1} and waits for another one.", _named(one, sight), text(path)]
                 for one, path in zip(circle, held, strict=True)
             ]
-            + [["Neither can go on by itself."]] * is_certain,
+            + [["None of them can go on by itself."]] * is_certain,
             at_ms=max(one.since_ms for one in circle),
             locks=paths,
         )
@@ -92,7 +92,7 @@ def deadlocks(sight: Sight, view: View) -> Iterator[Document]:
 def _waits(sight: Sight, view: View) -> Iterator[Document]:
     """Yield the longest waits, but for those that a circle explains."""
     explained = {directory_of(one) for circle in view.circles for one in circle}
-    left = (queue for queue in view.waited if queue.path not in explained and not queue.path.startswith(ELECTIONS))
+    left = (queue for queue in view.waited if queue.path not in explained and not queue.path.startswith(SHARDS))
     for old in islice(left, WAITS_MAX):
         queue = old.present(sight.tree)
         if queue is None or not queue.waiting():

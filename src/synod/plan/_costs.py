@@ -16,12 +16,15 @@ from synod.paxos import PaxosOptions, slots_for
 
 from ._needs import Lock, Needs
 
-HARDWARE: Final = "one core of an AMD EPYC, compiled core"
-
 SLOT_US: Final = 230.0
 WRITE_US: Final = 13.0
 READ_US: Final = 12.0
 """CPU time of the leader for a slot, for a write, and for a read by one of its own clients."""
+
+BYTE_US: Final = 0.005
+MEASURED_VALUE_BYTES: Final = 100
+"""CPU time of the leader for each byte of a written value beyond the size with which `WRITE_US` was measured. In the
+benchmark a write of 10 KB takes three replicas 122 microseconds more than a small one, and the leader has two fifths."""
 
 CORE_SHARE_MAX: Final = 0.6
 """The share of a core above which a replica has too little room for bursts."""
@@ -64,10 +67,11 @@ def observers_for_reads(needs: Needs, *, quorum_ms: float, replicas: int) -> int
 
 
 def write_share(needs: Needs, writes_per_s: float, *, quorum_ms: float) -> float:
-    """Return the share of a core that a leader needs for so many writes."""
+    """Return the share of a core that a leader needs for `writes_per_s` writes a second."""
     in_flight, slot_s = _slots(needs, quorum_ms)
     slots_per_s_max = in_flight / slot_s if slot_s else math.inf
-    return (min(writes_per_s, slots_per_s_max) * SLOT_US + writes_per_s * WRITE_US) / 1e6
+    write_us = WRITE_US + max(0, needs.value_bytes - MEASURED_VALUE_BYTES) * BYTE_US
+    return (min(writes_per_s, slots_per_s_max) * SLOT_US + writes_per_s * write_us) / 1e6
 
 
 def _slots(needs: Needs, quorum_ms: float) -> tuple[int, float]:

@@ -16,6 +16,9 @@ SITES_MAX: Final = 9
 SURVIVE_MAX: Final = 3
 """Maximum number of failures to survive. More voters than seven make every write slower, and hardly fail less."""
 
+SESSIONS_MAX: Final = 131_072
+"""Maximum number of sessions in a cell, as in `tree/_limits`."""
+
 
 @dataclass(frozen=True, slots=True)
 class Lock:
@@ -28,6 +31,11 @@ class Lock:
 
     hold_s: float
     per_s: float
+
+    def __post_init__(self) -> None:
+        for value in (self.hold_s, self.per_s):
+            if not (value >= 0 and math.isfinite(value)):
+                raise UserError(f"a lock is held and wanted by numbers from 0 on, not {value}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -87,6 +95,8 @@ class Needs:
             raise UserError(
                 f"a value has at most {VALUE_BYTES_MAX:,} bytes: keep larger data in a store, and its address here"
             )
+        if self.sessions > SESSIONS_MAX:
+            raise UserError(f"a cell has at most {SESSIONS_MAX:,} sessions: divide the clients over several cells")
         self._check_distances(names)
 
     def _check_distances(self, names: tuple[str, ...]) -> None:

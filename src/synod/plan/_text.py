@@ -107,7 +107,10 @@ def _sizes(plan: Plan) -> list[str]:
         f"Timeouts: timing.election_timeout_ms = {plan.election_timeout_ms}, and sessions of {session_s:g} s or more.",
     ]
     if plan.lock_wait_s is not None and math.isfinite(plan.lock_wait_s):
-        lines.append(f"A client waits {1_000 * plan.lock_wait_s:,.0f} ms for the lock on average.")
+        wait = f"{1_000 * plan.lock_wait_s:,.0f} ms"
+        lines.append(
+            f"To take the lock, a client waits {wait} for other clients on average, besides a write and a read."
+        )
     return lines
 
 

@@ -8,6 +8,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
@@ -64,7 +65,7 @@ def try_everywhere(
     needed = {name: own[name] for name in model.required if name in own}
     for name in ("", *version.environments):
         values, known = version.published(name), before.published(name)
-        if values == known:
+        if json.dumps(values, sort_keys=True) == json.dumps(known, sort_keys=True):  # for Python, true equals 1
             continue
         for secret in model.secret & values.keys():
             raise Invalid(

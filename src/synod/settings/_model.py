@@ -6,11 +6,14 @@ pydantic checks and converts the values of its models. The fields of a dataclass
 
 from __future__ import annotations
 
+import contextlib
 import dataclasses
 import json
+import re
 import types
 import typing
 from collections.abc import Mapping
+from importlib import import_module
 from typing import Any, Final, Generic, TypeVar
 
 from synod.base import UserError, read_json
@@ -78,7 +81,7 @@ class Model(Generic[T]):
         given = {self._keys[name]: value for name, value in values.items() if name in self._keys}
         try:
             if self._is_pydantic:
-                return self._model.model_validate(given)  # type: ignore[attr-defined, no-any-return]  # a pydantic model
+                return self._validated(given)
             for name, value in given.items():
                 if not _fits(value, self._types[name]):
                     raise Invalid(
@@ -90,16 +93,43 @@ class Model(Generic[T]):
         except Exception as refusal:  # the validators are the user's code, and may raise anything
             raise Invalid(f"{self.name} refuses this: {_reason(refusal)}") from refusal
 
+    def _validated(self, given: Mapping[str, Any]) -> T:
+        """Have pydantic make the object. A strict model takes the text of a date or an enum only from JSON."""
+        model: Any = self._model
+        try:
+            made: T = model.model_validate(given)
+        except ValueError:
+            made = model.model_validate_json(json.dumps(given))
+        return made
+
     def plain(self, name: str, value: Any) -> Any:  # noqa: ANN401 -- the value of any field
-        """Return a value as JSON has it: `now` has objects such as dates, enums and other models, which can be given back."""
+        """Return a value as JSON has it: `now` has objects such as dates, enums and other models, which can be given back.
+
+        Raises:
+            Invalid: it is a model that does not read what it writes.
+        """
         if not self._is_pydantic or _is_json(value):
             return value
         try:
             alone = self._model.model_construct(**{name: value})  # type: ignore[attr-defined]  # a pydantic model
-            written = alone.model_dump(mode="json", include={name}, by_alias=True, warnings=False)
-        except Exception:  # noqa: BLE001 -- the class is the user's code; what is no JSON is refused later
+            dumps = [alone.model_dump(mode="json", include={name}, by_alias=by, warnings=False) for by in (True, False)]
+        except Exception:  # noqa: BLE001 -- the class is the user's code; a value that is not JSON is refused later
             return value
-        return next(iter(written.values()), value)
+        forms = [next(iter(written.values()), value) for written in dumps]
+        same = [self._reads_back(name, form, value) for form in forms]
+        if same == [False, False] and hasattr(value, "model_dump") and name not in self.secret:
+            raise Invalid(
+                f"{type(value).__name__} does not read back what it writes; nothing was published: give {name} as a dictionary"
+            )
+        return forms[same.index(True) if True in same else 0]
+
+    def _reads_back(self, name: str, written: object, value: object) -> bool | None:
+        """Whether a field reads JSON as the value that it was made from; None if that cannot be told."""
+        with contextlib.suppress(Exception):  # the class is the user's code
+            adapter = import_module("pydantic").TypeAdapter(self._types[name])
+            read = adapter.validate_json(json.dumps(written))
+            return bool(adapter.dump_python(read, warnings=False) == adapter.dump_python(value, warnings=False))
+        return None
 
     def takes(self, values: Mapping[str, Any]) -> bool:
         """Whether `make` accepts these values."""
@@ -114,9 +144,11 @@ class Model(Generic[T]):
         if _is_text(self._types[name]):
             return text
         try:
-            return read_json(text.encode(errors="surrogateescape"))
+            value = read_json(text.encode(errors="surrogateescape"))
         except ValueError:
             return text  # pydantic converts more, such as durations; a dataclass refuses it
+        is_misread = _is_only_text(self._types[name]) and not isinstance(value, str | None)  # such as a code of digits
+        return text if is_misread else value
 
 
 def _is_json(value: object) -> bool:
@@ -148,23 +180,56 @@ def _said(kind: object) -> str:
     return kind.__name__ if isinstance(kind, type) and not typing.get_args(kind) else str(kind).replace("typing.", "")
 
 
+def _named(kind: object) -> tuple[object, ...]:
+    """Return the type that a `NewType` or a `type` statement gives another name; none for other types."""
+    return tuple(getattr(kind, name) for name in ("__supertype__", "__value__") if hasattr(kind, name))
+
+
 def _options(kind: object) -> tuple[object, ...]:
     """Return the types of a union, or the type itself."""
     is_union = typing.get_origin(kind) in (typing.Union, types.UnionType)
     return typing.get_args(kind) if is_union else (kind,)
 
 
+def _inside(kind: object) -> tuple[object, ...]:
+    """Return the types of the fields of a model, a dataclass or a typed dictionary."""
+    if not isinstance(kind, type):
+        return ()
+    if hasattr(kind, "model_fields"):
+        return tuple(field.annotation for field in kind.model_fields.values())
+    if dataclasses.is_dataclass(kind) or issubclass(kind, dict | tuple):
+        with contextlib.suppress(NameError, TypeError):  # it names a class that is local to a function
+            return tuple(typing.get_type_hints(kind).values())
+    return ()
+
+
+def _is_secret(kind: object) -> bool:
+    """Whether a type is `SecretStr` or one of its relatives, or a subclass of one."""
+    return isinstance(kind, type) and any(re.match(r"Secrets?(?![a-z])", base.__name__) for base in kind.__mro__)
+
+
 def _has_secret(kind: object, above: tuple[object, ...] = ()) -> bool:
     """Whether a type is a secret, or has one inside: in a list, or as a field of another model."""
-    if isinstance(kind, type) and kind.__name__.startswith("Secret"):
+    if _is_secret(typing.get_origin(kind) or kind):
         return True
-    fields = getattr(kind, "model_fields", {}) if isinstance(kind, type) else {}
-    inner = (*typing.get_args(kind), *(field.annotation for field in fields.values()))
+    inner = (*typing.get_args(kind), *_inside(kind), *_named(kind))
     return any(_has_secret(one, (*above, kind)) for one in inner if one not in above and one is not kind)
 
 
 def _is_text(kind: object) -> bool:
-    return any(one is str or ("Secret" in _said(one) and not typing.get_args(one)) for one in _options(kind))
+    return any(one is str or (_is_secret(one) and not _inside(one)) for one in _options(kind))
+
+
+def _is_only_text(kind: object) -> bool:
+    """Whether all values of a type are texts, or None."""
+    origin, inner = typing.get_origin(kind), typing.get_args(kind)
+    if origin is typing.Literal:
+        return all(isinstance(one, str) for one in inner)
+    if origin is typing.Annotated or _is_secret(origin):
+        return _is_only_text(inner[0])
+    if origin in (typing.Union, types.UnionType):
+        return all(_is_only_text(one) for one in inner if one is not type(None))
+    return kind is str or (_is_secret(kind) and not _inside(kind)) or any(map(_is_only_text, _named(kind)))
 
 
 def _is_plain(kind: object) -> bool:

@@ -25,6 +25,12 @@ PAUSE_S: Final = 0.02
 """Maximum pause before the second attempt; that before the third one is twice as long, and so on."""
 
 
+class _NotThere(NotApplied):
+    """The cell has answered, and does not hold what was asked for."""
+
+    code = NoNode.code  # not -1, which means that no replica was reached
+
+
 class SettingsChanged(NotApplied):
     """Another version was published since the one that the caller has seen. Nothing was published."""
 
@@ -106,7 +112,7 @@ class Editor:
         history = await self.history()
         old = next((one for one in history if one.version == version), None)
         if old is None:
-            raise NotApplied(f"{self._path} has no version {version} in its history; nothing was published")
+            raise _NotThere(f"{self._path} has no version {version} in its history; nothing was published")
         await self._reclaim(history[0])
         by = by or claims.process_name()
         last = history[0].version
@@ -126,7 +132,7 @@ class Editor:
         try:
             Version.decode(data)
         except ValueError:
-            with contextlib.suppress(BadVersion):  # somebody else has done it
+            with contextlib.suppress(BadVersion):  # another client has repaired it
                 await self._cell.set(self._path, latest.encode(), version=stat.version)
 
     async def _read(self) -> tuple[Version, int]:
@@ -140,7 +146,7 @@ class Editor:
         except NoNode:
             return Version(), -1
         except ValueError as wrong:
-            raise NotApplied(
+            raise _NotThere(
                 f"{self._path} holds no settings ({wrong}): go back to a version of its history, if it has one, or use another path"
             ) from wrong
 
@@ -173,7 +179,7 @@ class Editor:
                 await cell.ensure_path(f"{self._path}/{below}")
         acl = await access_below(cell, self._path, PERM_WRITE, PERM_CREATE | PERM_DELETE)
         await cell.ensure_path(history, acl=acl)
-        with contextlib.suppress(NotApplied):  # only who may change access lists can do this
+        with contextlib.suppress(NotApplied):  # this needs the right to change access lists
             await self._protect(history, acl)
         data = after.encode()
         async with cell.transaction() as together:

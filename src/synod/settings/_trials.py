@@ -42,6 +42,9 @@ ANSWER_S: Final = 5.0
 REPORT_S: Final = 1.0
 """How long the start and the end of a program wait for its entry in the list of instances."""
 
+ARRIVE_S: Final = 1.0
+"""How long the first proposal waits for instances that could not create their directory."""
+
 PAUSE_S_MAX: Final = 60.0
 """Maximum pause before a process that the cell refuses as an instance tries again."""
 
@@ -123,10 +126,21 @@ class Instance:
             with contextlib.suppress(SynodError):
                 await self._cell.delete(self._own, timeout=REPORT_S)
 
+    async def _directory(self, name: str) -> str:
+        """Return a directory below the settings once it exists. If this process may not create it, the first proposal does."""
+        directory = f"{self._path}/{name}"
+        try:
+            await self._cell.ensure_path(directory)
+        except NoAuth:
+            self._listed.set()  # the program's start does not wait for that
+            async for change in self._cell.watch(directory):
+                if change.stat is not None:
+                    break
+        return directory
+
     async def _stay(self) -> None:
         """Keep an entry of this process, in every session."""
-        directory = f"{self._path}/instances"
-        await self._cell.ensure_path(directory)
+        directory = await self._directory("instances")
         while True:
             told = self._state
             acl = await access_below(self._cell, self._path, PERM_READ, PERM_WRITE | PERM_DELETE)
@@ -139,9 +153,8 @@ class Instance:
                     break  # the session has ended
 
     async def _answer(self, tasks: asyncio.TaskGroup) -> None:
-        """Answer proposals side by side: while this process waits for its turn with one, another one may ask it."""
-        directory = f"{self._path}/trials"
-        await self._cell.ensure_path(directory)
+        """Answer proposals concurrently, since a new one may arrive while this process waits to answer an earlier one."""
+        directory = await self._directory("trials")
         seen: set[str] = set()
         async for change in self._cell.watch(directory, children=True):
             names = set(change.children or ())
@@ -188,6 +201,7 @@ async def try_elsewhere(cell: Cell, path: str, version: Version) -> Tried | None
         Refused: an instance refuses it.
         NotApplied: no instance has answered.
     """
+    await _invite(cell, path)
     answers = []
     for instance in await _one_of_each_kind(cell, path, version):
         tried = await _try_with(cell, path, version, instance)
@@ -196,6 +210,19 @@ async def try_elsewhere(cell: Cell, path: str, version: Version) -> Tried | None
         return None
     unknown = set(answers[0].unknown).intersection(*(one.unknown for one in answers))
     return Tried(answers[0].by, tuple(sorted(unknown)))
+
+
+async def _invite(cell: Cell, path: str) -> None:
+    """Create the directories for instances that may only read the settings, and wait a moment for the first of them."""
+    if await cell.exists(f"{path}/instances") is not None:
+        return
+    with contextlib.suppress(NoAuth, TimeoutError):
+        await cell.ensure_path(f"{path}/trials")
+        await cell.ensure_path(f"{path}/instances")
+        async with asyncio.timeout(ARRIVE_S):
+            async for change in cell.watch(f"{path}/instances", children=True):
+                if change.children:
+                    return
 
 
 async def _one_of_each_kind(cell: Cell, path: str, version: Version) -> list[str]:

@@ -70,7 +70,9 @@ const keep = (list, items, key, build) => {
   return list;
 };
 
-/* ---- data: one request a second for the present page, and one for the menu ---- */
+/* ---- data: one request a second for the present page, and one for the menu now and then ---- */
+const MENU = 5000; // ms between two requests for the menu: each request costs the replica about a millisecond
+let menuAt = 0, readable = true; // as the latest answer says
 const PATIENCE = 8000; // ms for an answer: a replica that hangs keeps the connection open
 const last = new Map(); // the latest answer to each request, with its tag
 let lost = 0; // when the replica was heard last, if it does not answer
@@ -79,6 +81,7 @@ const fetched = async (name, query = "") => {
   const url = "/page/" + name + query, before = last.get(url);
   const answer = await fetch(url, { headers: before ? { "If-None-Match": before.tag } : {}, cache: "no-store", signal: AbortSignal.timeout(PATIENCE) });
   if (answer.headers.get("X-Time")) ahead = +answer.headers.get("X-Time") - Date.now();
+  readable = answer.headers.get("X-Readable") !== "false";
   if (answer.status === 304) return before.found;
   if (answer.status >= 400) {
     const said = (await answer.text()).slice(0, 500) || answer.statusText;
@@ -92,6 +95,7 @@ const fetched = async (name, query = "") => {
 };
 const operate = async (action, body) => {
   const answer = await fetch("/operator/" + action, { method: "POST", headers: { "Content-Type": "application/json" }, body: JSON.stringify(body) });
+  menuAt = 0;
   const said = await answer.json().catch(() => ({ error: answer.statusText }));
   if (!answer.ok) throw new Error(said.error);
   return said;
@@ -114,7 +118,7 @@ const lockRow = l => h("details.lock", { id: "lock:" + l.path },
   h("summary", { "data-key": "open" }, h("code.cut", { title: l.path }, l.path), h("span.cut", {}, who(l.queue[0])),
     h("span.right" + (l.queue[0].silent_ms ? ".look" : ".quiet"), {}, since(l.since_ms)),
     h("span.right", {}, l.waiting ? since(l.waiting_since_ms) : "–"),
-    h("span.right", {}, marks(l), h("span.unseen", {}, t("{0} wait", l.waiting)))),
+    h("span.right", {}, marks(l), h("span.unseen", {}, t(l.waiting === 1 ? "1 client waits" : "{0} clients wait", l.waiting)))),
   h(".inside", {},
     h("div", {}, h("h3", {}, t("The holder, then the clients that wait, in order")),
       h("ol.queues", {}, l.queue.map((p, i) => h("li.line" + (i < l.holders ? ".holds" : "") + (i < l.holders && p.silent_ms ? ".look" : ""), {},
@@ -139,7 +143,7 @@ const pages = {
       const stuck = c.troubles.filter(x => x.kind === "act").length, look = c.troubles.length - stuck;
       keep(verdict, [[stuck, look, c.leader, c.held, c.waiting]], () => 0, () => heading(
         stuck ? t(stuck === 1 ? "1 thing is stuck" : "{0} things are stuck", stuck) : t(look ? "Nothing is stuck, look at this" : "Nothing is stuck"),
-        t("{0} locks are held, {1} clients wait. Replica {2} leads.", c.held, c.waiting, c.leader ?? "–"),
+        t("{0}, {1}. Replica {2} leads.", t(c.held === 1 ? "1 lock is held" : "{0} locks are held", c.held), t(c.waiting === 1 ? "1 client waits" : "{0} clients wait", c.waiting), c.leader ?? "–"),
         h("span.unseen", { role: "status" }, t("{0} stuck, {1} to look at", stuck, look))));
       troubles.hidden = !c.troubles.length;
       keep(troubles, c.troubles, x => x.id, x => h(".trouble", {}, h("span.badge." + x.kind, {}, t(x.kind === "act" ? "stuck" : "check")),
@@ -169,13 +173,19 @@ const pages = {
       note.textContent = filter ? t("No lock matches.") : t("No client waits for a lock.");
       more.hidden = !d.more && (filter || !d.idle);
       more.textContent = filter ? t("{0} more match: type more of the path.", d.more)
-        : [d.more && t("Clients wait for {0} more locks. Type a path to see them.", d.more), d.idle && t("{0} more locks are held, and no client waits for them. Type a path to see them.", d.idle)].filter(Boolean).join(" ");
+        : [d.more && t("Clients wait for {0} more locks. Type a path to see them.", d.more), d.idle && t(d.idle === 1 ? "1 more lock is held, and no client waits for it. Type its path to see it." : "{0} more locks are held, and no client waits for them. Type a path to see them.", d.idle)].filter(Boolean).join(" ");
     };
   } },
   services: { name: "Services", draw(main) {
-    const all = h(".stack");
-    main.append(heading(t("Services"), t("An instance is here as long as its process lives. Weight 0 means that it drains."), search("Service, address or zone")), all);
-    return d => keep(all, d.services.filter(s => matches(s.name, ...s.instances.flatMap(i => [i.address, i.zone]))), s => s.name, s => h("section", {},
+    const all = h(".stack"), note = h("p.none");
+    main.append(heading(t("Services"), t("An instance is here as long as its process lives. Weight 0 means that it drains."), search("Service, address or zone")), all, note);
+    const shown = d => {
+      const found = d.services.filter(s => matches(s.name, ...s.instances.flatMap(i => [i.address, i.zone])));
+      note.hidden = found.length > 0;
+      note.textContent = t(d.services.length ? "No service matches." : "No service runs.");
+      return found;
+    };
+    return d => keep(all, shown(d), s => s.name, s => h("section", {},
       h("h2", {}, s.name), h(".sheet", {}, columns("instance", "instance", "state", "weight", "shards", "in flight", ""),
         s.instances.map(i => h(".row.instance", {}, h("span.cut", {}, code(i.address || i.name), " ", h("span.quiet.small", {}, i.zone)),
           h("span.small" + (i.weight ? ".quiet" : ".look"), {}, i.drained ? t("drained by {0}", i.drained.by || t("an operator")) : t(i.weight ? "serves" : "drains"), i.drained && i.drained.why && ": " + i.drained.why, i.avoided_by > 0 && h("p.look", {}, t("{0} of {1} callers avoid it", i.avoided_by, s.callers))),
@@ -207,13 +217,14 @@ const pages = {
       note.textContent = t("No settings are published.");
       keep(all, d.settings, s => s.path, s => h("section", {},
         h("h2", {}, code(s.path), h("span.small.quiet", {}, t("version {0}", s.now.version), s.now.by && [" · ", s.now.by])),
+        s.is_overwritten && h("p.notice", {}, t("Another program has overwritten these settings. This is their last version: publish it again from the history.")),
         s.instances.filter(i => i.refused).map(i => h("p.notice", {}, t("{0} stays at version {1}: {2}", code(i.name), i.version, i.refused))),
         h(".sheet", {}, valuesOf(s.now).map(([name, value, where]) => h(".row.setting", {}, code(name), code(value), h("span.small.quiet", {}, where || t("all environments")),
           button("Change…", () => changeSetting(s, name, value, where), "change " + where + " " + name))),
           !valuesOf(s.now).length && h("p.none", {}, t("Everything has its default."))),
         h(".doing", {}, h("span.small.quiet", {}, code("synod settings set " + quoted(s.path) + " NAME=VALUE")), button("Set another value…", () => changeSetting(s, "", "", ""), "set")),
         h("details", {}, h("summary", { "data-key": "past" }, t("History")), h("ol.sheet.events", {}, s.history.map(v => h("li", {}, h("span.small.quiet", {}, String(v.version)),
-          h("span", {}, v.by, " ", h("span.quiet", {}, v.why, " ", v.at), differences(v), v.version !== s.now.version && button("Back to this…", () => backTo(s, v), "back " + v.version))))))));
+          h("span", {}, v.by, " ", h("span.quiet", {}, v.why, " ", v.at), differences(v), (s.is_overwritten || v.version !== s.now.version) && button("Back to this…", () => backTo(s, v), "back " + v.version))))))));
     };
   } },
   tree: { name: "Tree", ask: () => filter ? "?find=" + encodeURIComponent(filter) : "?path=" + encodeURIComponent(at), draw(main) {
@@ -297,7 +308,7 @@ const changeSetting = (s, name, value, where) => {
       field(t("Only in this environment"), { name: "environment", value: where, autocomplete: "off" }), h("label.small.check", {}, h("input", { type: "checkbox", name: "reset" }), t("Back to the default"))],
     async form => judged(s, await operate("settings", { ...asked(form), only_try: true })));
 };
-const typedAs = json => json.startsWith('"') && !isJson(JSON.parse(json)) ? JSON.parse(json) : json; // a text needs no quotes
+const typedAs = json => json.startsWith('"') && !isJson(JSON.parse(json)) && !/[\r\n]/.test(JSON.parse(json)) ? JSON.parse(json) : json; // a text of one line needs no quotes
 const isJson = text => { try { JSON.parse(text); return true; } catch { return false; } };
 const backTo = (s, v) => {
   const asked = { path: s.path, back: v.version, seen: s.now.version };
@@ -337,9 +348,11 @@ let turns = 0, running = 0, refused = ""; // `running` is the turn that waits fo
 const refresh = async () => { // each call replaces the one before, which may still wait for its answer
   const turn = running = ++turns, id = here(), p = pages[id];
   try {
-    const first = await fetched("now");
+    const due = id === "now" || lost || readable !== cell.readable || Math.abs(Date.now() - menuAt) > MENU;
+    const first = due ? await fetched("now") : cell;
     const mine = id === "now" ? first : await fetched(id, p.ask ? p.ask() : "");
     if (turn !== running || id !== here()) return;
+    if (due) menuAt = Date.now();
     heard(first);
     refused = "";
     if (!page) show(false);
@@ -359,7 +372,7 @@ const heard = first => {
   lost = 0;
   seenAt = now();
   document.querySelector(".name span").textContent = cell.cell_id.slice(0, 8);
-  document.querySelector("footer span").textContent = t("Seen by replica {0}", cell.id);
+  document.querySelector("footer span").textContent = t("Seen by replica {0}", cell.id) + (cell.looked_ms ? " · " + t("all locks were last read {0} ago", span(now() - cell.looked_ms)) : "");
 };
 const show = focus => {
   const main = document.querySelector("main");

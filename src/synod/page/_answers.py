@@ -1,0 +1,89 @@
+"""Results that the viewers of a page share, and the one budget of CPU time for all of them.
+
+A result that took `t` seconds is used for `REST * sqrt(t) * S` seconds, where `S` is the sum of `sqrt(t)` over the results in
+use. Together they then take one part in `REST` of a core, however many pages, searches and logins there are. A result that is
+alone rests `REST` times what it took. Beside a costly one, a cheap one is still renewed often.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Awaitable, Callable, Hashable
+from typing import Any, Final, TypeVar
+
+from ._steps import Steps
+
+T = TypeVar("T")
+
+REST: Final = 400
+"""Seconds of rest for each second of work: a quarter of a per cent of a core. Three viewers' requests take a little more."""
+
+KEPT_S: Final = 1.0
+"""Minimum time for which the results of looks at the whole tree are used."""
+
+IN_USE_S: Final = 3.0
+"""Maximum time since the last request for a result that counts as in use: a page asks once a second."""
+
+ANSWERS_MAX: Final = 200
+"""Maximum number of results that are kept."""
+
+
+class _Answer:
+    """One result, or the work on it."""
+
+    def __init__(self, make: Callable[[Steps], Awaitable[Any]], at_least_s: float) -> None:
+        self.steps = Steps()
+        self.at_least_s = at_least_s
+        self.asked_at = self.made_at = time.monotonic()
+        self.task = asyncio.ensure_future(self._make(make))
+
+    async def _make(self, make: Callable[[Steps], Awaitable[T]]) -> T:
+        self.steps.resume()
+        try:
+            return await make(self.steps)
+        finally:
+            self.steps.pause()
+            self.made_at = time.monotonic()
+
+    def is_old(self, now: float, others: float) -> bool:
+        """Whether it has rested for long enough, given the sum of the roots of the other results' costs."""
+        root = math.sqrt(self.steps.took)
+        return self.task.done() and now - self.made_at >= max(self.at_least_s, REST * root * (root + others))
+
+
+class Answers:
+    """The results of all viewers. The key of one that depends on access lists contains the viewer's identities."""
+
+    def __init__(self) -> None:
+        self._kept: dict[Hashable, _Answer] = {}
+
+    def forget(self) -> None:
+        """Read all again: an operator has changed something, and looks for it."""
+        self._kept.clear()
+
+    async def get(self, key: Hashable, make: Callable[[Steps], Awaitable[T]], at_least_s: float = 0.0) -> T:
+        """Return a result: the one that is kept or under way, or a new one.
+
+        Args:
+            key: names the result.
+            make: computes it, in the steps that it is given.
+            at_least_s: minimum time for which it is used.
+        """
+        now, answer = time.monotonic(), self._kept.get(key)
+        in_use = (one for one in self._kept.values() if one is not answer and now - one.asked_at < IN_USE_S)
+        others = sum(math.sqrt(one.steps.took) for one in in_use)
+        if answer is None or answer.is_old(now, others):
+            self._drop_unused(now)
+            answer = self._kept[key] = _Answer(make, at_least_s)
+        answer.asked_at = now
+        result: T = await asyncio.shield(answer.task)
+        return result
+
+    def _drop_unused(self, now: float) -> None:
+        for key, one in list(self._kept.items()):
+            if now - one.asked_at >= IN_USE_S and one.is_old(now, 0):
+                del self._kept[key]
+        if len(self._kept) >= ANSWERS_MAX:
+            del self._kept[min(self._kept, key=lambda key: self._kept[key].asked_at)]
