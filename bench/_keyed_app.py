@@ -1,12 +1,14 @@
 """One instance of the service that `bench.keys` loads: `python -m bench._keyed_app WAY SERVERS PORT`.
 
-Each way excludes writes to one key as its documentation says, around the same application, which does nothing.
+Each way excludes writes to one key as its documentation says, around the same application, which does nothing: a plain
+ASGI function, or with `FASTAPI` in the environment a route of FastAPI.
 """
 
 from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, MutableMapping
 from concurrent.futures import ThreadPoolExecutor
@@ -23,6 +25,8 @@ SERVICE: Final = "bench"
 TEMPLATE: Final = "/items/{sku}"
 LOCK_S: Final = 10.0
 """How long a lock in Redis lives without its holder; synod's and kazoo's sessions have the same timeout."""
+
+FASTAPI: Final = "SYNOD_BENCH_FASTAPI"
 
 THREADS: Final = 40
 """For handlers that block, as many as Starlette has."""
@@ -42,23 +46,38 @@ async def answer(scope: MutableMapping[str, Any], receive: Receive, send: Send) 
     await send({"type": "http.response.body", "body": b"{}"})
 
 
+def application() -> Callable[[MutableMapping[str, Any], Receive, Send], Awaitable[None]]:
+    """Return the application that all ways run."""
+    if FASTAPI not in os.environ:
+        return answer
+    from fastapi import FastAPI
+
+    app = FastAPI()
+
+    @app.post(TEMPLATE)
+    async def write(sku: str) -> dict[str, str]:
+        return {"sku": sku}
+
+    return app
+
+
 @contextlib.asynccontextmanager
 async def bare(_servers: str) -> AsyncIterator[Any]:
     """No exclusion."""
-    yield answer
+    yield application()
 
 
 @contextlib.asynccontextmanager
 async def keyed_requests(servers: str) -> AsyncIterator[Any]:
     """A lock in the cell for each write."""
     async with synod.Cell(servers) as cell:
-        yield KeyedRequests(answer, cell, key=lambda scope: scope["path"], namespace="bench")
+        yield KeyedRequests(application(), cell, key=lambda scope: scope["path"], namespace="bench")
 
 
 @contextlib.asynccontextmanager
 async def service(_servers: str) -> AsyncIterator[Any]:
     """Instances that own keys."""
-    yield synod.Service(SERVICE, answer, key=TEMPLATE)
+    yield synod.Service(SERVICE, application(), key=TEMPLATE)
 
 
 @contextlib.asynccontextmanager
@@ -66,11 +85,12 @@ async def redis_py(servers: str) -> AsyncIterator[Any]:
     """The lock of redis-py."""
     from redis.asyncio import Redis
 
+    app = application()
     async with Redis.from_url(f"redis://{servers}") as redis:
 
         async def locked(scope: MutableMapping[str, Any], receive: Receive, send: Send) -> None:
             async with redis.lock(f"lock:{scope['path']}", timeout=LOCK_S):
-                await answer(scope, receive, send)
+                await app(scope, receive, send)
 
         yield locked
 
@@ -80,6 +100,7 @@ async def kazoo(servers: str) -> AsyncIterator[Any]:
     """The lock of kazoo, which blocks: like a plain `def` handler, the work runs in a thread."""
     from kazoo.client import KazooClient
 
+    app = application()
     asyncio.get_running_loop().set_default_executor(ThreadPoolExecutor(THREADS))
     client = KazooClient(servers, timeout=LOCK_S)
     await asyncio.to_thread(client.start)
@@ -90,7 +111,7 @@ async def kazoo(servers: str) -> AsyncIterator[Any]:
 
     async def locked(scope: MutableMapping[str, Any], receive: Receive, send: Send) -> None:
         await asyncio.to_thread(work, scope["path"])
-        await answer(scope, receive, send)
+        await app(scope, receive, send)
 
     try:
         yield locked

@@ -20,6 +20,7 @@ import argparse
 import asyncio
 import importlib.util
 import json
+import os
 import random
 import re
 import shutil
@@ -42,7 +43,7 @@ import synod
 from synod.shards import Directory, Instance
 
 from ._gaps import gaps_table, measure_gaps
-from ._keyed_app import SERVICE
+from ._keyed_app import FASTAPI, SERVICE
 from ._load import connect, drive
 from ._proc import servers_cpu_s
 from ._report import machine
@@ -385,13 +386,19 @@ def main(arguments: Sequence[str] | None = None) -> None:
         "--ways", default="", help="beside the bare application, only ways that contain one of several texts: A,B"
     )
     parser.add_argument("--rows", default="", help="only rows whose title contains this text")
+    parser.add_argument("--fastapi", action="store_true", help="a route of FastAPI in place of a plain ASGI function")
+    parser.add_argument("--turns", type=int, default=5, help="of each row")
+    parser.add_argument("--seconds", type=float, default=4.0, help="measured time of each way in a turn")
     parser.add_argument("--gaps", type=int, metavar="TURNS", help="measure how long a key cannot be written")
     parser.add_argument("--json", type=Path, help="write the results to this file as well")
     options = parser.parse_args(arguments)
     if options.gaps:
         print(gaps_table(measure_gaps(options.gaps)))
         return
-    effort = Effort(1, 0.1, 0.3) if options.smoke else Effort(1, 0.5, 1.5) if options.quick else Effort(5, 1.0, 4.0)
+    if options.fastapi:
+        os.environ[FASTAPI] = "1"
+    effort = Effort(options.turns, options.seconds / 4, options.seconds)
+    effort = Effort(1, 0.1, 0.3) if options.smoke else Effort(1, 0.5, 1.5) if options.quick else effort
     rows = [row for row in ROWS if options.rows in str(row)][:: 4 if options.smoke else 1]
     names = [way for way in ways() if way == BARE or any(part in way for part in options.ways.split(","))]
     results = bench(names, rows, effort)

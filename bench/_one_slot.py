@@ -1,0 +1,13 @@
+"""The `synod` command with a leader that keeps one slot in flight at any distance: a script. No config key does that."""
+
+from __future__ import annotations
+
+from functools import partial
+from unittest.mock import patch
+
+from synod.cli import main
+from synod.replica import PaxosOptions
+
+if __name__ == "__main__":
+    with patch("synod.server._config.PaxosOptions", partial(PaxosOptions, in_flight_slots_far=1)):
+        main()
