@@ -1,16 +1,21 @@
-"""Finds phrases that are rare in plain technical English, in the comments and docstrings of Python files.
+"""Finds phrases that are rare in plain technical English, in comments, docstrings, messages, test names and docs.
 
 Each pattern stands for a habit that makes a sentence hard to read for newcomers. A match is a hint to rewrite the whole
 sentence, and not only the words that were found.
+
+`python tests/_prose.py` lowers the counts in `prose_counts.toml` to the present ones. It never raises a count.
 """
 
 from __future__ import annotations
 
-import ast
 import re
+import tomllib
 from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+
+ROOT = Path(__file__).parent.parent
+COUNTS = Path(__file__).with_name("prose_counts.toml")
 
 _CLAUSE = r"(?:\A|[.:;]\s+)"
 """The start of a clause."""
@@ -35,6 +40,24 @@ _HABITS = {
 
 _PATTERNS = [(advice, re.compile(pattern, re.IGNORECASE)) for advice, all_of in _HABITS.items() for pattern in all_of]
 
+_HINTS = (
+    "body",
+    "who",
+    "what ",
+    "is to ",
+    "are to ",
+    "was to ",
+    "were to ",
+    " so ",
+    "anew",
+    "meanwhile",
+    "thereby",
+    "all the same",
+    "for ever",
+    "at last",
+)
+"""Each match of a pattern contains one of these. Most passages have none, and skipping them saves most of the time."""
+
 
 @dataclass(frozen=True)
 class Phrase:
@@ -49,54 +72,108 @@ class Phrase:
         return f"{self.path}:{self.line}: {self.text!r}: {self.advice}"
 
 
-_STRING_OR_COMMENT = re.compile(
-    r'''"""(?:\\.|[^\\])*?"""|\'{3}(?:\\.|[^\\])*?\'{3}|"(?:\\.|[^"\\\n])*"|'(?:\\.|[^'\\\n])*'|\#[^\n]*''', re.DOTALL
+_TOKEN = re.compile(
+    r""""{3}[^"\\]*(?:(?:\\.|"(?!""))[^"\\]*)*"{3}|\'{3}.*?\'{3}|"[^"\\\n]*(?:\\.[^"\\\n]*)*"|'[^'\\\n]*(?:\\.[^'\\\n]*)*'|\#[^\n]*""",
+    re.DOTALL,
 )
-"""`tokenize` finds the same comments, and takes ten times as long."""
+"""A string or a comment. `tokenize` and `ast` find the same ones, and take ten times as long."""
+
+_CONTINUES = {
+    "comment": re.compile(r"[^\n]*\n[^\n]*"),
+    "message": re.compile(r"\s*[fr]*"),
+    "docstring": re.compile(r"(?!)"),
+}
+"""The code between two tokens of one passage, for each kind of passage."""
 
 
-def passages(path: Path) -> Iterator[tuple[int, str]]:
-    """The comments and docstrings of a file with their first lines. Comments on consecutive lines are one passage."""
+def passages(path: Path, *, messages: bool) -> Iterator[tuple[int, str]]:
+    """Yield the texts of a Python file or a page, each with its first line. `messages` includes all strings."""
     source = path.read_text()
-    start, last, comment = 0, 0, ""
+    found = _paragraphs(source) if path.suffix == ".md" else sorted([*_texts(source, messages), *_test_names(source)])
     line, counted = 1, 0
-    for token in _STRING_OR_COMMENT.finditer(source):
-        if token[0][0] != "#" or re.match(r"#!|#\s*(?:noqa|type:|fmt:)", token[0]):
-            continue
-        line += source.count("\n", counted, token.start())
-        counted = token.start()
-        text = token[0].strip("# ")
-        if line == last + 1:
-            comment += " " + text
+    for start, text in found:
+        line += source.count("\n", counted, start)
+        counted = start
+        yield line, text
+
+
+def _texts(source: str, messages: bool) -> list[tuple[int, str]]:
+    """Return comments and strings with their offsets. Consecutive comment lines, or adjacent strings, are one text."""
+    found: list[tuple[int, str]] = []
+    last_kind, last_end = "", 0
+    for token in _TOKEN.finditer(source):
+        text = token[0]
+        if text[0] == "#":
+            kind, text = (
+                "comment",
+                re.sub(r"^#(?:!.*|\s*(?:noqa|type:|fmt:)[^#]*?(?:--|#|$))?", "", text).strip("# ") + " ",
+            )
+        elif text[:3] in ('"""', "'''"):
+            kind, text = "docstring", text[3:-3]
+        elif messages:
+            kind, text = "message", text[1:-1]
         else:
-            if comment:
-                yield start, comment
-            start, comment = line, text
-        last = line
-    if comment:
-        yield start, comment
-    for node in _statements(ast.parse(source)):
-        if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant) and isinstance(node.value.value, str):
-            yield node.lineno, node.value.value
+            continue
+        if kind == last_kind and _CONTINUES[kind].fullmatch(source, last_end, token.start()):
+            found[-1] = (found[-1][0], found[-1][1] + text)
+        else:
+            found.append((token.start(), text))
+        last_kind, last_end = kind, token.end()
+    return [(start, text.rstrip()) for start, text in found]
 
 
-def _statements(node: ast.AST) -> Iterator[ast.AST]:
-    """The statements in a node, and those in them."""
-    for field in ("body", "orelse", "finalbody", "handlers", "cases"):
-        inner = getattr(node, field, ())
-        for statement in inner if isinstance(inner, list) else ():
-            yield statement
-            yield from _statements(statement)
+def _test_names(source: str) -> list[tuple[int, str]]:
+    return [(name.start(), name[1].replace("_", " ")) for name in re.finditer(r"def test_(\w+)", source)]
 
 
-def examine(*folders: Path) -> tuple[list[Phrase], int]:
-    """The phrases in all Python files below some folders, and the number of words that were read."""
-    found, words = [], 0
-    for path in sorted(path for folder in folders for path in folder.rglob("*.py")):
-        for line, text in passages(path):
-            words += len(text.split())
+def _paragraphs(source: str) -> list[tuple[int, str]]:
+    """Return the paragraphs of a page with their offsets. Code is replaced by as many spaces, so offsets stay valid."""
+    text = re.sub(r"```.*?```|`[^`]*`", lambda code: re.sub(r".", " ", code[0]), source, flags=re.DOTALL)
+    return [(paragraph.start(), paragraph[0]) for paragraph in re.finditer(r".+(?:\n.+)*", text)]
+
+
+def examine(path: Path, *, messages: bool = True) -> list[Phrase]:
+    """Return the odd phrases of a file."""
+    found = []
+    for line, text in passages(path, messages=messages):
+        plain = " ".join(text.lower().split())
+        if any(hint in plain for hint in _HINTS):
             for advice, pattern in _PATTERNS:
-                for match in pattern.finditer(text):
+                for match in pattern.finditer(text.replace("\n", " ")):
                     at = line + text.count("\n", 0, match.end())
                     found.append(Phrase(path, at, " ".join(match[0].split()), advice))
-    return found, words
+    return found
+
+
+def rooms() -> dict[str, list[Path]]:
+    """Return the files of each room: its source and its tests. The English pages are `docs`, other files are `top`."""
+    pages = [*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")]
+    found = {"docs": sorted(page for page in pages if "zh" not in re.split(r"[./]", str(page.relative_to(ROOT))))}
+    for top in (ROOT / "src" / "synod", ROOT / "tests"):
+        for path in sorted(top.rglob("*.py")):
+            found.setdefault("top" if path.parent == top else path.relative_to(top).parts[0], []).append(path)
+    return found
+
+
+def phrases_in(files: list[Path]) -> list[Phrase]:
+    """Return the odd phrases of a room. Strings in tests are data, and are not read."""
+    return [phrase for path in files for phrase in examine(path, messages=not path.is_relative_to(ROOT / "tests"))]
+
+
+def stored_counts() -> dict[str, int]:
+    """Return the maximum number of odd phrases for each room. A room that is not listed may have none."""
+    return tomllib.loads(COUNTS.read_text())
+
+
+def lower_counts() -> None:
+    """Store the present count of each room, where it is below the stored one."""
+    files = rooms()
+    counts = {room: min(count, len(phrases_in(files.get(room, [])))) for room, count in stored_counts().items()}
+    head = (
+        "# Maximum number of odd phrases in each room; 0 if it is not listed. `python tests/_prose.py` lowers them.\n"
+    )
+    COUNTS.write_text(head + "".join(f"{room} = {count}\n" for room, count in sorted(counts.items()) if count))
+
+
+if __name__ == "__main__":
+    lower_counts()

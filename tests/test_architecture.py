@@ -121,7 +121,7 @@ def test_a_room_is_entered_by_its_door(room: str) -> None:
 
 
 @in_one_test("room", ["", *ROOMS])
-def test_what_is_public_is_listed_sorted_and_there(room: str) -> None:
+def test_public_names_are_listed_sorted_and_defined(room: str) -> None:
     """Each `__init__` has an `__all__`: sorted, without repeats, and every name in it exists."""
     module = importlib.import_module(f"synod.{room}".rstrip("."))
     public = list(module.__all__)

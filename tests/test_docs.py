@@ -6,6 +6,7 @@ import asyncio
 import contextlib
 import json
 import re
+import shlex
 import sqlite3
 import textwrap
 from collections.abc import Iterator
@@ -14,16 +15,19 @@ from typing import Any
 
 import click
 import pytest
+from starlette.testclient import TestClient
 
 import synod
 import synod.recipes
 import synod.service
 from _cases import in_one_test
+from _cells import wait_for
 from synod.balance import POLICY_NAMES
 from synod.cli import _reference
 from synod.cli._app import app
 from synod.server import config_keys, load_config
 from synod.server._words import STATUS
+from synod.testing import CellFixture
 from synod.torment import FAULTS
 
 ROOT = Path(__file__).parent.parent
@@ -89,7 +93,7 @@ def test_every_section_is_there_once_and_in_the_contents(document: Path) -> None
 
 
 @in_one_test("document", DOCUMENTS)
-def test_what_is_cited_exists(document: Path) -> None:
+def test_cited_tests_mutants_and_make_targets_exist(document: Path) -> None:
     """A promise that names its test names one that is there; the same for mutants and for commands of make."""
     text = " ".join(document.read_text().split())
     for path, name in re.findall(r"`(tests/[\w./]+?)(?:::(\w+))?`", text):
@@ -154,26 +158,89 @@ def _databases_closed(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
         yield
 
 
+def paste(example: str, hosts: str) -> None:
+    """Run an example as a file of its own, or else inside the `async with` of the first example of the client."""
+    if re.search("^import ", example, flags=re.MULTILINE):
+        exec(at(hosts, example), {})
+        return
+    names: dict[str, Any] = {"synod": synod, "asyncio": asyncio}
+    exec("async def pasted(cell):\n" + textwrap.indent(example, "    "), names)
+
+    async def main() -> None:
+        async with synod.connect(hosts) as cell, asyncio.timeout(30):
+            await names["pasted"](cell)
+
+    asyncio.run(main())
+
+
+def said_by(example: str) -> list[str]:
+    """The output that the comments of an example promise."""
+    return re.findall(r"^ *print\(.*\) +# (.*)$", example, flags=re.MULTILINE)
+
+
 @pytest.mark.usefixtures("_databases_closed")
 @pytest.mark.parametrize("example", EXAMPLES)
 def test_an_example_of_a_guide_prints_what_it_says(
     example: str, hosts: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
-    """Pasted into a file, or where `cell` is a connected client; against a cell that is really there."""
-    names: dict[str, Any] = {"synod": synod, "asyncio": asyncio}
+    """Each one works alone, against an empty cell that is really there."""
     empty(hosts)
-    if re.search("^import ", example, flags=re.MULTILINE):
-        exec(at(hosts, example), names)
-    else:
-        exec("async def pasted(cell):\n" + textwrap.indent(example, "    "), names)
+    paste(example, hosts)
+    assert capsys.readouterr().out.splitlines() == said_by(example)
 
-        async def main() -> None:
-            async with synod.connect(hosts) as cell, asyncio.timeout(30):
-                await names["pasted"](cell)
 
-        asyncio.run(main())
-    said = re.findall(r"^ *print\(.*\) +# (.*)$", example, flags=re.MULTILINE)
-    assert capsys.readouterr().out.splitlines() == said
+@pytest.mark.usefixtures("_databases_closed")
+def test_the_examples_work_one_after_the_other(hosts: str, capsys: pytest.CaptureFixture[str]) -> None:
+    """A reader keeps one cell, with all that the README and the earlier examples have left in it."""
+    empty(hosts)
+    paste(blocks("python")[0], hosts)
+    capsys.readouterr()
+    for case in EXAMPLES:
+        example = str(case.values[0])
+        paste(example, hosts)
+        assert capsys.readouterr().out.splitlines() == said_by(example), case.id
+
+
+def guide(name: str) -> str:
+    return (ROOT / "docs" / "guide" / f"{name}.md").read_text()
+
+
+@in_one_test("name", GUIDES)
+def test_a_page_says_what_its_examples_take_for_granted(name: str) -> None:
+    """A page whose examples use a `cell` that they do not make says what it is. FastAPI does not come with synod."""
+    text = guide(name)
+    if any(
+        "cell" in block and not re.search("^import ", block, flags=re.MULTILINE) for block in blocks("python", text)
+    ):
+        assert re.search(r"`cell` is\s+a \[?connected client|use `cell` without making it", text)
+    assert "from fastapi" not in text or "pip install fastapi" in text
+
+
+def test_the_command_of_the_settings_changes_the_price(synod_cell: CellFixture) -> None:
+    """The first example serves, and takes the value of the command below it."""
+    names: dict[str, Any] = {}
+    exec(blocks("python", guide("settings"))[0], names)
+    command = shlex.split(blocks("sh", guide("settings"))[0].splitlines()[1], comments=True)
+    with TestClient(names["app"]) as client:
+        assert client.get("/price").json() == 100
+        assert not app([*command[1:], "--cell", synod_cell.hosts], standalone_mode=False)
+        wait_for(lambda: client.get("/price").json() == 90, "the new price")
+
+
+def test_the_application_with_jobs_starts(synod_cell: CellFixture) -> None:
+    """Its lifespan brings the four jobs into the cell that `SYNOD_CELL` names."""
+    names: dict[str, Any] = {"__name__": "shop"}
+    exec(blocks("python", guide("jobs"))[0], names)
+    cell = synod_cell.connect_blocking()
+    with TestClient(names["app"]):
+        wait_for(lambda: sum(name.startswith("shop.") for name in cell.children("/jobs/shop")) == 4, "the jobs")
+
+
+def test_the_example_for_contributors_runs_a_seed(capsys: pytest.CaptureFixture[str]) -> None:
+    """The seed breaks no promise."""
+    [example] = re.findall(r"```python\n(.*?) *```", (ROOT / "CONTRIBUTING.md").read_text(), flags=re.DOTALL)
+    exec(textwrap.dedent(example), {})
+    assert capsys.readouterr().out == "None\n"
 
 
 def commands_in(text: str) -> list[list[str]]:
@@ -184,7 +251,7 @@ def commands_in(text: str) -> list[list[str]]:
         for block in blocks(language, text)
         for line in block.splitlines()
     ]
-    found = [re.match(r"(?:\w+\$ )?(?:sudo )?(?:/opt/synod/bin/)?synod ([^|;>&]*)", line) for line in lines]
+    found = [re.match(r"(?:\w+\$ )?(?:sudo )?(?:\S+/bin/)?synod ([^|;>&]*)", line) for line in lines]
     return [match[1].split() for match in found if match is not None]
 
 
@@ -200,6 +267,43 @@ def test_every_command_exists(document: Path) -> None:
         known = {name for parameter in command.params for name in parameter.opts}
         given = words[: words.index("--")] if "--" in words else words
         assert {word for word in given if word.startswith("-")} <= known, command.name
+
+
+def test_no_page_installs_synod_from_pypi() -> None:
+    """It is not there, as the README says: after `pip uninstall synod` the machine would be left without it."""
+    assert "not on PyPI yet" in README
+    for document in DOCUMENTS:
+        assert not re.findall(r"pip\s+install\s+synod(?:-cell)?[`\s]", document.read_text()), document.name
+
+
+def test_examples_for_several_machines_use_a_login() -> None:
+    """A cell beyond loopback has TLS and asks for a login, so its addresses alone do not get a program in."""
+    for document in DOCUMENTS:
+        assert not re.findall(r"SYNOD_CELL=(?!127\.)[\w.-]+:\d+", document.read_text()), document.name
+
+
+def test_examples_ask_for_session_timeouts_that_a_cell_grants() -> None:
+    """A cell raises a shorter timeout to its minimum, so a hand-over would take longer than the page says."""
+    [minimum] = [int(row[1].strip("`")) for row in rows(reference("config"), "keys") if "timeout_ms_min" in row[0]]
+    for document in ROOT.glob("docs/guide/*.md"):
+        for asked in re.findall(r"session_timeout_ms ?= ?([\d_]+)", document.read_text()):
+            assert int(asked) >= minimum, document.name
+
+
+def test_examples_keep_out_of_the_records_of_jobs() -> None:
+    """A pasted `synod rm -r /jobs` would let every migration run again, and the live page shows a queue there as jobs."""
+    for document in DOCUMENTS:
+        assert not re.findall(r'(?:synod (?:create|set|rm)(?: -\w+)* |Queue\(cell, ")/jobs\b', document.read_text())
+
+
+def test_the_example_of_create_works_in_a_new_cell(hosts: str) -> None:
+    """The example of `synod rm` then deletes what it has made."""
+    empty(hosts)
+    for name in ("create", "rm"):
+        [example] = re.findall(rf"^    synod ({name} .*)$", _reference.commands(), flags=re.MULTILINE)
+        assert not app([*example.split(), "--cell", hosts], standalone_mode=False)
+    with synod.BlockingCell(hosts) as cell:
+        assert cell.children("/") == ["zookeeper"]
 
 
 def test_every_fault_of_torment_is_in_its_document() -> None:
@@ -224,13 +328,11 @@ def test_the_example_of_the_readme_prints_what_it_says(hosts: str, capsys: pytes
     assert capsys.readouterr().out.splitlines() == ["True", "b'v2'"]
 
 
-def test_the_files_of_the_readme_can_be_loaded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A new user pastes each into a file of its own, without a cell: the service that `synod run` starts, and the job."""
+def test_the_service_of_the_readme_can_be_loaded(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A new user pastes it into a file of its own, without a cell; `synod run` starts it."""
     monkeypatch.delenv("SYNOD_CELL", raising=False)
-    files = [block for block in blocks("python") if "synod.Service(" in block or "synod.Jobs(" in block]
-    assert len(files) == 2
-    for example in files:
-        exec(example, {"__name__": "shop"})
+    [example] = [block for block in blocks("python") if "synod.Service(" in block]
+    exec(example, {"__name__": "shop"})
 
 
 def test_every_policy_is_explained() -> None:
@@ -256,6 +358,40 @@ def test_the_list_of_commands_is_that_of_the_code() -> None:
     """Every command, argument, option and default, as `--help` explains it."""
     page = reference("cli")
     assert _reference.replaced(page) == page, "run: python -m synod.cli._reference docs/reference/cli.md"
+
+
+def test_the_reference_says_that_run_makes_a_cell_of_its_own() -> None:
+    """Other commands fall back to the cell of `synod up`. `synod run` does not, so its `--cell` is not the shared one."""
+    section = _reference.commands().partition("### `synod run ")[2].partition("###")[0]
+    assert re.search(r"^\| `--cell HOSTS` \| .* a new one ", section, flags=re.MULTILINE)
+
+
+def test_the_reference_leaves_out_hidden_commands() -> None:
+    """The page promises that its commands are stable, and `synod instance` is only for `synod run`."""
+    assert "synod instance" not in _reference.commands()
+
+
+def test_help_cuts_off_no_summary() -> None:
+    """On a terminal of 80 columns, each list of commands shows the first sentence of each in full."""
+    for group in (app, *(command for command in app.commands.values() if isinstance(command, click.Group))):
+        listed = group.get_help(click.Context(group, terminal_width=78)).partition("Commands:")[2]
+        assert "..." not in listed
+
+
+def test_defaults_are_shown_as_a_user_would_type_them() -> None:
+    """An empty default is left out, and a large number has no exponent."""
+    assert not re.findall(r"default `(?:|[\d.]+e[+-]\d+)`", _reference.commands())
+
+
+def test_each_command_that_accepts_json_has_a_row_of_keys() -> None:
+    """A row may name several commands of a group, as in `member list`, `promote`, `remove`."""
+    listed = set()
+    for cell in re.findall(r"^\| (`.*?) \|", reference("cli").partition("\n## JSON\n")[2], flags=re.MULTILINE):
+        names = [name.partition(" --")[0] for name in re.findall(r"`(.*?)`", cell)]
+        group = names[0].rpartition(" ")[0]
+        listed |= {name if " " in name or not group else f"{group} {name}" for name in names}
+    sections = _reference.commands().split("### `synod ")[1:]
+    assert listed == {re.match(r"[a-z -]+", section)[0].strip() for section in sections if "`--json`" in section}
 
 
 def test_the_keys_of_json_are_those_of_the_commands(hosts: str, capsys: pytest.CaptureFixture[str]) -> None:
@@ -302,7 +438,7 @@ def errors_below(kind: type[Exception]) -> Iterator[type[Exception]]:
 def test_every_error_is_explained() -> None:
     """The guide names each class, and says of those in its tables whether the operation was applied, as the class does."""
     text = (ROOT / "docs" / "guide" / "errors.md").read_text()
-    known = {error.__name__: error for error in errors_below(synod.SynodError)}
+    known = {error.__name__: error for error in errors_below(synod.SynodError) if error.__name__[0] != "_"}
     mentioned = re.compile(r"`(?:synod\.|base\.|balance\.)?([A-Z]\w+)`")
     assert set(known) <= set(mentioned.findall(text))
     for table in ("refused", "unanswered", "services"):
