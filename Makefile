@@ -1,10 +1,16 @@
 # Entry points for people and for CI. `make` alone lists them.
 
 PYTHON ?= python3
-# Twice as many workers as a small machine has cores, because many tests mostly wait for real processes.
+# More than twice as many workers as a small machine has cores, because many tests mostly wait for real processes.
 # tests/conftest.py defines which tests share a worker, and which start first.
-WORKERS ?= 4
+WORKERS ?= 5
 parallel := --numprocesses $(WORKERS) --dist worksteal
+
+# Cells sync each write, so tests would mostly wait for the one disk. Their files are in memory if it has 4 GB of room and
+# programs may run there. `make test-compiled` and `make torment` use the disk, and so does `make test TMPDIR=/tmp`.
+memory := $(shell test -w /dev/shm && ! grep -qs ' /dev/shm .*noexec' /proc/mounts \
+  && df -Pk /dev/shm | awk 'NR == 2 && $$4 > 4000000 { print "/dev/shm" }')
+in_memory := TMPDIR=$(or $(TMPDIR),$(memory),/tmp)
 
 bin := .venv/bin
 pip := $(bin)/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt
@@ -15,14 +21,14 @@ packages := import sysconfig; print(sysconfig.get_path("purelib"))
 .DEFAULT_GOAL := help
 
 .PHONY: help demo wheel dist test check thorough lint types compiled machines test-compiled test-lowest test-newest sim torment mutants
-.PHONY: engines bench bench-quick bench-smoke bench-growth bench-self clean .smoke-load .smoke-tls .smoke-killed .smoke-silent
-.PHONY: .test-compiled-core .test-compiled-server .test-newest .thorough-searches .thorough-cells
+.PHONY: engines bench bench-quick bench-smoke bench-growth bench-self clean .smoke-load .smoke-start .smoke-tls .smoke-killed
+.PHONY: .smoke-silent .test-compiled-core .test-compiled-server .test-newest .thorough-seeds .thorough-searches .thorough-cells
 
 help:
 	@echo 'make demo     a cell, three instances of a service, 20,000 requests, a restart, two kills and an audit'
 	@echo 'make wheel    dist/synod_cell-*.whl, which installs here and on other machines (SYNOD_COMPILE=0: in seconds, without a compiler)'
 	@echo 'make dist     the files of a release in dist/: sources, a pure wheel, and a compiled one for other Linux machines'
-	@echo 'make test     lint, types, layers and the test suite (about 7 minutes on 2 cores)'
+	@echo 'make test     lint, types, layers and the test suite (about 6 minutes on 2 cores)'
 	@echo 'make check    the same without the slow tests (about 1 minute)'
 	@echo 'make thorough        tests that compute for long: searches, many seeds (needs a C compiler; about 5 minutes)'
 	@echo 'make test-compiled   the tests of the hot rooms on a core compiled by mypyc (needs a C compiler)'
@@ -61,26 +67,28 @@ dist: .venv-compiled/.wheel
 	@ls dist
 
 test: lint types
-	$(bin)/pytest --quiet $(parallel) -m 'not thorough'
+	$(in_memory) $(bin)/pytest --quiet $(parallel) -m 'not thorough'
 
 check: lint types
-	$(bin)/pytest --quiet $(parallel) -m 'not slow and not thorough'
+	$(in_memory) $(bin)/pytest --quiet $(parallel) -m 'not slow and not thorough'
 
-# The two parts run in parallel: one computes, the other mostly waits for real processes and timers.
 thorough: .venv/.tests .venv-compiled/.made
-	@$(MAKE) --no-print-directory --jobs=2 --output-sync=target .thorough-searches .thorough-cells
+	@$(MAKE) --no-print-directory --jobs=2 --output-sync=target .thorough-searches .thorough-cells .thorough-seeds
 
-# Many seeds and every crash point run on the compiled core; searches inspect each object, so these run on the pure one.
-# None of these tests depends on the time that passes, so they may also run at low priority beside the test suite, whose list
-# of failures they leave alone.
+# Seeds and searches do not depend on the time that passes. At the lowest priority they take the CPU time in which others wait.
+searching := -m pytest --quiet --numprocesses 2 --dist worksteal --timeout 3600 -p no:cacheprovider -m thorough
+
+# Many seeds and every crash point, on the compiled core.
+.thorough-seeds:
+	nice -n 19 .venv-compiled/bin/python $(searching) tests/storage tests/sim tests/shards tests/paxos/test_paxos_model.py
+
+# Searches inspect each object, so they need the pure core.
 .thorough-searches:
-	.venv-compiled/bin/python -m pytest --quiet $(searching) tests/storage tests/sim tests/shards tests/paxos/test_paxos_model.py
-	$(bin)/pytest --quiet $(searching) tests/paxos/test_paxos_exhaustive.py tests/model tests/recipes
-searching := --numprocesses 2 --dist worksteal --timeout 3600 -p no:cacheprovider -m thorough
+	nice -n 19 $(bin)/python $(searching) tests/paxos/test_paxos_exhaustive.py tests/model tests/recipes
 
-# They mostly wait, for processes and timers.
+# These mostly wait, for processes and timers.
 .thorough-cells:
-	$(bin)/pytest --quiet --numprocesses 4 --dist worksteal -m thorough tests/bench tests/cli tests/client tests/demo \
+	$(in_memory) $(bin)/pytest --quiet --numprocesses 4 --dist worksteal -m thorough tests/bench tests/cli tests/client tests/demo \
 	  tests/interop tests/server tests/service tests/stores tests/testing tests/torment tests/tree
 
 lint: .venv/.tests
@@ -108,7 +116,7 @@ test-compiled: .venv-compiled/.made
 # Tests of the command line and the HTTP rooms with the oldest dependencies that a user may have.
 # Deprecation warnings are ignored, here and in the programs that a test starts, as an old library may cause them in a newer one.
 test-lowest: .venv-lowest/.made
-	PYTHONWARNINGS=ignore::DeprecationWarning .venv-lowest/bin/python -m pytest --quiet --numprocesses 2 -m 'not slow' \
+	$(in_memory) PYTHONWARNINGS=ignore::DeprecationWarning .venv-lowest/bin/python -m pytest --quiet --numprocesses 2 -m 'not slow' \
 	  -W ignore::DeprecationWarning tests/cli/test_cli_commands.py tests/cli/test_cli_serve.py \
 	  tests/service/test_service_asgi.py tests/service/test_service_readme.py tests/service/test_service_transport.py
 
@@ -119,7 +127,7 @@ test-newest: .venv/.made
 	else echo 'Skipped: there is no newer Python here. Name one with make test-newest PYTHON_NEWEST=/path/to/python3.x'; fi
 
 .test-newest: .venv-newest/.made
-	.venv-newest/bin/python -m pytest --quiet --numprocesses 2 --dist worksteal -m 'not slow' tests/embedded \
+	$(in_memory) .venv-newest/bin/python -m pytest --quiet --numprocesses 2 --dist worksteal -m 'not slow' tests/embedded \
 	  tests/base/test_base_mutex.py tests/cli/test_cli_commands.py tests/cli/test_cli_serve.py tests/recipes/test_recipes_guards.py \
 	  tests/service/test_service_asgi.py tests/service/test_service_system.py tests/service/test_service_transport.py
 
@@ -161,21 +169,24 @@ bench: .venv/.runs
 bench-quick: .venv/.runs
 	$(bin)/python -m bench --quick $(BENCH)
 
-# The four parts run in parallel: each mostly waits for starts and elections, and the figures do not matter.
+# The parts run in parallel: each mostly waits for starts and elections, and the figures do not matter.
 bench-smoke: .venv/.runs
-	@$(MAKE) --no-print-directory --jobs=4 --output-sync=target .smoke-load .smoke-tls .smoke-killed .smoke-silent
+	@$(MAKE) --no-print-directory --jobs=3 --output-sync=target .smoke-load .smoke-start .smoke-killed .smoke-tls .smoke-silent
 
 .smoke-load:
-	$(bin)/python -m bench --smoke --rows ':|fan-out|first write|memory'
+	$(in_memory) $(bin)/python -m bench --smoke --rows ':|fan-out'
+
+.smoke-start:
+	$(in_memory) $(bin)/python -m bench --smoke --rows 'first write|memory'
 
 .smoke-tls:
-	$(bin)/python -m bench --smoke --tls --systems synod --rows 'write 1:1|reconnect'
+	$(in_memory) $(bin)/python -m bench --smoke --tls --systems synod --rows 'write 1:1|reconnect'
 
 .smoke-killed:
-	$(bin)/python -m bench --smoke --rows 'leader killed'
+	$(in_memory) $(bin)/python -m bench --smoke --rows 'leader killed'
 
 .smoke-silent:
-	$(bin)/python -m bench --smoke --systems synod --rows 'leader silent'
+	$(in_memory) $(bin)/python -m bench --smoke --systems synod --rows 'leader silent'
 
 bench-growth: .venv/.runs
 	$(bin)/python -m bench --growth $(BENCH)
