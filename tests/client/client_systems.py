@@ -85,6 +85,18 @@ class SignalError(Exception):
     """Raised by a signal handler."""
 
 
+@contextlib.contextmanager
+def _without_collections() -> Iterator[None]:
+    """Keep the finalizers of earlier garbage out of a call: an exception in one reaches no caller."""
+    was_enabled = gc.isenabled()
+    gc.disable()
+    try:
+        yield
+    finally:
+        if was_enabled:
+            gc.enable()
+
+
 def raised_at(step: int, call: Callable[[], object]) -> bool:
     """Call a function and raise SignalError in it, at a place where a signal handler can raise.
 
@@ -107,13 +119,14 @@ def raised_at(step: int, call: Callable[[], object]) -> bool:
                 sys.setprofile(None)
                 raise SignalError
 
-    sys.setprofile(profile)
-    try:
-        call()
-    except SignalError:
-        pass
-    finally:
-        sys.setprofile(None)
+    with _without_collections():
+        sys.setprofile(profile)
+        try:
+            call()
+        except SignalError:
+            pass
+        finally:
+            sys.setprofile(None)
     return steps >= step
 
 
@@ -166,17 +179,12 @@ def interrupted(call: Callable[[], object], handler: Callable[[], object], *, at
             sys.settrace(None)
 
     thread = threading.Thread(target=work, daemon=True)
-    gc.disable()  # exceptions of finalizers reach no caller, and those of other tests could run during this call
-    try:
+    with _without_collections():
         thread.start()
         seen = -1
-        while (
-            thread.is_alive() and seen != lines
-        ):  # goes on as long as there is progress: each line may wait for a cell
+        while thread.is_alive() and seen != lines:  # each line may wait for a cell
             seen = lines
             thread.join(PATIENCE_S)
-    finally:
-        gc.enable()
     assert not thread.is_alive(), f"no progress since line {lines}"
     if failures:
         raise failures[0]
