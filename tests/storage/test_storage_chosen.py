@@ -33,7 +33,7 @@ from storage_world import (
     write_snapshot,
 )
 
-from synod.base import Ballot, Configuration, Entry, Member, NoSpace, Slot, StorageError
+from synod.base import Ballot, Configuration, DataDirError, Entry, Member, NoSpace, Slot, StorageError
 from synod.storage import Identity, MemoryFileSystem, RealFileSystem, Store, format_directory
 from synod.storage import verify_directory as verify
 from synod.storage._boot import read_boot, write_boot
@@ -165,6 +165,19 @@ def test_a_replica_without_the_installed_state_knows_the_lost_slots(rots: bool) 
     store.close()
     damage = verify(fs, DIRECTORY, list).damage
     assert ("does not reach back to the snapshot of slot 3" in " ".join(damage)) == rots
+
+
+def test_a_log_whose_floor_was_deleted_is_refused() -> None:
+    """Without `boot.json` the votes below a peer's snapshot would pass for chosen values."""
+    fs = memory()
+    store = voted(fs, own=3)
+    take_over(store, TAKEN, peers_snapshot(), Ballot(4, 1))
+    store.close()
+    fs.unlink(f"{DIRECTORY}/boot.json")
+    for _ in range(2):
+        with pytest.raises(DataDirError, match=r"boot\.json is missing"):
+            check(fs)
+    assert "boot.json is missing" in verify(fs, DIRECTORY, list).damage[0]
 
 
 def test_slots_learned_again_below_the_floor_can_be_read() -> None:

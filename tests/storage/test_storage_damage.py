@@ -197,6 +197,21 @@ def test_zeros_in_the_very_last_sync_read_as_torn() -> None:
     assert verdict(fs) == "refused"
 
 
+@pytest.mark.parametrize("lost", [1, 2, 3], ids=["head", "body", "end of the body"])
+def test_a_torn_group_proves_that_the_one_before_it_was_durable(lost: int) -> None:
+    """Zeros in an acknowledged group are damage, also if a power cut tears the only group that was written after it."""
+    fs = memory()
+    store = open_store(fs)
+    GROUPS[0].append_to(store)
+    store.sync()
+    Group(Ballot(2, 1), 0, (entry(3, 2, 700),), b"p" * 600).append_to(store)
+    cut_power(fs, [sector != lost for sector in range(4)])
+    assert open_store(fs.copy()).recovered.entries == GROUPS[0].entries
+    zero(fs, FIRST, BLOCK + SECTOR)
+    with pytest.raises(Corruption, match="record 1 at offset 4096 was durable and is gone"):
+        open_store(fs)
+
+
 def test_swapped_blocks_are_never_read_as_each_other() -> None:
     """A block in the place of another block, also of the other segment, is noticed: checksums cover the position."""
     fs = written(last_proved=True)

@@ -23,7 +23,7 @@ from typing import Final
 from synod.base import Slot
 
 from ._files import FileSystem, join, read_all, write_atomically
-from ._identity import sealed, unsealed
+from ._identity import DamagedIdentity, sealed, unsealed
 
 BOOT: Final = "boot.json"
 
@@ -59,10 +59,12 @@ def read_boot(fs: FileSystem, directory: str) -> Boot:
     """Read the file of a directory. Before the first start there is none, and the defaults apply.
 
     Raises:
-        DamagedIdentity: the file is damaged.
+        DamagedIdentity: the file is damaged, or is missing beside a log.
     """
     path = join(directory, BOOT)
     if not fs.exists(path):
+        if any(name.endswith(".seg") for name in fs.list_dir(directory)):
+            raise DamagedIdentity(f"{path} is missing, and the log needs it; replace the replica from its peers")
         return Boot()
     document = unsealed(read_all(fs, path), path)
     floor = document.get("floor")

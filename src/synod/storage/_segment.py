@@ -321,6 +321,19 @@ def decode_group(header: SegmentHeader, data: bytes, offset: int) -> Group:
     return Group(number, durable, Ballot(r, i), mark, tuple(rows), tuple(bad), peers, fixed_crc, end)
 
 
+def durable_before(header: SegmentHeader, data: bytes, offset: int) -> int:
+    """Read the number of the last group that was durable when the group at an offset was written; 0 if none is there.
+
+    The first sector has it, with a checksum of its own. So it counts also if the rest of the group is torn or damaged.
+    """
+    at = offset + TAG
+    fixed = data[at : at + _FIXED.size]
+    if data[at + _FIXED.size : at + HEAD_BYTES_MIN] != _FIXED_CRC.pack(crc32(fixed, _salt(header, offset))):
+        return 0
+    durable: int = _FIXED.unpack(fixed)[1]
+    return durable
+
+
 def restore_body(body: bytes, displaced: bytes) -> bytes:
     """Replace the tags by the displaced bytes."""
     restored = bytearray(body)
