@@ -260,6 +260,46 @@ def test_a_learner_that_has_nothing_of_a_young_cell_is_not_promoted() -> None:
     end(world)
 
 
+def test_a_learner_that_restarts_with_a_snapshot_and_no_promise_is_no_older_disk() -> None:
+    """A voter that came back later saw its requests in the log and no promise in its hello, and refused it permanently."""
+    world = World(5, dataclasses.replace(CALM, snapshots=True, small=True))
+    world.begin()
+    world.run(world.now + 8 * SECOND)
+    leader = leader_of(world)
+    lender, away = (m for m in world.machines.values() if m is not leader)
+    for voter in (leader, away):
+        world.network.cut[4, voter.id] = world.network.cut[voter.id, 4] = None
+    learner = join(world, 4)
+    away.kill(power_cut=False)
+    lender.kill(power_cut=False)
+    lender.start()  # it probes the learner, which then fetches its snapshot
+    until = world.now + 5 * SECOND
+    while not (learner.replica and learner.replica.tree.slot):
+        assert world.now < until, "the learner gets no snapshot"
+        world.run(world.now + 100)
+    learner.kill(power_cut=False)
+    learner.start()
+    assert learner.replica is not None
+    assert learner.replica.paxos.ballot == Ballot(0, 0)
+    del world.network.cut[4, leader.id], world.network.cut[leader.id, 4]
+    for client in world.clients.values():
+        world.links.cuts |= {(client.id, voter): 1 << 60 for voter in world.members.voters}
+        client.hang_up()
+    away.start()
+    world.run(world.now + 10 * SECOND)
+    assert away.replica is not None
+    assert away.replica.tree.origins[4][0] == learner.replica.boot
+    world.network.heal()
+    world.run(world.now + SECOND)
+    assert 4 in away.replica.peers.connected
+    promote(world, learner)
+    last = leader_of(world)
+    make(world, world.members.removed(next(m.id for m in (leader, lender) if m is not last)))
+    last.kill(power_cut=False)
+    world.run(world.now + 2 * SECOND)
+    assert leader_of(world).running, "the two others are a quorum"
+
+
 def test_a_learner_whose_disk_hangs_is_not_promoted() -> None:
     """What it holds in memory is gone with its process: it would count as a disk that has everything."""
     world = busy()

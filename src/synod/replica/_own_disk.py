@@ -84,6 +84,10 @@ class OwnDisk:
             self.waiting_bytes -= size
             if promised is not self.promised:
                 self.promised = max(self.promised, promised)
+                if self._at_start[0] == BALLOT_ZERO:
+                    # A learner may start with a snapshot and no promise. Its first promise counts as one of the start:
+                    # peers take a replica that has sent requests and shows no promise for one with a wiped disk.
+                    self._at_start = (self.promised, self._at_start[1])
                 if promised.replica == self._me:
                     self._raised = max(self._raised, promised)  # one that had no room is written later
             self.slot = max(self.slot, slot)
