@@ -279,3 +279,13 @@ def test_a_reconfig_of_several_steps_names_the_right_command(request_: Reconfig,
     """The log has the reason, since ZooKeeper's protocol has only a number for it."""
     with pytest.raises(ConfigError, match=why):
         wanted(request_, CELL, lambda _: 44)
+
+
+def test_a_reconfig_refuses_a_host_that_no_config_may_list() -> None:
+    """The config that `synod member replace` prints lists all members: with such a host, it would be refused."""
+    cell = Configuration("c" * 32, (Member(1, "db1.test:1"),))
+    for host in ("10.0.0.256", "10.0.4", "db4..test", "db4-.test", "[1:2]"):
+        with pytest.raises(ConfigError, match="not HOST:PORT"):
+            wanted(Reconfig(joining=f"4={host}:1:2:observer"), cell, lambda _: None)
+    for host in ("10.0.0.4", "db4.test", "[fd00::4]"):
+        assert wanted(Reconfig(joining=f"4={host}:1:2:observer"), cell, lambda _: None).holds(4, 1)

@@ -50,6 +50,7 @@ from ._errors import (
     error_for_code,
     refuse_without_checks,
 )
+from ._host import is_host
 from ._invariant import invariant
 from ._loopback import is_loopback
 from ._mutex import call_locked
@@ -139,6 +140,7 @@ __all__ = [
     "invariant",
     "is_change",
     "is_compiled",
+    "is_host",
     "is_loopback",
     "measure",
     "printable",

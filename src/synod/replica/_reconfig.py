@@ -19,6 +19,7 @@ from synod.base import (
     Micros,
     RemoteProtocolError,
     ReplicaId,
+    is_host,
     is_loopback,
 )
 from synod.tree import Tree
@@ -84,9 +85,10 @@ def wanted(request: Reconfig, known: Configuration, disk_of: Callable[[ReplicaId
 
 
 def _demand_address(address: str, known: Configuration) -> None:
-    """Refuse what cannot be an address: every replica would try to call it."""
+    """Refuse what cannot be an address: every replica would call it, and the config of each later one would list it."""
     host, _, port = address.rpartition(":")
-    if _HOST.fullmatch(host) is None or re.fullmatch(r"[0-9]{1,5}", port) is None or not 0 < int(port) < 65_536:
+    has_host = _HOST.fullmatch(host) is not None and is_host(host.strip("[]"))
+    if not has_host or re.fullmatch(r"[0-9]{1,5}", port) is None or not 0 < int(port) < 65_536:
         raise ConfigError(f"{address!r} is not HOST:PORT")
     if host.strip("[]") in ("0.0.0.0", "::"):  # noqa: S104 -- refused, not bound
         raise ConfigError(f"{address} cannot be called: name the machine")

@@ -23,6 +23,7 @@ from synod.base import (
     ConfigError,
     Configuration,
     Member,
+    is_host,
     is_loopback,
     text_of,
 )
@@ -643,10 +644,6 @@ def _address(table: Mapping[str, Any], key: str, path: str, prefix: str) -> Addr
     text = _string(table, key, path, prefix)
     host, colon, port = text.rpartition(":")
     host = host.strip("[]")
-    if not colon or not port.isdecimal() or not 0 < int(port) < 65536 or not (is_number(host) or _NAME.fullmatch(host)):
+    if not colon or not port.isdecimal() or not 0 < int(port) < 65536 or not is_host(host):
         raise ConfigError(f"{path}: {prefix}{key} is HOST:PORT, not {text!r}")
     return Address(host, int(port))
-
-
-_NAME: Final = re.compile(r"(?=.{1,240}$)(\w([\w-]*\w)?\.)*[a-zA-Z_]([\w-]*\w)?\.?", re.ASCII)
-"""A host name. Its last part must begin with a letter, so that a mistyped IP address is no name. A hello holds 240 characters."""
