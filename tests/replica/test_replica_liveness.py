@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from synod.base import MILLISECOND, SECOND, Ballot
 from synod.replica import CellClock, Deadlines, Touches
@@ -18,6 +18,7 @@ class FakeSession:
     timeout_ms: int = 4_000
     attach_epoch: int = 1
     silent_since_ms: int | None = None
+    ephemerals: dict[bytes, None] = field(default_factory=dict)
 
 
 def run(deadlines: Deadlines, sessions: dict[int, FakeSession], start: int, stop: int) -> tuple[list, list]:
@@ -46,6 +47,15 @@ def test_a_silent_session_expires_after_its_timeout_and_not_before():
     assert 4 * SECOND <= expired[0][1] <= 4 * SECOND + 500 * MILLISECOND
     assert silent
     assert SOON <= silent[0][1] <= SOON + 250 * MILLISECOND
+
+
+def test_a_holders_silence_is_logged_soon_among_thousands_of_idle_sessions():
+    """A dead holder's lock is freed in time, though no leader stays until it has logged the silences of all idle clients."""
+    sessions = {id_: FakeSession() for id_ in range(1, 6_001)}
+    sessions[6_000].ephemerals[b"/lock"] = None
+    _, silent = run(reigning(sessions), sessions, 0, SOON + 250 * MILLISECOND)
+    assert 6_000 in dict(silent)
+    assert len(silent) < len(sessions)
 
 
 def test_touches_keep_a_session():
