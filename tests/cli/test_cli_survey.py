@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _thread
 import asyncio
 import contextlib
 import gc
@@ -9,6 +10,7 @@ import json
 import signal
 import socket
 import ssl
+import sys
 import threading
 import warnings
 from collections.abc import AsyncIterator
@@ -258,7 +260,7 @@ async def test_an_interrupted_backup_leaves_no_file(tmp_path, number):
         await asyncio.wait_for(sent.wait(), 60)
         await asyncio.to_thread(wait_for, lambda: list(tmp_path.iterdir()), "a part of the file")
         process.send_signal(number)
-        assert await process.wait() == 128 + number
+        assert await asyncio.wait_for(process.wait(), 60) == 128 + number
         await asyncio.wait_for(closed.wait(), 60)
     assert list(tmp_path.iterdir()) == []
 
@@ -281,6 +283,30 @@ def test_a_signal_that_arrives_in_a_finalizer_ends_the_command(number, request):
 
     with pytest.raises((SystemExit, KeyboardInterrupt)), raise_on_signals():
         work()
+
+
+def test_a_signal_that_arrives_just_before_a_blocking_call_ends_the_command():
+    """Such a signal interrupts no call. `interrupt_main` does the same: it only marks the handler as pending."""
+    ended, was_waiting = threading.Event(), []
+    ours, theirs = socket.socketpair()
+
+    def signal_without_interrupt():
+        wait_for(lambda: sys._current_frames()[main].f_code is read.__code__, "the blocking call")
+        _thread.interrupt_main(signal.SIGTERM)
+        was_waiting.append(not ended.wait(20))
+        theirs.send(b"x")
+
+    def read():
+        ours.recv(1)
+
+    main, thread = threading.get_ident(), threading.Thread(target=signal_without_interrupt)
+    with ours, theirs:
+        thread.start()
+        with pytest.raises(SystemExit), raise_on_signals():
+            read()
+        ended.set()
+        thread.join()
+    assert was_waiting == [False]
 
 
 def test_operators_commands_work_through_every_replica(tmp_path):

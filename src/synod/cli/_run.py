@@ -26,6 +26,9 @@ PROBE_S: Final = 0.4
 SIGNAL_AGAIN_S: Final = 0.05
 """Time in seconds after which a signal is repeated whose exception was dropped: the finalizer has ended by then."""
 
+SIGNAL_DELAY_S_MAX: Final = 0.5
+"""Maximum time in seconds for which a blocking call delays the handler of a signal. A person at a terminal waits that long."""
+
 
 def run(work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine; SIGTERM and SIGHUP cancel it as Ctrl-C does, so that it releases its locks and session.
@@ -93,11 +96,27 @@ def raise_on_signals() -> Iterator[None]:
     before = {number: signal.signal(number, end) for number in not_ignored(signal.SIGTERM, signal.SIGHUP)}
     report, sys.unraisablehook = sys.unraisablehook, repeat
     try:
-        yield
+        with _waking_up():
+            yield
     finally:
         sys.unraisablehook = report
         for number, handler in before.items():
             signal.signal(number, handler)
+
+
+@contextlib.contextmanager
+def _waking_up() -> Iterator[None]:
+    """Interrupt the blocking calls of the body again and again; Python runs pending handlers, and repeats the call.
+
+    A signal that arrives just before a call blocks does not interrupt it, so its handler would wait for the call's end.
+    """
+    handler = signal.signal(signal.SIGALRM, lambda *_: None)
+    timer = signal.setitimer(signal.ITIMER_REAL, SIGNAL_DELAY_S_MAX, SIGNAL_DELAY_S_MAX)
+    try:
+        yield
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, *timer)
+        signal.signal(signal.SIGALRM, handler)
 
 
 def with_cell(hosts: str, timeout: float, work: Callable[[Cell], Awaitable[T]]) -> T:
