@@ -306,3 +306,20 @@ def test_a_snapshot_is_kept_for_a_peer_whose_disk_stalls(asks: tuple[int, ...]) 
         loans.read(read.id, bytes(min(read.bytes_max, 12_000 - offset)), 12_000, SECOND, out)
     assert loans.slots(100, 60 * SECOND) == (7,)
     assert loans.slots(100, 600 * SECOND) == ()
+
+
+@pytest.mark.parametrize("left", [None, 0, 10, 5_000], ids=["deleted", "emptied", "half a header", "cut short"])
+def test_a_snapshot_whose_file_the_leader_has_lost_is_fetched_from_another_peer(monkeypatch, left: int | None) -> None:
+    """The cell is idle, so the leader takes no other snapshot, and names the lost one in each answer."""
+    world = with_real_chunks(monkeypatch)
+    away = behind_a_large_state(world)
+    source = world.machines[leader(world)]
+    path = f"{DIRECTORY}/snapshot-{source.store.snapshot_slot:016x}.snap"
+    content = source.fs.durable_bytes(path)
+    source.fs.unlink(path)
+    if left is not None:
+        source.fs.append_new(path).pwrite(0, content[:left])
+    away.start()
+    world.run(world.now + 60 * SECOND)
+    assert source.leads
+    assert away.replica.tree.slot == source.replica.tree.slot

@@ -271,7 +271,8 @@ class StateTransfer:
             self._drop(out)  # this replica may lead by now, and a leader that serves must keep its tree
         elif not download.take(chunk):
             self._drop(out)  # the next fetch tells again where to ask
-            if self.bad_sources:
+            # A later part may be missing because the peer has a newer snapshot. Without the first part it has lost the file.
+            if self.bad_sources or not before:
                 self.bad_sources[peer] = None  # this one has none, or no longer
         elif download.received > before:
             download.came(now)
