@@ -64,6 +64,14 @@ def test_the_disk_of_a_peer_is_written_down_when_it_is_met() -> None:
     assert refuses(driven, hello(2, HIGH, 90, disk=6))
 
 
+def test_the_number_of_a_refused_disk_is_not_remembered() -> None:
+    """The log showed a ballot of the peer, and not its disk. After an emptied disk, the true one was refused as well."""
+    driven = Driven(*entries(1))
+    assert refuses(driven, hello(2, Ballot(0, 0), disk=6))
+    assert not refuses(driven, hello(2, last_slot=1, disk=5))
+    assert refuses(driven, hello(2, HIGH, 90, disk=6))
+
+
 # -- what a disk has shown -------------------------------------------------------------------------------
 
 

@@ -199,6 +199,34 @@ def test_a_promoted_replica_that_is_wiped_votes_no_more_whichever_peer_remembers
     end(world)
 
 
+@pytest.mark.parametrize("clients", [0, 2])
+def test_a_voter_that_ran_on_an_empty_disk_by_mistake_comes_back_with_its_own(clients: int) -> None:
+    """A new member had met only the empty disk. It refused the true one, whose replica stopped permanently.
+
+    The new member refuses the empty disk if the log has requests of the voter's clients, and else accepts it.
+    """
+    world = World(5, Plan.calm(replicas=3, clients=clients))
+    world.begin()
+    world.run(world.now + 3 * SECOND)
+    voter = next(m for m in world.machines.values() if m is not leader_of(world))
+    voter.kill(power_cut=False)
+    own, number = voter.fs.copy(), voter.disk
+    voter.wipe()
+    learner = join(world, 4)
+    voter.start()
+    world.run(world.now + 2 * SECOND)
+    assert learner.replica is not None
+    assert learner.replica.peers.history.disk_of(voter.id) is not None, "they have met"
+    assert voter.replica is not None
+    assert not voter.replica.admitted
+    voter.put_back(own)
+    voter.disk = number
+    voter.start()
+    world.run(world.now + 2 * SECOND)
+    assert voter.gone is None
+    assert voter.id in learner.replica.peers.connected
+
+
 def test_a_learner_that_lags_is_not_promoted() -> None:
     """It would make a voter on whom the cell waits."""
     world = busy()

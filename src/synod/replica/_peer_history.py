@@ -221,7 +221,9 @@ class PeerHistory:
             self._seen[hello.id] = HighWaterMark(hello.incarnation, hello.promised, hello.last_slot, hello.disk)
             self.changed = self.has_news = True
 
-    def refusal(self, hello: Hello, boot: int = 0, *, main: bool = True, begun: bool = True) -> str | None:
+    def refusal(
+        self, hello: Hello, boot: int = 0, *, main: bool = True, begun: bool = True, may_be_emptied: bool = False
+    ) -> str | None:
         """Why a peer's hello shows a wiped or rolled-back disk, or None.
 
         A higher incarnation has an empty history: it was re-admitted.
@@ -233,6 +235,8 @@ class PeerHistory:
             main: whether the hello came on the main connection: only that one says what its sender's disk holds now.
             begun: whether this replica has promised or accepted anything. Before that, it accepts another disk, as the
                 peer may have been formatted again before the cell began. It is then no founder: see `_founding`.
+            may_be_emptied: whether the peer may have had another disk, of which this replica cannot know. The number of
+                this one is then not remembered.
 
         Raises:
             RolledBackDisk: the disk was certainly rolled back. Or the hello is a late one of a process that has ended,
@@ -259,8 +263,8 @@ class PeerHistory:
             if shown.disk:
                 self.is_founder = False
                 self.replaced[hello.id] = 0
-            shown.disk = hello.disk
-            self.changed = self.has_news = True
+                shown.disk = hello.disk
+                self.changed = self.has_news = True
         if hello.promised < ballot or hello.last_slot < slot:
             raise RolledBackDisk(
                 f"replica {hello.id} has forgotten what it had promised or accepted (it shows ballot {hello.promised} "
@@ -276,6 +280,9 @@ class PeerHistory:
             if hello.boot < boot:
                 raise RolledBackDisk(reason)
             return reason
+        if hello.disk and not shown.disk and not may_be_emptied:
+            shown.disk = hello.disk  # only now: the number of a refused disk would keep the true one out
+            self.changed = self.has_news = True
         if hello.promised > ballot or hello.last_slot > slot:
             shown.ballot, shown.slot = max(ballot, hello.promised), max(slot, hello.last_slot)
             self.changed = True

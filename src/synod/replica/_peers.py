@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from synod.base import Ballot, Configuration, Micros, RemoteProtocolError, ReplicaId, Slot
+from synod.base import BALLOT_ZERO, Ballot, Configuration, Micros, RemoteProtocolError, ReplicaId, Slot
 from synod.tree import Tree
 
 from ._levels import level_refusal
@@ -168,8 +168,12 @@ class Peers:
             self.history.meets_anew(hello)
         known = hello.id in self.connected and met is not None and (met.boot, met.disk) == (hello.boot, hello.disk)
         boot = tree.origins.get(hello.id, (0, 0))[0]
+        # Only the first voters know each other's disks from the start. A later member that took an emptied disk for the
+        # true one would refuse the true one, and so stop a sound replica. The emptied disk does not vote: see `_admission`.
+        is_later = not self.first.votes(self.me, self.incarnation, 0)
+        may_be_emptied = is_later and self.first.votes(hello.id, hello.incarnation, 0) and hello.promised == BALLOT_ZERO
         try:
-            return self.history.refusal(hello, boot, main=main, begun=has_data)
+            return self.history.refusal(hello, boot, main=main, begun=has_data, may_be_emptied=may_be_emptied)
         except RolledBackDisk as proof:
             late = self._late_hellos.get(hello.id, 0)
             if not known or late >= LATE_HELLOS_MAX:
