@@ -155,7 +155,7 @@ def test_another_output_than_the_recorded_one_is_noticed(copy: Path) -> None:
     [
         ("nothing", "cannot be read: No such file"),
         ("another file", "is no recording of a replica"),
-        ("another format", "is a recording of format 5, and this version of synod reads format 4"),
+        ("another format", "is a recording of format 6, and this version of synod reads format 5"),
         ("another version", "was recorded by synod 0.0.9, and this is"),
         ("a damaged one", "is damaged at byte"),
         ("only a beginning", "is incomplete"),
@@ -171,7 +171,7 @@ def test_an_unusable_recording_is_refused_in_one_sentence(copy: Path, what: str,
         case "another file":
             copy.write_bytes(b"hello")
         case "another format":
-            copy.write_bytes(MAGIC + b"\0\5" + data[10:])
+            copy.write_bytes(MAGIC + b"\0\6" + data[10:])
         case "another version":
             items, _ = take(data[start + FRAME.size : start + FRAME.size + length], 0)
             items[1] = "0.0.9"

@@ -189,6 +189,8 @@ class Parts:
             self.front, self.peers, self.paxos, outage=outage, options=options, age=self.age, now=now
         )
         self.leadership: Leadership | None = None  # while this replica leads
+        self.granted_ask = 0
+        """The latest ask of this replica that a quorum has answered."""
         self._served_at = now
         self.snapshots = Snapshots(options, recovered, now)
         self.transfer = StateTransfer(self.paxos, now)

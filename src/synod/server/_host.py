@@ -200,6 +200,12 @@ class Host:
         self.inputs.change_members(change, monotonic())
         self.poke()
 
+    def ask_quorum(self) -> int:
+        """See `Replica.ask_quorum`."""
+        ask: int = self.inputs.ask_quorum(monotonic())
+        self.poke()
+        return ask
+
     def hand_over(self, to: ReplicaId = 0) -> None:
         """Transfer leadership to this voter, or to any, if this replica leads and the other one can."""
         self.inputs.hand_over(monotonic(), to)

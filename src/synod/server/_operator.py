@@ -184,8 +184,16 @@ class Operator:
         id_, address = _id(asked), self._address(asked.get("address", ""), "address")
         client, http = (self._address(asked[key], key) if key in asked else None for key in ("client", "http"))
         replica = self._host.replica
-        member = replica.configuration.member(id_)
-        if replica.paxos.serving and member is not None and member.address == address:
+
+        def is_there() -> bool:
+            member = replica.configuration.member(id_)
+            return replica.paxos.serving and member is not None and member.address == address
+
+        if is_there():
+            # No slot is chosen for this answer, and a deposed leader may have missed a move.
+            ask = self._host.ask_quorum()
+            await self.wait(lambda: replica.granted_ask >= ask or not replica.paxos.serving, "a quorum")
+        if is_there():
             return self._joins(replica.configuration, id_, client, http, is_new=False)
         after = await self._change(lambda now: now.moved(id_, address), moves=True)
         return self._joins(after, id_, client, http, is_new=False) if isinstance(after, Configuration) else after

@@ -36,7 +36,7 @@ from synod.storage import give_away
 logger = logging.getLogger("synod.server")
 
 MAGIC: Final = b"SYNODREC"
-FORMAT: Final = 4
+FORMAT: Final = 5
 SUFFIX: Final = ".synodrec"
 FRAME: Final = Struct(">II")
 HASH_BYTES: Final = 8
@@ -72,6 +72,7 @@ INPUTS: Final = (
     "welcomed",
     "transfer_read",
     "disk_worked",
+    "ask_quorum",
     "ready",  # must be last; its argument is the hash of all outputs up to then
 )
 
