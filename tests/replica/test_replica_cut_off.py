@@ -291,6 +291,34 @@ def test_a_healthy_cell_disconnects_no_client(seed: int) -> None:
     assert [client.id for client in cell.clients if client.closed_at] == []
 
 
+class WithSite(Cell):
+    """A cell in which one replica is far from the two others."""
+
+    site = 0
+    round_trip = 1_200 * MILLISECOND
+
+    def _send(self, a: int, b: int, data: bytes) -> None:
+        self.latency = self.round_trip // 2 if self.site in (a, b) else MILLISECOND
+        super()._send(a, b, data)
+
+
+def test_the_last_ping_at_a_distant_replica_keeps_no_dead_client() -> None:
+    """A new leader refuses it, and its replica repeats it. The repeat takes longer than that leader waits to log a silence."""
+    cell = WithSite()
+    cell.site = cell.follower()
+    cell.run(5 * SECOND)
+    client = Client(cell, cell.site, 30_000, every=3_600 * SECOND)
+    cell.run(5 * SECOND)
+    (successor,) = set(IDS) - {cell.site, cell.leader()}
+    leader = cell.replicas[cell.leader()]
+    cell.tell(leader.id, lambda now: leader.hand_over(now, successor))
+    cell.run(3 * SECOND)
+    cell.tell(cell.site, client.replica.client_data, client.id, PING)
+    died_at = cell.now
+    cell.run(33 * SECOND + 4 * cell.round_trip)
+    assert client.ended_at >= died_at + 30 * SECOND
+
+
 def test_a_client_whose_pings_are_not_read_is_disconnected_in_time() -> None:
     """Its pings stand behind reads whose answers it does not take, so its replica has nothing to report."""
     cell = Cell()

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+import pytest
+
 from synod.base import MILLISECOND, SECOND, Ballot
 from synod.replica import CellClock, Deadlines, Touches
 
@@ -163,9 +165,37 @@ def test_a_second_silence_soon_after_an_election_is_noticed_as_quickly():
     run(deadlines, sessions, 5 * SECOND, 6 * SECOND)
     deadlines.touch(7, 2, sessions, 6 * SECOND)
     sessions[7].silent_since_ms = None
-    deadlines.touched(7, 6 * SECOND)
+    assert deadlines.touch(7, 2, sessions, 6 * SECOND), "its origin repeats the touch"
     _, silent = run(deadlines, sessions, 6 * SECOND, 9 * SECOND)
     assert 6 * SECOND + SOON <= silent[0][1] <= 6 * SECOND + 2 * SOON + 250 * MILLISECOND
+
+
+@pytest.mark.parametrize("repeat_after", [SECOND, 3 * SECOND])
+def test_a_refused_touch_is_acknowledged_though_its_repeats_take_long(repeat_after: int):
+    """Its origin is far away. If each repeat met a new silence, it would keep a dead client's session forever."""
+    sessions = {7: FakeSession(silent_since_ms=0)}
+    deadlines = reigning(sessions)
+    for at in range(0, 3 * repeat_after, repeat_after):
+        if deadlines.touch(7, 2, sessions, at):
+            break
+        deadlines.settled(deadlines.take_clear_due(), at)
+        sessions[7].silent_since_ms = None
+        _, silent = run(deadlines, sessions, at, at + repeat_after)
+        deadlines.settled(deadlines.proposed(), at + repeat_after)
+        sessions[7].silent_since_ms = at // MILLISECOND if silent else None
+    else:
+        pytest.fail("each repeat was refused")
+
+
+def test_a_silence_is_logged_though_the_repeat_of_a_refused_touch_never_comes():
+    """Its origin has died with the client. The next leader must not count more than half of the timeout again."""
+    sessions = {7: FakeSession(timeout_ms=30_000, silent_since_ms=0)}
+    deadlines = reigning(sessions)
+    assert not deadlines.touch(7, 2, sessions, 0)
+    deadlines.settled(deadlines.take_clear_due(), 0)
+    sessions[7].silent_since_ms = None
+    _, silent = run(deadlines, sessions, 0, 15 * SECOND + 2 * SOON)
+    assert silent
 
 
 def test_a_new_leader_grants_the_living_their_whole_timeout_and_the_silent_only_the_rest():
