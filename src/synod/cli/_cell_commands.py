@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shlex
 import sys
 from pathlib import Path
 from typing import Final
@@ -168,9 +169,10 @@ def restore(
                         "data_dir": str(Path(str(data_dir)).absolute()),
                     }
                 )
-            sys.stderr.write(
-                f"made a cell of {replicas} that begins with {file}; synod up --data-dir {data_dir} runs it\n"
-            )
+            up = f"synod up --data-dir {shlex.quote(str(data_dir))}"
+            up += f" --replicas {replicas}" if replicas != 3 else ""
+            up += f" --client-port {client_port}" if client_port != 2181 else ""
+            sys.stderr.write(f"made a cell of {replicas} that begins with {file}; {up} runs it\n")
 
 
 @click.command(cls=Command)
