@@ -153,8 +153,8 @@ def measure_gaps(turns: int) -> Mapping[str, Sequence[Sequence[float]]]:
                 one = _Run(cell.hosts, directory / "one", 1)
                 others = _Run(cell.hosts, directory / "others", INSTANCES - 1)
                 try:
-                    one.wait_said("instances at")
-                    others.wait_said("instances at")
+                    one.wait_said("SIGHUP restarts")
+                    others.wait_said("SIGHUP restarts")
                     events: dict[str, Callable[[], object]] = {
                         "nothing": lambda: None,
                         "the cell's leader is killed": partial(_kill_leader, cell),

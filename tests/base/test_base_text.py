@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from synod.base import text_of
+from synod.base import counted, text_of
 
 
 @pytest.mark.parametrize("text", ["", "a", "id = 1\n", "é\r\n"])
@@ -24,3 +24,8 @@ def test_a_byte_that_is_no_utf_8_is_shown_with_its_line():
     """For example, a comment may be written in Latin-1."""
     with pytest.raises(ValueError, match="line 2 holds the byte 0xe9, which is not UTF-8"):
         text_of("id = 1\n# réplica\n".encode("latin-1"))
+
+
+def test_only_one_of_a_thing_is_singular():
+    """No message says "1 znodes"."""
+    assert [counted(number, "znode") for number in (0, 1, 2_000)] == ["0 znodes", "1 znode", "2,000 znodes"]

@@ -95,7 +95,7 @@ def test_the_proxies_of_the_guide(tmp_path, proxy, local_cell):
     (port,) = free_ports(1)
     command = configuration(proxy, tmp_path, port, (running.port, other.port))
     running.wait_said("2 instances at")
-    other.wait_said("1 instances at")
+    other.wait_said("1 instance at")
     connection = http.client.HTTPConnection("127.0.0.1", port, timeout=60)
     with subprocess.Popen(command) as started, contextlib.closing(connection):
         try:

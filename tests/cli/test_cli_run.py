@@ -179,7 +179,7 @@ def run(tmp_path):
 
     def start(instances: int, **options) -> Running:
         all_of_them.append(Running(tmp_path, instances, **options))
-        all_of_them[-1].wait_said(f"{instances} instances at")
+        all_of_them[-1].wait_said("1 instance at" if instances == 1 else f"{instances} instances at")
         return all_of_them[-1]
 
     yield start

@@ -103,3 +103,10 @@ def test_no_text_of_a_client_steers_a_terminal():
     said = locks_text(found, "/locks/a")
     assert "\x1b" not in said
     assert len(said.splitlines()) == 4
+
+
+def test_the_place_of_a_command_is_shown_once():
+    """The identifier of `synod lock` has host and pid for other clients, and `synod locks` does not repeat them."""
+    former = {"name": "app1:7 sleep", "host": "app1", "pid": 7, "lost_ms": 0, "silent_ms": 0, "reason": "silent"}
+    found = {"now_ms": 0, "locks": [], "deadlocks": [], "suspected": [], "before": [former]}
+    assert "before: sleep app1:7 lost it" in locks_text(found, "/locks/a")

@@ -55,7 +55,7 @@ from ._invariant import invariant
 from ._loopback import is_loopback
 from ._mutex import call_locked
 from ._telemetry import Attributes, Hook, Sink, Span, find_telemetry, hook, measure, span
-from ._text import printable, read_json, text_of
+from ._text import counted, printable, read_json, text_of
 from ._types import (
     BALLOT_ZERO,
     MILLISECOND,
@@ -134,6 +134,7 @@ __all__ = [
     "Unimplemented",
     "UserError",
     "call_locked",
+    "counted",
     "error_for_code",
     "find_telemetry",
     "hook",

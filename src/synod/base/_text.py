@@ -1,4 +1,4 @@
-"""Texts of others: files in different encodings, JSON, and characters that would steer a terminal."""
+"""Texts: files in different encodings, JSON, characters that would steer a terminal, and plurals."""
 
 from __future__ import annotations
 
@@ -30,6 +30,11 @@ def text_of(data: bytes) -> str:
 def printable(text: str) -> str:
     """Return a text that others have written for a terminal or a log: characters that are not printed become `?`."""
     return "".join(letter if letter.isprintable() else "?" for letter in text)
+
+
+def counted(number: int, noun: str) -> str:
+    """Return a number with its noun, which has a regular plural: `1 znode`, `2,000 znodes`."""
+    return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
 def read_json(data: bytes) -> Any:  # noqa: ANN401 -- any value of JSON

@@ -31,7 +31,7 @@ from collections.abc import Coroutine
 from typing import Any, Final, TextIO
 
 from synod._parent import dying_with_parent
-from synod.base import SynodError, UserError
+from synod.base import SynodError, UserError, counted
 from synod.client import SessionInfo, connect
 from synod.service import SUPERVISOR_PIPE
 
@@ -191,7 +191,8 @@ class Instances:
                 _say("an instance did not start: see its messages above", sys.stderr)
                 return 1
             if not self._is_stopping:
-                _say(f"{self._count} instances at {self.url}; Ctrl-C stops them, SIGHUP restarts them")
+                them = "it" if self._count == 1 else "them"
+                _say(f"{counted(self._count, 'instance')} at {self.url}; Ctrl-C stops {them}, SIGHUP restarts {them}")
             self._has_begun = True
             self._fill()
             if self._wants_restart:

@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 from unicodedata import east_asian_width
 
-from synod.base import printable
+from synod.base import counted, printable
 from synod.client import Unavailable, find_credentials
 
 from ._operator import Deadline, connected, find_member
@@ -111,7 +111,7 @@ def locks_text(found: dict[str, Any], path: str, *, finds: bool = False) -> str:
         for lock in found["locks"]:
             lines += [f"token {lock['token']}, its holder came {span(now - lock['since_ms'])} ago", *_queue(lock, now)]
             left = lock["holders"] + lock["waiting"] - len(lock["queue"])
-            lines += [f"{left} more clients wait"] * bool(left)
+            lines += [f"{counted(left, 'more client')} {'waits' if left == 1 else 'wait'}"] * bool(left)
         if not found["locks"]:
             lines.append("your login may not read this lock" if found.get("is_hidden") else "no client holds this lock")
         return "\n".join([*lines, *_former(found.get("before", ()), now)])
@@ -130,9 +130,9 @@ def locks_text(found: dict[str, Any], path: str, *, finds: bool = False) -> str:
         lines += table([("lock", "held by", "here for", "waiting", "longest", ""), *rows])
     if found["more"]:
         lines.append(
-            f"{found['more']} more locks match: name more of the path"
+            f"{counted(found['more'], 'more lock')} {'matches' if found['more'] == 1 else 'match'}: name more of the path"
             if finds
-            else f"clients wait for {found['more']} more locks: use --find"
+            else f"clients wait for {counted(found['more'], 'more lock')}: use --find"
         )
     if finds:
         return "\n".join(lines or ["no lock matches"])
@@ -176,7 +176,11 @@ def services_text(found: dict[str, Any], name: str) -> str:
             "" if one["shards"] is None else str(one["shards"]),
             "" if one.get("in_flight") is None else str(one["in_flight"]),
             _state(one)
-            + (f", avoided by {one['avoided_by']} of {service['callers']} callers" if one.get("avoided_by") else ""),
+            + (
+                f", avoided by {one['avoided_by']} of {counted(service['callers'], 'caller')}"
+                if one.get("avoided_by")
+                else ""
+            ),
         )
         for service in found["services"]
         if name in ("", service["name"])
@@ -222,4 +226,5 @@ def span(ms: float) -> str:
 
 def _who(one: dict[str, Any]) -> str:
     place = f"{one['host']}:{one['pid']}" if one["host"] else f"session {one['session']}"
-    return f"{one['name']} {place}".strip()
+    name = one["name"].removeprefix(f"{place} ")  # the identifier of `synod lock` begins with its place
+    return f"{name} {place}".strip()

@@ -20,7 +20,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from synod.base import NoAuth, NodeExists, NoNode, NotApplied, NotEmpty, UserError
+from synod.base import NoAuth, NodeExists, NoNode, NotApplied, NotEmpty, UserError, counted
 from synod.certs import SHARED, Bundle, CertError, Machine, checked_host, load, replica_uri
 from synod.client import parse_hosts
 from synod.wire import ACL, CREATE_CONTAINER, CREATE_TTL, OPEN_ACL, PERM_ALL, Create, Delete, SetData, Stat
@@ -375,8 +375,9 @@ def restore_online(file: str, hosts: str, *, below: str, force: bool, timeout: f
         )
     else:
         print(
-            f"{len(wanted):,} znodes are as they were at slot {slot}: {done.created:,} created, {done.changed:,} changed, "
-            f"{done.deleted:,} deleted, {done.kept:,} ephemerals kept; all were read back and compared"
+            f"{counted(len(wanted), 'znode')} {'is as it was' if len(wanted) == 1 else 'are as they were'} at slot {slot}: "
+            f"{done.created:,} created, {done.changed:,} changed, {done.deleted:,} deleted, "
+            f"{counted(done.kept, 'ephemeral')} kept; all were read back and compared"
             + (f", except {done.hidden:,} that this login may not read" if done.hidden else "")
         )
 

@@ -29,7 +29,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
 from synod._parent import dying_with_parent
-from synod.base import SynodError, UserError, text_of
+from synod.base import SynodError, UserError, counted, text_of
 from synod.client import find_credentials
 
 from ._operator import operate
@@ -176,7 +176,7 @@ class Up:
             )
         if self._count not in (len(present), len(staying)):
             raise UserError(
-                f"{self._data_dir} holds a cell of {len(present)} replicas, not of {self._count}: run it with "
+                f"{self._data_dir} holds a cell of {counted(len(present), 'replica')}, not of {self._count}: run it with "
                 f"--replicas {len(present)}, or choose another --data-dir"
             )
         port = _port(self._read(present[0])) - present[0] + 1

@@ -205,7 +205,7 @@ class Instance:
         Raises:
             NotStarted: it does not start.
         """
-        self._process.wait_for("instances at")
+        self._process.wait_for("SIGHUP restarts")
 
     def pid(self, after: int = 0) -> int:
         """Return the id of the process that serves; wait for the next one while there is none.

@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import math
 
+from synod.base import counted
+
 from ._availability import YEAR_S
 from ._planner import Plan, Site
 
@@ -38,9 +40,9 @@ def as_text(plan: Plan, *, together_s: float = 3_600.0) -> str:
 
 def _head(plan: Plan) -> str:
     observers = sum(site.observers for site in plan.sites)
-    more = f" and {_count(observers, 'observer')}" if observers else ""
-    survives = _count(plan.needs.survive, "failed machine") if plan.needs.survive else "no failed machine"
-    return f"{_count(plan.voters, 'voter')}{more}: the cell survives {survives}."
+    more = f" and {counted(observers, 'observer')}" if observers else ""
+    survives = counted(plan.needs.survive, "failed machine") if plan.needs.survive else "no failed machine"
+    return f"{counted(plan.voters, 'voter')}{more}: the cell survives {survives}."
 
 
 def _table(plan: Plan) -> list[str]:
@@ -56,7 +58,7 @@ def _table(plan: Plan) -> list[str]:
 
 def _replicas(site: Site) -> str:
     kinds = ((site.voters, "voter"), (site.observers, "observer"))
-    return ", ".join(_count(number, kind) for number, kind in kinds if number)
+    return ", ".join(counted(number, kind) for number, kind in kinds if number)
 
 
 def _times(plan: Plan) -> list[str]:
@@ -79,7 +81,7 @@ def _failures(plan: Plan, together_s: float) -> list[str]:
     cell, needs = plan.availability, plan.needs
     down, every, back = map(duration, (cell.down_s_per_year, needs.fails_every_s, needs.repaired_in_s))
     others = ", ".join(
-        f"{_count(other.voters, 'voter')}: {duration(other.down_s_per_year)}"
+        f"{counted(other.voters, 'voter')}: {duration(other.down_s_per_year)}"
         for other in plan.others
         if abs(other.voters - cell.voters) <= 2
     )
@@ -103,7 +105,7 @@ def _sizes(plan: Plan) -> list[str]:
     session_s = plan.session_timeout_ms / 1_000
     lines = [
         f"Memory: {memory} for each replica, and twice that while it takes over a snapshot.",
-        f"At most {load.writes_per_s_max:,.0f} writes a second with {_count(needs.open_requests, 'request')} at a time.{busy}",
+        f"At most {load.writes_per_s_max:,.0f} writes a second with {counted(needs.open_requests, 'request')} at a time.{busy}",
         f"Timeouts: timing.election_timeout_ms = {plan.election_timeout_ms}, and sessions of {session_s:g} s or more.",
     ]
     if plan.lock_wait_s is not None and math.isfinite(plan.lock_wait_s):
@@ -112,7 +114,3 @@ def _sizes(plan: Plan) -> list[str]:
             f"To take the lock, a client waits {wait} for other clients on average, besides a write and a read."
         )
     return lines
-
-
-def _count(number: int, thing: str) -> str:
-    return f"{number:,} {thing}{'' if number == 1 else 's'}"
