@@ -244,8 +244,7 @@ def test_the_page_of_the_demo_shows_what_is_printed_today() -> None:
 
 
 def shape(line: str) -> str:
-    """Return a line without its numbers, and without the plurals that depend on them."""
-    return re.sub(r"0 (answer|read|write|attempt|fact)s", r"0 \1", re.sub(r"\d+([.,]\d+)*", "0", line))
+    return re.sub(r"\d+(\.\d+)?", "0", line)
 
 
 def test_the_audit_waits_for_a_replica_that_starts_again(monkeypatch) -> None:

@@ -122,6 +122,6 @@ def test_progress_is_told_where_there_is_no_terminal(monkeypatch, capsys) -> Non
     monkeypatch.setattr(_command.time, "monotonic", lambda: float(next(clock)))
     assert _command.command(seeds=10, jobs=1, start=1, seed=None, json=True) == 1
     told = capsys.readouterr().err.splitlines()
-    assert told[:2] == ["seed 3: one holder too many", "3/10 seeds, 1 violation"]
+    assert told[:2] == ["seed 3: one holder too many", "3/10 seeds, 1 violations"]
     assert 2 <= len(told) <= 5
     assert "\r" not in "".join(told)

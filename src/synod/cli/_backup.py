@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from synod.base import Corruption, NotApplied, OutcomeUnknown, UserError
+from synod.base import Corruption, NotApplied, OutcomeUnknown, UserError, counted
 
 from ._operator import REFUSALS, Deadline, Found, RefusedByCell, connected, find_replicas
 from ._output import DONE, REFUSED, print_error, print_json
@@ -75,7 +75,7 @@ def make_backup(hosts: str, target: str, *, force: bool, timeout: float, as_json
         print_json(done)
     else:
         print(
-            f"{path}: {header.znodes:,} znodes at slot {header.slot} of the cell {header.cell_id.hex()}, {size:,} bytes, "
+            f"{path}: {counted(header.znodes, 'znode')} at slot {header.slot} of the cell {header.cell_id.hex()}, {size:,} bytes, "
             f"digest {header.digest.hex()}"
         )
 
@@ -214,7 +214,7 @@ def verify(path: str, *, as_json: bool) -> int:
                 "bytes": Path(path).stat().st_size,
                 "digest": header.digest.hex(),
             }
-            text = f"{header.znodes:,} znodes at slot {header.slot} of the cell {header.cell_id.hex()}"
+            text = f"{counted(header.znodes, 'znode')} at slot {header.slot} of the cell {header.cell_id.hex()}"
     except Damaged as found:
         damage.append(str(found))
         text = ""
@@ -247,8 +247,9 @@ def _verify_directory(path: str, *, as_json: bool) -> int:
             "snapshots": snapshots,
         }
         text = (
-            f"replica {found.identity.replica_id} of the cell {found.identity.cell_id}, {found.records:,} records in "
-            f"{found.segments} log segments, snapshots of the slots {', '.join(map(str, snapshots)) or '(none)'}"
+            f"replica {found.identity.replica_id} of the cell {found.identity.cell_id}, {counted(found.records, 'record')} in "
+            f"{counted(found.segments, 'log segment')}, "
+            + (f"snapshots of the slots {', '.join(map(str, snapshots))}" if snapshots else "no snapshot")
         )
     return _verdict(directory, facts, text, found.damage, as_json=as_json)
 

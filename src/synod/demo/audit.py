@@ -16,7 +16,7 @@ import time
 from pathlib import Path
 from typing import Any, Final
 
-from synod.base import NodeExists, SynodError, counted
+from synod.base import NodeExists, SynodError
 from synod.client import connect
 
 from ._audit import (
@@ -120,9 +120,8 @@ def text_of(document: dict[str, Any]) -> str:
     requests = document["requests"]
     lines = [json.dumps(answer) for answer in document.get("answers", ())]
     lines.append(
-        f"{counted(requests['answered'], 'answer')} in {document['seconds']:.1f} s ({requests['per_second']} a second): "
-        f"{counted(requests['reads'], 'read')}, {counted(requests['writes'], 'write')}; "
-        f"{counted(requests['sent'], 'attempt')}, "
+        f"{requests['answered']} answers in {document['seconds']:.1f} s ({requests['per_second']} a second): "
+        f"{requests['reads']} reads, {requests['writes']} writes; {requests['sent']} attempts, "
         f"{requests['outcome_unknown']} with unknown outcome, {requests['never_answered']} never answered"
     )
     for kind, latency in document["latency_ms"].items():
@@ -132,8 +131,7 @@ def text_of(document: dict[str, Any]) -> str:
     for name, counts in document["instances"].items():
         share = sum(counts.values()) / total
         lines.append(
-            f"  instance {name}: {counted(counts.get('read', 0), 'read')}, {counted(counts.get('write', 0), 'write')} "
-            f"({share:.1%} of all)"
+            f"  instance {name}: {counts.get('read', 0)} reads, {counts.get('write', 0)} writes ({share:.1%} of all)"
         )
     lines.extend(
         f"  at {restart['at_s']:.1f} s restarted {restart['what']} in {restart['seconds']:.1f} s: longest gap "
@@ -149,7 +147,7 @@ def text_of(document: dict[str, Any]) -> str:
     )
     for check in document["checks"]:
         verdict = "ok    " if check["holds"] else "FAILED"
-        lines.append(f"{verdict} {check['promise']} ({counted(check['examined'], 'fact')})")
+        lines.append(f"{verdict} {check['promise']} ({check['examined']} facts)")
         lines.extend(f"         {problem}" for problem in check["first_problems"])
         if check["problems"] > len(check["first_problems"]):
             lines.append(f"         ... {check['problems']} in all")

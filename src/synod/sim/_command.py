@@ -9,7 +9,7 @@ import time
 from collections.abc import Iterator
 from concurrent.futures import ProcessPoolExecutor, as_completed
 
-from synod.base import UserError, counted, refuse_without_checks
+from synod.base import UserError, refuse_without_checks
 
 from ._outcome import Outcome
 from ._world import never_fired, run_seed, summary
@@ -61,7 +61,7 @@ class _Progress:
         self._bad += outcome.violation is not None
         if outcome.violation is not None:
             sys.stderr.write(f"{self._clear()}seed {outcome.seed}: {outcome.violation}\n")
-        text = f"{self._done:,}/{counted(self._seeds, 'seed')}, {counted(self._bad, 'violation')}"
+        text = f"{self._done}/{self._seeds} seeds, {self._bad} violations"
         if self._live:
             sys.stderr.write(f"\r{text} ")
         elif time.monotonic() >= self._told_at + PROGRESS_S:
@@ -146,8 +146,7 @@ def _report(outcomes: list[Outcome], elapsed: float, *, json: bool) -> int:
     if silent:
         sys.stdout.write(f"fault classes that never fired: {', '.join(silent)}; more seeds reach more\n")
     sys.stdout.write(
-        f"{counted(len(outcomes), 'seed')}, {counted(len(bad), 'violation')}; {counted(round(virtual), 'simulated second')} "
-        f"in {counted(round(seconds), 'core second')} ({virtual / max(seconds, 0.001):.0f} times real time); "
-        f"{counted(schedules, 'distinct schedule')}, {hourly:,} an hour\n"
+        f"{len(outcomes)} seeds, {len(bad)} violations; {virtual:.0f} simulated seconds in {seconds:.0f} core seconds "
+        f"({virtual / max(seconds, 0.001):.0f} times real time); {schedules} distinct schedules, {hourly} an hour\n"
     )
     return 1 if bad else 0

@@ -423,7 +423,7 @@ class RealFileSystem:
             holder = os.pread(fd, 32, 0).decode("ascii", "replace").strip()
             os.close(fd)
             raise DataDirError(
-                f"the data directory of {path} is in use by a running process (pid {holder or 'unknown'}); "
+                f"the data directory {Path(path).parent} is in use by a running process (pid {holder or 'unknown'}); "
                 f"stop it first"
             ) from failure
         if self._read_only:
