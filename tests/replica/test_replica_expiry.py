@@ -212,3 +212,32 @@ def test_a_leader_that_stutters_keeps_no_dead_client() -> None:
         assert leader.now < began + TIMEOUT + 3 * SECOND
         leader.now += SOON
         leader.wait(80 * MILLISECOND)
+
+
+def test_a_silence_that_the_absence_of_a_replica_has_cleared_is_logged_again() -> None:
+    """The replica is back while the record is on its way. The next leader would grant the dead client a whole timeout."""
+    leader = Leader()
+    session = leader.open(5 * TIMEOUT, via=3)
+    leader.wait(3 * TIMEOUT)
+    for round_ in (1, 2):  # the first touch is refused, and clears the silence until now
+        leader.take(3, Touch(round_, (session,)))
+    leader.wait(5 * TIMEOUT // 2 - 50 * MILLISECOND)
+    leader.peer_hangs = True
+    leader.wait(SOON)
+    leader.take(3, Probe(0))
+    leader.peer_goes_on()
+    assert leader.replica.tree.sessions[session].silent_since_ms is None
+    leader.wait(3 * SECOND)
+    assert leader.replica.tree.sessions[session].silent_since_ms is not None
+
+
+def test_a_silence_that_a_statement_of_the_replica_has_cleared_is_logged_again() -> None:
+    """A replica states the certificates of all its clients when the feature level rises, also those of dead ones."""
+    leader = Leader()
+    session = leader.open(5 * TIMEOUT)
+    leader.wait(3 * TIMEOUT)
+    since_ms = leader.replica.tree.sessions[session].silent_since_ms
+    assert since_ms is not None
+    leader.forward(encode_auth(session, 1, 0, b"ip", b"10.1.2.3"))
+    leader.wait(SECOND)
+    assert leader.replica.tree.sessions[session].silent_since_ms == since_ms
