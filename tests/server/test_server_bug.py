@@ -9,6 +9,7 @@ import pytest
 
 from _cells import config_document
 from synod.base import Ballot, Entry, InvariantViolation, RemoteProtocolError
+from synod.cli._backup import verify
 from synod.server import _run, parse_config, serve
 from synod.server._host import Host
 from synod.storage import Identity, RealFileSystem, Store, format_directory
@@ -98,3 +99,34 @@ async def test_an_incomplete_snapshot_is_skipped_for_the_one_before_it(tmp_path)
         assert host.replica.snapshot_slot == 1
     finally:
         host.close()
+
+
+@pytest.mark.parametrize(
+    ("field", "value"), [("slot", 2), ("slot", 7), ("configuration", b"")], ids=["earlier", "later", "no members"]
+)
+async def test_a_snapshot_with_a_wrong_head_is_skipped_for_the_one_before_it(tmp_path, capsys, field, value) -> None:
+    """A bit has flipped before the checksums were made. With a later slot, chosen slots would never be applied."""
+    config = parse_config(config_document(tmp_path), str(tmp_path / "replica.toml"))
+    fs = RealFileSystem()
+    format_directory(fs, config.data_dir, Identity(1, 1, config.configuration, 1))
+    tree = Tree(configuration=config.configuration.encode())
+    store = Store.open(fs, config.data_dir, cell_id=config.cell_id, replica_id=1)
+    for slot in (1, 2, 3):
+        tree.apply(slot, b"", None)
+        store.append(promised=FIRST, chosen_mark=slot, entries=(Entry(slot, FIRST, b""),))
+        store.sync()
+        if slot == 3:
+            setattr(tree, field, value)
+        tree.begin_snapshot()
+        store.snapshot_begin(slot)
+        while (chunk := tree.snapshot_step(1 << 20)) is not None:
+            store.snapshot_write(chunk)
+        store.snapshot_commit()
+    store.close()
+    host = Host(config, on_stop=print)
+    try:
+        assert (host.replica.snapshot_slot, host.replica.tree.slot, host.replica.paxos.chosen_mark) == (2, 2, 3)
+    finally:
+        host.close()
+    assert verify(config.data_dir, as_json=False) == 1
+    assert "the snapshot of slot 3" in capsys.readouterr().err

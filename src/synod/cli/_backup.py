@@ -233,11 +233,15 @@ def _verify_directory(path: str, *, as_json: bool) -> int:
     facts: dict[str, object] = {"directory": directory}
     text = ""
     if found.identity is not None:
-        snapshots = {
-            slot: {"znodes": one.znodes - 1, "digest": one.digest.to_bytes(16, "big").hex()}
-            for slot, one in found.snapshots.items()
-            if isinstance(one, Summary)
-        }
+        snapshots: dict[int, dict[str, object]] = {}
+        for slot, one in found.snapshots.items():
+            assert isinstance(one, Summary)
+            if not one.head.configuration:
+                found.damage.append(f"{directory}: the snapshot of slot {slot} names no members")
+            elif one.head.slot != slot:
+                found.damage.append(f"{directory}: the snapshot of slot {slot} holds the state of slot {one.head.slot}")
+            else:
+                snapshots[slot] = {"znodes": one.znodes - 1, "digest": one.digest.to_bytes(16, "big").hex()}
         facts |= {
             "cell_id": found.identity.cell_id,
             "id": found.identity.replica_id,

@@ -9,7 +9,7 @@ import secrets
 from collections.abc import Callable, Iterable
 from typing import Any
 
-from synod.base import Corruption, DataDirError, Micros, Rng
+from synod.base import Corruption, DataDirError, Micros, Rng, Slot
 from synod.replica import Replica, Tree, UnknownCommand
 from synod.storage import FileSystem, Store, StoreOptions
 
@@ -96,32 +96,38 @@ def _latest_state(store: Store, *, keep_chunks: bool) -> tuple[Tree | None, list
         Corruption: no snapshot is usable, and no peer could supply the state.
         DataDirError: a newer version of synod wrote the snapshot.
     """
-    while store.recovered.snapshot_slot:
+    while slot := store.recovered.snapshot_slot:
         chunks: Iterable[bytes] = store.snapshot_chunks()
         kept = list(chunks) if keep_chunks else None
         try:
-            return _restore(chunks if kept is None else kept, store.directory), kept
+            return _restore(chunks if kept is None else kept, slot, store.directory), kept
         except Corruption as damage:
             store.snapshot_unusable(str(damage))
     return None, None
 
 
-def _restore(chunks: Iterable[bytes], directory: str) -> Tree:
-    """Restore the state from a snapshot.
+def _restore(chunks: Iterable[bytes], slot: Slot, directory: str) -> Tree:
+    """Restore the state from the snapshot of a slot.
 
     Raises:
-        Corruption: the snapshot is incomplete or damaged.
+        Corruption: the snapshot is incomplete or damaged, names no members, or holds the state of another slot.
         DataDirError: a newer version of synod wrote it.
     """
     collecting = gc.isenabled()
     gc.disable()  # loading creates no garbage, and repeated collections would double its time
     try:
-        return Tree.restore(chunks)
+        tree = Tree.restore(chunks)
     except UnknownCommand as unknown:
         raise DataDirError(f"{directory} cannot be used by this version of synod: {unknown}") from unknown
     finally:
         if collecting:
             gc.enable()
+    if not tree.configuration:
+        raise Corruption("this snapshot names no members")
+    if tree.slot != slot:
+        # The replica would skip chosen slots, or tell its peers that slots are chosen which no replica has.
+        raise Corruption(f"this snapshot holds the state of slot {tree.slot}, not of slot {slot}")
+    return tree
 
 
 def _seeded() -> Rng:
