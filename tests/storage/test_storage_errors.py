@@ -715,6 +715,21 @@ def test_a_group_too_long_for_the_prepared_segment_waits_for_room_of_its_own() -
     assert reopen(store, fs).recovered.entries == (*(entry(s) for s in (1, 2, 3, 4)), *long.entries)
 
 
+def test_a_segment_whose_name_cannot_be_synced_ends_the_store() -> None:
+    """A copy-on-write file system may have no room for that. The old segment must take no group beside its successor."""
+    fs = memory()
+    store = open_store(fs)
+    write(store, 1)
+    fs.fail = lambda operation, path: NoSpace("injected") if (operation, path) == ("sync", DIRECTORY) else None
+    with pytest.raises(StorageError, match="injected") as caught:
+        Group(Ballot(1, 1), 0, (entry(2, size=10 * BLOCK),)).append_to(store)
+    assert not isinstance(caught.value, NoSpace)
+    fs.fail = None
+    with pytest.raises(StorageError):
+        write(store, 2)
+    assert reopen(store, fs).recovered.entries == (entry(1),)
+
+
 def test_a_snapshot_without_room_gives_its_room_back() -> None:
     """A snapshot that found no room is deleted when it is aborted, so that the log can use the space."""
     size = 38 + 8 + 100 + 8 + 600 + 8 + 16
