@@ -6,8 +6,9 @@ import dataclasses
 
 import pytest
 
-from synod.base import MOVE_LEVEL, SECOND, Ballot, Change, ConfigError, Configuration
+from synod.base import MOVE_LEVEL, SECOND, Ballot, Change, ConfigError, Configuration, RemoteProtocolError
 from synod.paxos import TakeOver, encode
+from synod.replica import Departed
 from synod.sim import Plan, World, run_seed, summary
 from synod.sim._machine import Machine  # a test of the simulator may open its machines
 from synod.wire import ConnectRequest, encode_connect_request, framed
@@ -589,3 +590,33 @@ def test_every_kind_of_change_happens() -> None:
         "stranger refused",
         "left for good",
     }
+
+
+@pytest.mark.parametrize("reaches", ["the leader", "a follower"])
+def test_a_wrong_address_does_not_release_a_removed_replica(reaches: str) -> None:
+    """The refusal at that address counted as the member's own, and the removed replica ended before it could tell.
+
+    Then the leader died. The two that were left waited for a quorum of the four former voters.
+    """
+    world = busy(replicas=4)
+    leader = leader_of(world)
+    removed, moved, other = (m for m in world.machines.values() if m is not leader)
+    world.network.cut[moved.id, removed.id] = None
+    world.network.disconnect(moved.id, removed.id)
+    ask(world, world.members.removed(removed.id))
+    while not all(m.replica and m.replica.paxos.changes_known for m in (moved, other)):
+        world.run(world.now + 10)
+    for machine in (moved, other):  # they get the change, and do not hear that it is chosen
+        world.network.cut[leader.id, machine.id] = None
+    world.run(world.now + SECOND // 4)
+    assert removed.replica is not None
+    assert removed.replica.has_left
+    reached = (leader if reaches == "the leader" else other).replica
+    assert reached is not None
+    with pytest.raises(RemoteProtocolError) as refusal:
+        reached.check_hello(removed.replica.hello(moved.id))
+    removed.replica.refused(moved.id, isinstance(refusal.value, Departed), removed.now())
+    removed.drain()
+    leader.kill(power_cut=False)
+    world.run(world.now + 10 * SECOND)
+    assert any(m.replica is not None and m.replica.paxos.serving for m in (moved, other))

@@ -7,6 +7,7 @@ from typing import Final
 from synod.base import BALLOT_ZERO, Ballot, Configuration, Micros, RemoteProtocolError, ReplicaId, Slot
 from synod.tree import Tree
 
+from ._founding import UNKNOWN
 from ._levels import level_refusal
 from ._messages import Hello, decode_message
 from ._peer_history import Departed, Overtaken, PeerHistory, RolledBackDisk
@@ -106,7 +107,9 @@ class Peers:
         )
         if reason is not None:
             left = hello.id != self.me and self.configuration.has_left(hello.id, hello.incarnation)
-            raise (Departed if left else RemoteProtocolError)(reason)
+            # The caller would count the answer as that of the member that it has called, which may not know of the removal.
+            is_for_another = hello.to != self.me and self.configuration.member(hello.to) is not None
+            raise (Departed if left and not is_for_another else RemoteProtocolError)(reason)
         self._late_hellos.pop(hello.id, None)
         self.changes_of[hello.id] = hello.changes
         return hello
@@ -270,7 +273,9 @@ class Peers:
 
     def released(self, peer: ReplicaId, departed: bool) -> bool:
         """A peer refuses this replica; returns whether enough of them do because it has left. See `Replica.refused`."""
-        if not (self.has_left or departed) or peer in self._releases:
+        met = self.hellos.get(peer)
+        cannot_say = met is not None and met.founding == UNKNOWN  # the refusals of the first release are all alike
+        if not (departed or (self.has_left and cannot_say)) or peer in self._releases:
             return False
         self._releases[peer] = None
         voters = [voter for voter in self.configuration.voters if voter != self.me]
