@@ -72,6 +72,32 @@ def test_the_number_of_a_refused_disk_is_not_remembered() -> None:
     assert refuses(driven, hello(2, HIGH, 90, disk=6))
 
 
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_voter_that_has_met_only_an_emptied_disk_accepts_the_true_one(restarts: bool) -> None:
+    """A follower of the first release knew nothing of the other follower, which started on an empty disk by mistake.
+
+    The true disk was refused when it came back, and its replica stopped permanently.
+    """
+    driven = Driven(*entries(1))
+    driven.meet(hello(3, Ballot(0, 0), disk=6))
+    if restarts:
+        driven.start()
+    assert refuses(driven, hello(3, Ballot(0, 0), disk=7)), "the first empty disk may have voted since"
+    assert not refuses(driven, hello(3, last_slot=1, disk=5))
+    driven.start()
+    assert refuses(driven, hello(3, HIGH, 90, disk=6))
+
+
+def test_a_founder_refuses_another_disk_that_shows_a_promise() -> None:
+    """It has met the true disk, also if that has shown no promise here."""
+    driven = Driven(*entries(1))
+    driven.meet(hello(2, disk=4), hello(3, Ballot(0, 0), disk=5))
+    for peer in (2, 3):
+        driven.take(peer, Heartbeat(Ballot(1, peer), 0, 1, quorum_connected=True, read_only=False))
+    assert driven.replica.is_founder
+    assert refuses(driven, hello(3, HIGH, 90, disk=6))
+
+
 # -- what a disk has shown -------------------------------------------------------------------------------
 
 

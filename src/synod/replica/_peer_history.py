@@ -214,6 +214,15 @@ class PeerHistory:
         if shown is None or shown.incarnation == 1:
             self.observe(ballot.replica, ballot, 0)
 
+    def is_outranked(self, hello: Hello) -> bool:
+        """Whether the remembered disk of a first voter may be an emptied one, and this hello shows the true one.
+
+        Only a founder is sure which disk is the true one. Another replica, such as one that has run the first release,
+        remembers the first that it meets. An emptied disk promises nothing, so a disk with a promise takes its place.
+        """
+        shown = self._seen.get(hello.id)
+        return not self.is_founder and shown is not None and shown.ballot == BALLOT_ZERO < hello.promised
+
     def meets_anew(self, hello: Hello) -> None:
         """Forget what another disk of this incarnation has shown."""
         shown = self._seen.get(hello.id)

@@ -171,6 +171,9 @@ class Peers:
             self.history.meets_anew(hello)
         known = hello.id in self.connected and met is not None and (met.boot, met.disk) == (hello.boot, hello.disk)
         boot = tree.origins.get(hello.id, (0, 0))[0]
+        are_first = self.first.votes(self.me, self.incarnation, 0) and self.first.votes(hello.id, hello.incarnation, 0)
+        if main and has_data and are_first and self.history.is_outranked(hello):
+            self.history.meets_anew(hello)
         # Only the first voters know each other's disks from the start. A later member that took an emptied disk for the
         # true one would refuse the true one, and so stop a sound replica. The emptied disk does not vote: see `_admission`.
         is_later = not self.first.votes(self.me, self.incarnation, 0)
