@@ -621,6 +621,9 @@ def test_a_thread_that_is_interrupted_holds_nothing(local_hosts, root, interrupt
             cell.multi([Create(f"{root}/m", b"", OPEN_ACL, CREATE_EPHEMERAL)])
         barrier = BlockingDoubleBarrier(cell, f"{root}/queue/barrier", 1)
         barrier._barrier.enter = interrupts(barrier._barrier.enter)
+        with pytest.raises(Interrupted):
+            barrier.enter()
+        asyncio.run(wait_until(lambda: not other.children(f"{root}/queue/barrier"), "the end of the first member"))
         with pytest.raises(Interrupted), barrier:
             pytest.fail("it was interrupted before")
         assert not barrier.inside

@@ -283,23 +283,23 @@ def test_a_view_is_shown_though_its_znodes_change_all_the_time():
     """Some znode is always marked. The first view comes, and a change of a quiet znode shows soon."""
 
     async def main(hosts, _world):
-        async with connect(hosts) as writer, connect(hosts) as reader, asyncio.TaskGroup() as tasks:
+        async with connect(hosts) as writer, connect(hosts) as reader:
+            get = reader.get
 
-            async def write(path):
-                await writer.create(path, makepath=True)
-                while True:
-                    tasks.create_task(writer.set(path, b"busy"))
-                    tasks.create_task(writer.create(path, sequential=True))
-                    await asyncio.sleep(0.0005)
+            async def get_outdated(path, **options):
+                got = await get(path, **options)
+                if path == "/group/busy":
+                    await reader.set(path, b"busy")  # the event comes before the answer
+                    await writer.create(f"{path}/n", sequential=True)
+                return got
 
+            reader.get = get_outdated
             await writer.create("/group/rate", b"100", makepath=True)
-            writing = tasks.create_task(write("/group/busy"))
-            await asyncio.sleep(0.02)
-            async with asyncio.timeout(0.2), Cache(reader, "/group") as cache:
+            await writer.create("/group/busy")
+            async with asyncio.timeout(1), Cache(reader, "/group") as cache:
                 assert cache.view["rate"] == b"100"
                 await writer.set("/group/rate", b"200")
                 await cache.wait_until(lambda view: view["rate"] == b"200")
-            writing.cancel()
 
     in_calm_world(main)
 
