@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from replica_driven import Driven, hello
 
-from synod.base import MILLISECOND, SECOND, Micros, ReplicaId
-from synod.paxos import Probe
+from synod.base import MILLISECOND, SECOND, Ballot, Micros, ReplicaId
+from synod.paxos import Heartbeat, Prepare, Probe, TakeOver
 from synod.replica import Forward, ReplicaOptions, Touch
 from synod.tree import encode_attach, encode_auth, encode_create_session, encode_group, encode_slice
 from synod.wire import (
@@ -232,7 +232,7 @@ def test_a_silence_that_the_absence_of_a_replica_has_cleared_is_logged_again() -
 
 
 def test_a_silence_that_a_statement_of_the_replica_has_cleared_is_logged_again() -> None:
-    """A replica states the certificates of all its clients when the feature level rises, also those of dead ones."""
+    """At feature level 1 an address that a replica states clears the mark, also that of a dead client."""
     leader = Leader()
     session = leader.open(5 * TIMEOUT)
     leader.wait(3 * TIMEOUT)
@@ -241,3 +241,39 @@ def test_a_silence_that_a_statement_of_the_replica_has_cleared_is_logged_again()
     leader.forward(encode_auth(session, 1, 0, b"ip", b"10.1.2.3"))
     leader.wait(SECOND)
     assert leader.replica.tree.sessions[session].silent_since_ms == since_ms
+
+
+def die_before_an_upgrade(leader: Leader, last_bytes: bytes = b"") -> int:
+    """Have a client with a certificate die, and the feature level rise a second before its session is due."""
+    leader.replica.client_opened(1, leader.now)
+    leader.replica.client_proved(1, "CN=holder", False, leader.now)
+    leader.say(1, framed(encode_connect_request(ConnectRequest(0, 5 * TIMEOUT // MILLISECOND, 0, bytes(16)))))
+    leader.say(1, last_bytes)
+    tree = leader.replica.tree
+    (session,) = tree.sessions
+    leader.wait(5 * TIMEOUT - SECOND)
+    leader.meet(*(hello(peer, leader.replica.paxos.ballot, tree.slot, boot=2, feature_level=2) for peer in (2, 3)))
+    assert (b"x509", b"CN=holder") in tree.sessions[session].identities
+    return session
+
+
+def test_an_upgrade_and_a_new_leader_right_after_it_keep_no_dead_client() -> None:
+    """Replicas state the certificates of all their clients when the feature level rises, also those of dead ones."""
+    leader = Leader()
+    session = die_before_an_upgrade(leader)
+    between, slot = Ballot(leader.replica.paxos.ballot[0] + 1, 2), leader.replica.tree.slot
+    leader.take(2, Prepare(between, slot + 1))
+    for peer, ballot in ((3, Ballot(1, 3)), (2, between)):
+        leader.take(peer, Heartbeat(ballot, slot, 1, quorum_connected=True, read_only=False))
+    leader.take(2, TakeOver(between))
+    assert leader.replica.tree.opening_ballot > between
+    leader.wait(SECOND + 3 * SECOND)
+    assert not leader.lives(session)
+
+
+def test_an_upgrade_keeps_no_client_that_died_in_the_middle_of_a_request() -> None:
+    """An answer shows that a client with unparsed bytes lives. The statement of its certificate is no answer."""
+    leader = Leader()
+    session = die_before_an_upgrade(leader, encode_request(1, SetData("/", bytes(5_000)))[:1_400])
+    leader.wait(SECOND + SOON)
+    assert not leader.lives(session)

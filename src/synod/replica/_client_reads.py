@@ -241,8 +241,9 @@ class ClientReads(ClientOutput):
         self._mark(c)
 
     def _answered(self, c: Connection, requests: int) -> None:
-        c.outstanding -= requests
-        c.progress = True
+        if requests:  # an identity that this replica has stated is no request, and no sign of life
+            c.outstanding -= requests
+            c.progress = True
 
     # -- pings ------------------------------------------------------------------------------------------
 

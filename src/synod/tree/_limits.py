@@ -96,5 +96,11 @@ VALUES_STAY_LEVEL: Final = 2
 Recipes use containers as the directories of their contenders. A value or ACL that a program has set on the znode that
 it locks must not disappear with the last contender."""
 
+SILENCE_STAYS_LEVEL: Final = 2
+"""From this feature level on, an identity that a replica states for a client leaves the session marked as silent.
+
+Replicas state the certificates of all their clients when the level rises, also those of dead ones. Without the mark, the
+next leader would grant these a whole timeout."""
+
 DIGEST_SLOTS: Final = 1_024
 """The replicas compute a digest of the state at every slot that is a multiple of this."""

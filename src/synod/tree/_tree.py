@@ -71,6 +71,7 @@ from ._limits import (
     OPERATION_WORK,
     SESSION_TIMEOUT_MS_MAX,
     SESSIONS_MAX,
+    SILENCE_STAYS_LEVEL,
     ZOOKEEPER_LEVEL,
 )
 from ._members import Addresses, moved
@@ -490,9 +491,11 @@ class PlainTree(State):
                 code = ERR_SESSION_EXPIRED if session is None else ERR_SESSION_MOVED
                 out.append(reply(item.xid, 0, code))
             return
-        self._revive(session)
         if item.scheme not in _STATED:  # a statement by the origin is no sign of life from the client
+            self._revive(session)
             touched.append(session.id)
+        elif self.feature_level < SILENCE_STAYS_LEVEL:
+            self._revive(session)
         identity: Identity = (item.scheme, item.identity)
         kept = [known for known in session.identities if not (item.scheme == IP == known[0])]
         err = OK
