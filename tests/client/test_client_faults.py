@@ -619,6 +619,7 @@ def test_a_thread_that_is_interrupted_holds_nothing(local_hosts, root, interrupt
         cell.cell._multi = interrupts(cell.cell._multi)
         with pytest.raises(Interrupted):
             cell.multi([Create(f"{root}/m", b"", OPEN_ACL, CREATE_EPHEMERAL)])
+        del cell.cell.create_stat, cell.cell._multi  # else the barrier is interrupted before it has entered
         barrier = BlockingDoubleBarrier(cell, f"{root}/queue/barrier", 1)
         barrier._barrier.enter = interrupts(barrier._barrier.enter)
         with pytest.raises(Interrupted):
