@@ -9,8 +9,9 @@ import random
 import pytest
 
 from synod.base import MILLISECOND, SECOND, NoSpace, StorageError
-from synod.replica import Ready, ReplicaOptions, SnapshotAsk, SnapshotChunk, decode_message
+from synod.replica import Ready, ReplicaOptions, SnapshotAsk, SnapshotChunk, decode_message, encode_message
 from synod.replica._loans import Loans
+from synod.replica._snapshots import REPLACE_PAUSE
 from synod.replica._transfer import ROOM_PAUSE
 from synod.sim import Plan, World
 from synod.sim._faulty_disk import DIRECTORY  # a test of the simulator may open its machines
@@ -308,9 +309,23 @@ def test_a_snapshot_is_kept_for_a_peer_whose_disk_stalls(asks: tuple[int, ...]) 
     assert loans.slots(100, 600 * SECOND) == ()
 
 
+def refuse_snapshots(machine: Machine) -> list[str]:
+    """Leave a disk no room for snapshots of its own. The returned list grows with each try."""
+    tries: list[str] = []
+
+    def full(operation: str, path: str) -> StorageError | None:
+        if (operation, path) != ("write", f"{DIRECTORY}/snapshot-writing.tmp"):
+            return None
+        tries.append(path)
+        return NoSpace(f"{path}: full")
+
+    machine.fs.fail = full
+    return tries
+
+
 @pytest.mark.parametrize("left", [None, 0, 10, 5_000], ids=["deleted", "emptied", "half a header", "cut short"])
 def test_a_snapshot_whose_file_the_leader_has_lost_is_fetched_from_another_peer(monkeypatch, left: int | None) -> None:
-    """The cell is idle, so the leader takes no other snapshot, and names the lost one in each answer."""
+    """The leader has no room for another snapshot, and names the lost one in each answer."""
     world = with_real_chunks(monkeypatch)
     away = behind_a_large_state(world)
     source = world.machines[leader(world)]
@@ -319,7 +334,76 @@ def test_a_snapshot_whose_file_the_leader_has_lost_is_fetched_from_another_peer(
     source.fs.unlink(path)
     if left is not None:
         source.fs.append_new(path).pwrite(0, content[:left])
+    refuse_snapshots(source)
     away.start()
     world.run(world.now + 60 * SECOND)
     assert source.leads
     assert away.replica.tree.slot == source.replica.tree.slot
+
+
+def behind_the_leader_alone(monkeypatch: pytest.MonkeyPatch) -> tuple[World, Machine, Machine]:
+    """Leave the cell idle, with slots that only the leader's snapshot has as chosen ones. Returns it and a stopped replica.
+
+    The third replica has voted for these slots while it waited for a snapshot, and at a ballot that is over.
+    """
+    world = with_real_chunks(monkeypatch)
+    late = behind_a_large_state(world)
+    source = world.machines[leader(world)]
+    stopped = next(m for m in world.machines.values() if m not in (late, source))
+    send = Network.send
+    with monkeypatch.context() as patch:
+        patch.setattr(Network, "send", lambda self, a, b, message: message[0] == 70 or send(self, a, b, message))
+        late.start()
+        world.run(world.now + SECOND)
+        stopped.kill(power_cut=False)
+        world.quiet = False
+        world.run(world.now + 5 * SECOND)
+        for number in range(100):
+            world.clients[1].ask(Create(f"/m{number}", random.Random(number).randbytes(8_000)), lambda *_: None)
+            world.run(world.now + 20 * MILLISECOND)
+        world.quiet = True
+        world.run(world.now + 2 * SECOND)
+        source.kill(power_cut=False)
+        source.start()
+        world.run(world.now + 5 * SECOND)
+    assert source.leads
+    return world, source, stopped
+
+
+@pytest.mark.parametrize("at", [3, 300_000, -3, None], ids=["header", "chunk", "digest", "deleted"])
+def test_a_damaged_snapshot_that_no_other_replica_has_is_written_again(monkeypatch, at: int | None) -> None:
+    """The damage of one disk is repaired. Both followers would fetch the same file, and refuse it, without end."""
+    world, source, stopped = behind_the_leader_alone(monkeypatch)
+    path = f"{DIRECTORY}/snapshot-{source.store.snapshot_slot:016x}.snap"
+    if at is None:
+        source.fs.unlink(path)
+    else:
+        source.fs.rot(path, at)
+    stopped.start()
+    world.run(world.now + 15 * SECOND)
+    assert {m.replica.tree.slot for m in world.machines.values()} == {source.replica.tree.slot}
+
+
+def test_a_damaged_snapshot_is_written_again_only_after_a_pause_while_there_is_no_room(monkeypatch) -> None:
+    """Each try fills the disk, and the peers ask all the time."""
+    world, source, _ = behind_the_leader_alone(monkeypatch)
+    source.fs.rot(f"{DIRECTORY}/snapshot-{source.store.snapshot_slot:016x}.snap", 3)
+    tries = refuse_snapshots(source)
+    world.run(world.now + REPLACE_PAUSE)
+    assert len(tries) == 1
+    source.fs.fail = None
+    world.run(world.now + 15 * SECOND)
+    assert {m.replica.tree.slot for m in world.machines.values() if m.replica} == {source.replica.tree.slot}
+
+
+def test_a_damaged_snapshot_of_the_last_slot_is_written_again(monkeypatch) -> None:
+    """An idle cell has no later slot to take a snapshot of."""
+    world = with_real_chunks(monkeypatch)
+    away = behind_a_large_state(world)
+    source = world.machines[leader(world)]
+    for _ in range(2):  # the first new snapshot is that of the last slot
+        source.fs.rot(f"{DIRECTORY}/snapshot-{source.store.snapshot_slot:016x}.snap", 3)
+        source.replica.step(away.id, encode_message(SnapshotAsk(0, 0)), source.now())
+        world.run(world.now + REPLACE_PAUSE + SECOND)
+        assert source.store.snapshot_slot == source.replica.tree.slot
+        assert list(source.store.snapshot_chunks())

@@ -680,3 +680,23 @@ def test_snapshots_and_log_of_different_times_are_refused_or_the_difference_is_k
     assert told >= set(range(1, last + 1))
     assert bool(held.lost_upto) == incomplete
     assert bool(held.warnings) == bool(held.lost_upto)
+
+
+@pytest.mark.parametrize("at", [None, 3, 40, 2_500, -1], ids=["sound", "header", "length", "chunk", "digest"])
+def test_a_snapshot_is_checked_while_peers_read_it(at: int | None) -> None:
+    """Damage is found although two peers read in turns, and ask for parts again; a sound file is served as it is."""
+    fs = memory()
+    store = open_store(fs)
+    store.snapshot_begin(7)
+    for _ in range(4):
+        store.snapshot_write(bytes(1_000))
+    store.snapshot_commit()
+    path = path_of(fs, "snapshot")
+    file = content(fs, path)
+    if at is not None:
+        fs.rot(path, at)
+    for offset in range(0, len(file), 300):
+        for start, size in ((offset, 700), (offset, 300), (0, 100)):
+            part = store.snapshot_read(7, start, size)
+            assert at is not None or part == (file[start : start + size], len(file))
+    assert (store.snapshot_read(7, 0, 1) == (b"", 0)) == (at is not None)

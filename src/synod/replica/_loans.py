@@ -133,13 +133,14 @@ class Loans:
         size = loan.pace.asked(ask.offset, now, self._chunk_bytes)
         out.snapshot_reads += (SnapshotRead(self._last_id, slot, ask.offset, size),)
 
-    def read(self, request_id: int, data: bytes, total: int, now: Micros, out: Ready) -> None:
-        """The host has read it: send it. No data says that the snapshot is no longer there."""
+    def read(self, request_id: int, data: bytes, total: int, now: Micros, out: Ready) -> Slot:
+        """The host has read it: send it. No data says that the snapshot is no longer there. Returns its slot."""
         peer, ask = self._asks.pop(request_id)
         loan = self._by_peer.get(peer)
         if loan is not None and loan.slot == ask.slot:
             loan.pace.sent(ask.offset, now)
         out.send(peer, SnapshotChunk(ask.slot, ask.offset, total if data else 0, data), bulk=True)
+        return ask.slot
 
     def reads_log(self, peer: ReplicaId, from_slot: Slot, now: Micros) -> None:
         """A peer reads the log from a slot on: it needs nothing before that."""

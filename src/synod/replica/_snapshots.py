@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from synod.base import Micros, Slot
+from synod.base import SECOND, Micros, Slot
 from synod.tree import Tree
 
 from ._backup import MARK_AGAIN_AFTER, Backup
@@ -21,6 +21,9 @@ BUSY_PACES: Final = 5
 """How many times as long a snapshot may take while clients are served or wait, since its steps and syncs delay them.
 One of a million znodes, with its 850 steps, takes 28 s beside 5,000 writes a second, and 46 s beside as many as two
 cores can do."""
+
+REPLACE_PAUSE: Final = 30 * SECOND
+"""Minimum time between two snapshots that replace a damaged one: without room, each try fills the disk completely."""
 
 
 class Snapshots:
@@ -40,6 +43,8 @@ class Snapshots:
         """Bytes written to the log since the latest snapshot began."""
         # Until a snapshot holds these slots, which were damaged, each start begins with fetching them.
         self._lost_upto = recovered.lost_upto
+        self._is_unreadable = False  # the file of the latest snapshot is damaged or deleted
+        self._replace_not_before = now
         self._writing: Slot | None = None  # the slot of a snapshot that the tree still hands out
         self._is_unsaved = False  # from its beginning until it is durable
         self._is_first_step = False
@@ -55,17 +60,17 @@ class Snapshots:
         return self._writing is None and not self._is_unsaved and not tree.is_applying
 
     def is_due(self, tree: Tree, now: Micros) -> bool:
-        """Whether a snapshot should begin, since the log has grown enough, or go on."""
+        """Whether a snapshot should begin, since the log has grown enough or the latest one is damaged, or go on."""
         if self._awaits_disk:
             return False
         if self._writing is not None:
             return now >= self._next_step_at
         is_repaired = 0 < self._lost_upto <= tree.slot
-        if self.log_grown < self._options.snapshot_log_bytes and not is_repaired:
+        if self.log_grown < self._options.snapshot_log_bytes and not is_repaired and not self._is_unreadable:
             return False
         # A backup that waits for its slot begins the next snapshot, which will serve as well.
         waits_for_backup = self.backup is not None and self.backup.wants_mark
-        return tree.slot > self.slot and self.may_begin(tree) and not waits_for_backup
+        return (tree.slot > self.slot or self._is_unreadable) and self.may_begin(tree) and not waits_for_backup
 
     def next_deadline(self) -> Micros | None:
         """When the next step is due."""
@@ -101,7 +106,16 @@ class Snapshots:
         tree.begin_snapshot()
         self._writing = tree.slot
         self._is_first_step = self._is_unsaved = True
+        self._is_unreadable = False
         self.log_grown = self._lost_upto = 0
+
+    def unreadable(self, slot: Slot, now: Micros, out: Ready) -> None:
+        """Replace a snapshot that a peer could not be sent, if it is the latest: no other replica may have its slots."""
+        if slot != self.slot or self._is_unsaved or now < self._replace_not_before:
+            return
+        self._is_unreadable = True
+        self._replace_not_before = now + REPLACE_PAUSE
+        out.note("disk", f"the snapshot of slot {slot} is damaged or deleted: a new one is written; check the disk")
 
     def step_written(self) -> None:
         """The disk has written a step that is not the last, or has dropped it."""

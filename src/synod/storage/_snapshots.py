@@ -36,6 +36,9 @@ megabytes at the end would delay every write."""
 CHUNK_BYTES_MAX: Final = 64 << 20
 """Maximum length of a chunk, far above any that is written: a larger length in the file is damage."""
 
+SERVED_CHECKS_MAX: Final = 8
+"""Maximum number of transfers to peers that are checked at a time. Each check keeps up to a chunk in memory."""
+
 
 class NotOurs(Corruption):
     """The snapshot is intact, but of another cell or a newer version. An operator must correct this, not a repair."""
@@ -168,6 +171,43 @@ class SnapshotCheck:
         self._stage, self.needs = stage, needs
 
 
+class StreamCheck:
+    """Checks a snapshot file that comes in parts of any size."""
+
+    __slots__ = ("_rest", "check", "path")
+
+    def __init__(self, path: str) -> None:
+        self.path = path
+        self.check = SnapshotCheck(path)
+        self._rest = bytearray()
+
+    def feed(self, data: bytes) -> None:
+        """Take the next bytes of the file.
+
+        Raises:
+            Corruption: they are damaged, or lie past the end of the snapshot.
+        """
+        check, rest = self.check, self._rest
+        rest += data
+        at = 0
+        while not check.whole and len(rest) - at >= check.needs:
+            size = check.needs
+            check.take(bytes(rest[at : at + size]))
+            at += size
+        del rest[:at]
+        if check.whole and rest:
+            raise Corruption(f"{self.path}: the digest of this snapshot does not fit")
+
+    def demand_whole(self) -> None:
+        """Check that the file is complete.
+
+        Raises:
+            Corruption: it is not.
+        """
+        if not self.check.whole:
+            raise Corruption(f"{self.path}: this snapshot is cut short")
+
+
 class SnapshotReader:
     """Reads a snapshot file chunk by chunk, so that a large one need not fit into memory.
 
@@ -238,14 +278,13 @@ class SnapshotTransfer:
         slot: the slot that it must have.
     """
 
-    __slots__ = ("_cell_id", "_check", "_directory", "_file", "_fs", "_rest", "_synced", "at", "slot")
+    __slots__ = ("_cell_id", "_directory", "_file", "_fs", "_stream", "_synced", "at", "slot")
 
     def __init__(self, fs: FileSystem, directory: str, cell_id: bytes, slot: Slot) -> None:
         self._fs = fs
         self._directory = directory
         self._cell_id = cell_id
-        self._check = SnapshotCheck(join(directory, NAME.format(slot)))
-        self._rest = bytearray()
+        self._stream = StreamCheck(join(directory, NAME.format(slot)))
         self._file = fs.append_new(join(directory, PARTIAL))
         self._synced = 0
         self.at = 0
@@ -258,21 +297,12 @@ class SnapshotTransfer:
             Corruption: the bytes are damaged, or belong to another snapshot.
             NoSpace: there is no room.
         """
-        path = join(self._directory, NAME.format(self.slot))
-        check, rest = self._check, self._rest
-        rest += data
-        at = 0
-        while not check.whole and len(rest) - at >= check.needs:
-            size = check.needs
-            check.take(bytes(rest[at : at + size]))
-            at += size
-            if check.cell_id:
-                _demand_ours(check.cell_id, self._cell_id, path)
-                if check.slot != self.slot:
-                    raise Corruption(f"{path}: the peer's snapshot is of slot {check.slot} and not of slot {self.slot}")
-        del rest[:at]
-        if check.whole and rest:
-            raise Corruption(f"{path}: the digest of this snapshot does not fit")
+        self._stream.feed(data)
+        check, path = self._stream.check, self._stream.path
+        if check.cell_id:
+            _demand_ours(check.cell_id, self._cell_id, path)
+            if check.slot != self.slot:
+                raise Corruption(f"{path}: the peer's snapshot is of slot {check.slot} and not of slot {self.slot}")
         self._file.pwrite(self.at, data)
         self.at += len(data)
         if self.at - self._synced >= SYNC_BYTES:
@@ -285,8 +315,7 @@ class SnapshotTransfer:
         Raises:
             Corruption: it is not.
         """
-        if not self._check.whole:
-            raise Corruption(f"{join(self._directory, NAME.format(self.slot))}: this snapshot is cut short")
+        self._stream.demand_whole()
 
     def publish(self) -> None:
         """Rename the file to its final name; the caller syncs the directory. After an error, `abort` may be called."""
@@ -316,6 +345,7 @@ class Snapshots:
         self._writer: SnapshotWriter | None = None
         self._transfer: SnapshotTransfer | None = None
         self._open: tuple[Slot, File] | None = None
+        self._served: dict[tuple[Slot, int], StreamCheck] = {}  # by slot and by the offset that each has reached
         self.damaged: set[Slot] = set()
         """Slots of damaged snapshots. Each file stays until a newer one is good: it shows how much state was lost."""
         for name in (TEMPORARY, PARTIAL):
@@ -399,6 +429,7 @@ class Snapshots:
     def _replaced(self, slot: Slot) -> None:
         """Forget what was known of the file that the snapshot of this slot has replaced."""
         self.damaged.discard(slot)
+        self._served = {key: stream for key, stream in self._served.items() if key[0] != slot}
         if self._open is not None and self._open[0] == slot:
             self._open[1].close()
             self._open = None
@@ -463,7 +494,9 @@ class Snapshots:
             self._transfer = None
 
     def read(self, slot: Slot, offset: int, bytes_max: int) -> tuple[bytes, int]:
-        """Read bytes of a stored file, and its size; (b"", 0) when the file was deleted."""
+        """Read bytes of a stored file, and its size; (b"", 0) when the file was deleted or is damaged."""
+        if slot in self.damaged:
+            return b"", 0
         if self._open is not None and self._open[0] != slot:
             self._open[1].close()
             self._open = None
@@ -473,7 +506,34 @@ class Snapshots:
                 return b"", 0
             self._open = (slot, self._fs.open(path))
         file = self._open[1]
-        return file.pread(offset, bytes_max), file.size()
+        data, size = file.pread(offset, bytes_max), file.size()
+        try:
+            self._check_served(slot, offset, data, size)
+        except Corruption:
+            self.damaged.add(slot)
+            return b"", 0
+        return data, size
+
+    def _check_served(self, slot: Slot, offset: int, data: bytes, size: int) -> None:
+        """Go on with the checks that have reached this part of a file; begin one with its first part.
+
+        A peer that refuses a damaged file does not say so, and no other replica may have the state.
+
+        Raises:
+            Corruption: the file is damaged.
+        """
+        served, end = self._served, offset + len(data)
+        if offset == 0:
+            served[slot, 0] = StreamCheck(join(self._directory, NAME.format(slot)))
+        for at in [at for of, at in served if of == slot and offset <= at <= end]:
+            stream = served.pop((slot, at))
+            stream.feed(data[at - offset :])
+            if end < size:
+                served[slot, end] = stream
+            else:
+                stream.demand_whole()
+        if len(served) > SERVED_CHECKS_MAX:
+            del served[next(iter(served))]
 
     def own(self) -> list[Slot]:
         """List the slots of the snapshots that this replica itself needs, in ascending order: the newest `KEPT` good ones."""
