@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 import pytest
 
 from _cells import wait_for
-from synod.base import Ballot, Configuration, Entry, Member
+from synod.base import Ballot, Configuration, Entry, Member, NoSpace
 from synod.replica import DiskWrite, SnapshotInstall, SnapshotWrite, TransferRead, TransferWrite
 from synod.server._disk import Disk
 from synod.storage import Identity, MemoryFileSystem, Store, StoreOptions, format_directory
@@ -339,3 +339,42 @@ def test_a_damaged_snapshot_is_refused_by_its_slot() -> None:
     thread.stop()
     assert events.failures == []
     assert events.refused == [(9, len(file), False), (9, 0, False)]
+
+
+class NeedsRoomToDelete(MemoryFileSystem):
+    """A file system that copies on write. While it is full it refuses to delete names that end with `refused`."""
+
+    refused: str | None = None
+
+    def unlink(self, path: str, *, at_once: bool = False) -> None:
+        if self.refused is not None and path.endswith(self.refused):
+            raise NoSpace(f"deleting {path}: full")
+        super().unlink(path, at_once=at_once)
+
+    def sync_dir(self, path: str) -> None:
+        if self.refused == path:
+            raise NoSpace(f"syncing the directory {path}: full")
+        super().sync_dir(path)
+
+
+@pytest.mark.parametrize("refused", [".snap", ".seg", "/data", "writing.tmp", "transfer.tmp"])
+def test_a_disk_that_is_too_full_to_delete_does_not_stop_the_replica(refused: str) -> None:
+    """The replica abstains, and takes part again when there is room."""
+    fs = NeedsRoomToDelete()
+    store = opened(fs)
+    for slot in (1, 2, 3):
+        store.append(promised=Ballot(2, 1), chosen_mark=slot, entries=[Entry(slot, Ballot(2, 1), bytes(40_000))])
+        store.snapshot_begin(slot)
+        store.snapshot_commit(keep=(0, 1))
+    fs.bytes_max, fs.refused = fs.used_bytes() + 2000, refused
+    events = Events()
+    thread = Disk(store, events, lambda report, *arguments: report(*arguments))
+    thread.submit(SnapshotWrite(4, bytes(200_000), first=True, last=True))
+    thread.submit(TransferWrite(9, 0, peers_snapshot(9, 200_000)))
+    thread.start()
+    wait_for(lambda: events.refused or events.failures, "the end of the transfer")
+    fs.bytes_max = fs.refused = None
+    wait_for(lambda: events.failures or events.rooms[-1], "room")
+    thread.stop()
+    assert events.failures == []
+    assert False in events.rooms

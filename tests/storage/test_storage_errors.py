@@ -747,3 +747,25 @@ def test_a_snapshot_without_room_gives_its_room_back() -> None:
         fs.bytes_max = used + size
         write_snapshot(store, 1)
         assert store.snapshot_slot == 1
+
+
+def test_a_segment_that_cannot_be_deleted_for_want_of_room_can_still_be_read(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """A peer that asks for its slots does not stop the replica."""
+    directory = str(tmp_path / "data")
+    store = open_store(formatted(RealFileSystem(), directory), directory, segment_bytes=1 << 16)
+    for slot in (1, 2, 3):
+        store.append(promised=Ballot(1, 1), chosen_mark=slot, entries=[entry(slot, size=40_000)])
+        store.snapshot_begin(slot)
+        store.snapshot_commit(keep=(0,))
+
+    def fail(_path: str) -> None:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    with monkeypatch.context() as full:
+        full.setattr(os, "unlink", fail)
+        assert not store.reclaim()
+    assert [found.slot for found in store.read(1, 1 << 20)] == [1, 2, 3]
+    assert store.reclaim()
+    store.close()

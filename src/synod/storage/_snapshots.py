@@ -6,6 +6,7 @@ chunk := length u32, CRC u32, bytes          trailer := length 0, 0, blake2b-128
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import struct
 import zlib
@@ -96,8 +97,7 @@ class SnapshotWriter:
     def abort(self, *, at_once: bool = False) -> None:
         """Delete the file. `at_once` frees its space before returning."""
         self._file.close()
-        if self._fs.exists(join(self._directory, TEMPORARY)):
-            self._fs.unlink(join(self._directory, TEMPORARY), at_once=at_once)
+        _discard(self._fs, join(self._directory, TEMPORARY), at_once=at_once)
 
 
 class SnapshotCheck:
@@ -326,8 +326,14 @@ class SnapshotTransfer:
     def abort(self, *, at_once: bool = False) -> None:
         """Delete the file. `at_once` frees its space before returning."""
         self._file.close()
-        if self._fs.exists(join(self._directory, PARTIAL)):
-            self._fs.unlink(join(self._directory, PARTIAL), at_once=at_once)
+        _discard(self._fs, join(self._directory, PARTIAL), at_once=at_once)
+
+
+def _discard(fs: FileSystem, path: str, *, at_once: bool) -> None:
+    """Delete an unfinished file. If there is no room even for that, the next file of this name replaces it."""
+    with contextlib.suppress(NoSpace):
+        if fs.exists(path):
+            fs.unlink(path, at_once=at_once)
 
 
 def _demand_ours(found: bytes, cell_id: bytes, path: str) -> None:
@@ -556,13 +562,13 @@ class Snapshots:
         stored = self.slots()
         slots = [slot for slot in stored if slot not in self.damaged]
         outdated = [slot for slot in self.damaged.intersection(stored) if slots and slot < slots[-1]]
-        self.damaged.difference_update(outdated)
         gone = sorted([*(slot for slot in slots[:-KEPT] if slot not in keep), *outdated])
         for slot in gone:
             if self._open is not None and self._open[0] == slot:
                 self._open[1].close()
                 self._open = None
             self._fs.unlink(join(self._directory, NAME.format(slot)), at_once=at_once)
+            self.damaged.discard(slot)
         if gone:
             self._fs.sync_dir(self._directory)
         return min((*(slot for slot in slots if slot not in gone), *keep)) if len(slots) >= KEPT else 0
