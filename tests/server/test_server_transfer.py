@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import os
+
 import pytest
 
 from _cells import STEADY, RealCell, wait_for
@@ -18,8 +20,14 @@ def test_a_replica_that_no_log_reaches_catches_up_by_a_snapshot(tmp_path):
         cell.processes.kill(away)
         with BlockingCell(f"127.0.0.1:{cell.ports[leader]}", timeout=30.0) as client:
             client.create("/large", b"")
-            for number in range(60):  # several segments of the log
-                client.set("/large", bytes([number]) * 900_000)
+            first = set(tmp_path.rglob("log-*.seg"))
+
+            def is_trimmed():
+                """Write once more; return whether only the replica that is away has kept the beginning of its log."""
+                client.set("/large", os.urandom(900_000))
+                return len({path.parent for path in first if path.exists()}) <= 1
+
+            wait_for(is_trimmed, "the end of the first segments")
         cell.wait_settled()
         wait_for(lambda: cell.status(away)["snapshot_slot"], "a snapshot")
         cell.wait_digests()
