@@ -8,8 +8,10 @@ import pytest
 from replica_driven import CELL, FIRST, Driven, batch, entries, hello
 
 from synod.base import SECOND, Ballot, Change, Entry, RemoteProtocolError
-from synod.paxos import Accepted, Heartbeat, Prepare, Slots
+from synod.paxos import Accepted, Heartbeat, Prepare, Probe, Slots
 from synod.replica import CallAgain, Hello, Overtaken, RolledBackDisk, decode_message, encode_message
+from synod.replica._founding import MET_ALL
+from synod.replica._messages import Met
 from synod.replica._peer_history import PeerHistory
 from synod.replica._peers import LATE_HELLOS_MAX
 from synod.sim import Plan, World
@@ -91,11 +93,23 @@ def test_a_voter_that_has_met_only_an_emptied_disk_accepts_the_true_one(restarts
 def test_a_founder_refuses_another_disk_that_shows_a_promise() -> None:
     """It has met the true disk, also if that has shown no promise here."""
     driven = Driven(*entries(1))
-    driven.meet(hello(2, disk=4), hello(3, Ballot(0, 0), disk=5))
+    driven.meet(hello(2, disk=4), hello(3, Ballot(0, 0), disk=5, founding=MET_ALL))
     for peer in (2, 3):
         driven.take(peer, Heartbeat(Ballot(1, peer), 0, 1, quorum_connected=True, read_only=False))
     assert driven.replica.is_founder
     assert refuses(driven, hello(3, HIGH, 90, disk=6))
+
+
+def test_an_emptied_disk_that_runs_the_first_release_makes_no_founder() -> None:
+    """An upgraded follower took it for one that all had accepted, and admitted it later. An acknowledged write was lost."""
+    driven = Driven(*entries(1))
+    driven.meet(hello(2, disk=4, founding=MET_ALL), hello(3, Ballot(0, 0), disk=6))
+    for peer in (2, 3):
+        driven.take(peer, Probe(0))
+    assert not driven.replica.is_founder
+    assert not refuses(driven, hello(3, last_slot=1, disk=5, founding=0))
+    driven.take(3, Met(MET_ALL))
+    assert driven.replica.is_founder, "it has met the true disk"
 
 
 # -- what a disk has shown -------------------------------------------------------------------------------

@@ -33,7 +33,8 @@ from ._peer_history import PeerHistory
 MET_ALL: Final = 1
 FOUNDER: Final = 2
 UNKNOWN: Final = -1
-"""Flags of a replica whose version does not know this rule: it counts as one that has met all others."""
+"""Flags of a replica whose version does not know this rule: it counts as one that has met all others. A replica that
+has a vote believes that only of a disk with a promise, or it would become the founder that admits an emptied disk."""
 
 
 def vouches(flags: int) -> bool:

@@ -12,7 +12,7 @@ from synod.paxos import Paxos, Probe
 from synod.paxos import encode as encode_paxos
 
 from ._admission import Admission, listed
-from ._founding import Founding, vouches
+from ._founding import UNKNOWN, Founding, vouches
 from ._messages import Hello, Met
 from ._options import ReplicaOptions
 from ._peers import LATE_HELLOS_MAX, Peers
@@ -95,6 +95,8 @@ class Voting:
     def met(self, hello: Hello, out: Ready, *, main: bool) -> None:
         """A peer's hello was accepted. One that is not of the main connection may be older than what is known here."""
         flags = self._greeted_with[hello.id] = hello.founding if hello.incarnation == 1 else 0
+        if flags == UNKNOWN and hello.promised == BALLOT_ZERO and not self.admission.fresh:
+            flags = 0  # it may be an emptied disk that another voter refuses, and the first release cannot say so
         if self.founding is not None and main:
             self.founding.says(hello.id, hello.disk, flags)
         if hello.changes and self.admission.fresh and self.admission.members_changed():
