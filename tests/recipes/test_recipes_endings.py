@@ -22,6 +22,7 @@ from synod.base import (
     SystemFailure,
 )
 from synod.client import CREATOR_ACL, Unavailable, connect
+from synod.client._waiting import wait_changed
 from synod.recipes import Barrier, Cache, DoubleBarrier, Election, Queue, RWLock, Semaphore
 from synod.tree import _watches
 
@@ -219,6 +220,17 @@ def test_a_recipe_that_is_used_for_long_leaves_no_watches(monkeypatch, use):
                 await use(cell, "/used/for/long", chance)
 
     in_calm_world(work, work)
+
+
+def test_waiting_for_a_znode_that_is_gone_leaves_no_watch():
+    """No event would ever remove it from the replica."""
+
+    async def work(hosts, _world):
+        async with connect(hosts) as cell:
+            assert await wait_changed(cell, "/gone")
+            assert cell._session.watches.abandoned == 0
+
+    in_calm_world(work)
 
 
 async def test_a_contender_that_an_acl_hides_is_waited_for(local_hosts, client, root):
