@@ -13,7 +13,14 @@ from synod.replica import Hello, PaxosOptions, ReplicaOptions
 from synod.storage import Identity, MemoryFileSystem, Recovered, StoreOptions
 from synod.storage._memory import MemoryFile, _Inode
 from synod.storage._segment import Row, SegmentHeader
-from synod.storage._snapshots import _DIGEST_BYTES, SnapshotCheck, SnapshotTransfer, SnapshotWriter
+from synod.storage._snapshots import (
+    _DIGEST_BYTES,
+    SnapshotCheck,
+    Snapshots,
+    SnapshotTransfer,
+    SnapshotWriter,
+    StreamCheck,
+)
 
 _kept: list[Any] = []
 _numbers: dict[Any, int] = {}
@@ -65,16 +72,24 @@ def _made(kind: type, state: dict[str, Any], file: MemoryFile, upto: int) -> Any
     return thing
 
 
-def _transfer(state: dict[str, Any], check: dict[str, Any]) -> SnapshotTransfer:
+def _transfer(state: dict[str, Any], rest: bytearray, check: dict[str, Any]) -> SnapshotTransfer:
     transfer = SnapshotTransfer.__new__(SnapshotTransfer)
     for name, value in state.items():
         setattr(transfer, name, value)
-    transfer._check = _made(SnapshotCheck, check, transfer._file, check["at"])
+    stream = transfer._stream = StreamCheck(check["_path"])
+    stream._rest = rest
+    stream.check = _made(SnapshotCheck, check, transfer._file, check["at"])
     return transfer
 
 
 def _reduce_transfer(transfer: SnapshotTransfer) -> tuple[Any, ...]:
-    return _transfer, (_state(transfer, "_check"), _state(transfer._check, "_digest"))
+    stream = transfer._stream
+    return _transfer, (_state(transfer, "_stream"), stream._rest, _state(stream.check, "_digest"))
+
+
+def _reduce_snapshots(snapshots: Snapshots) -> tuple[Any, ...]:
+    """Leave out the checks of files that are being sent: no file of the model is damaged at that time."""
+    return copyreg.__newobj__, (Snapshots,), {**vars(snapshots), "_served": {}}
 
 
 def _reduce_writer(writer: SnapshotWriter) -> tuple[Any, ...]:
@@ -98,6 +113,7 @@ _CONSTANT = (
 _TABLE = {
     **copyreg.dispatch_table,
     _Inode: _reduce_inode,
+    Snapshots: _reduce_snapshots,
     SnapshotTransfer: _reduce_transfer,
     SnapshotWriter: _reduce_writer,
     **dict.fromkeys(_CONSTANT, _keep),
