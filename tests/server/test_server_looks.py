@@ -14,7 +14,7 @@ from bench.peers import format_replica
 
 from _cells import PATIENCE_S, config_document, write_config
 from synod.base import Ballot
-from synod.paxos import Paxos
+from synod.paxos import Heartbeat, Paxos, encode
 from synod.replica import Hello, decode_message, encode_message
 from synod.server import _peers, load_config
 from synod.server._run import Server
@@ -93,6 +93,25 @@ async def test_a_refusal_of_a_late_hello_is_ignored(*, learned: bool) -> None:
     told = _peers.FORGOTTEN + b"it shows less"
     connection.data_received(struct.pack(">I", len(told)) + told)
     assert judged == ([] if learned else [(3, "it shows less")])
+
+
+async def test_messages_behind_the_hello_of_a_disk_check_are_ignored() -> None:
+    """Version 0.1.0 sends its messages on such a connection too. They were read as a hello, and logged as a refusal."""
+    shown = encode_message(Hello(1, 1, bytes(16), bytes(16), 3, 1, 1, 1, 1, Ballot(1, 3), 0))
+    welcomes, refusals = [], []
+
+    class Inputs:
+        check_hello = staticmethod(lambda data, main: decode_message(data))
+
+    class Host:
+        inputs = Inputs()
+        welcomed = staticmethod(lambda peer, changes: welcomes.append(peer))
+        peer_refused = staticmethod(lambda connection, reason: refusals.append(reason))
+
+    connection = _peers.PeerConnection(cast("Host", Host()), dialled=3, look=True)
+    heartbeat = encode(Heartbeat(Ballot(1, 3), 0, 1, quorum_connected=True, read_only=False))
+    connection.data_received(b"".join(struct.pack(">I", len(one)) + one for one in (_peers.MAIN + shown, heartbeat)))
+    assert (welcomes, refusals) == ([3], [])
 
 
 async def test_a_peer_that_knows_fewer_members_is_dialled_at_once(

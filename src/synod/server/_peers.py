@@ -181,6 +181,8 @@ class PeerConnection:
                     self._told_forgotten(message)
                 elif self.peer is None:
                     self._meet(message)
+                    if self._look:
+                        return  # version 0.1.0 takes the connection for the main one, and sends more
                     limit = FRAME_BYTES_MAX
                 elif self.bulk and message and message[0] < KIND_FIRST:
                     # Checks for a rolled-back disk rely on the order of messages on the main connection.
