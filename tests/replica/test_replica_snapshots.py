@@ -14,7 +14,7 @@ from synod.base import MILLISECOND, SECOND, Configuration, Member, Micros
 from synod.paxos import Fetch, Heartbeat, PaxosOptions, Slots
 from synod.replica import Ready, ReplicaOptions, SnapshotAsk, SnapshotRead, SnapshotWrite
 from synod.replica._loans import LOADING_MAX, Loans
-from synod.replica._snapshots import BUSY_PACES
+from synod.replica._snapshots import BUSY_PACES, REPLACE_PAUSE
 from synod.replica._transfer import HOPELESS_AFTER
 from synod.tree import Tree
 from synod.wire import ACL, OP_CREATE, OP_EXISTS, OP_SET_DATA, OPEN_ACL, Create, SetACL, SetData, encode_request, frame
@@ -241,6 +241,11 @@ def test_the_log_stays_while_a_peer_loads_the_snapshot_and_reads_on() -> None:
     assert next_snapshot(driven).keep == (), "it has caught up, or is gone"
 
 
+def ended(driven: Driven) -> list[int]:
+    """The slots of the snapshots whose last step was handed to the disk."""
+    return [job.slot for job in driven.jobs if isinstance(job, SnapshotWrite) and job.last]
+
+
 def test_a_state_that_was_learned_again_is_saved_at_once() -> None:
     """The snapshot of it was damaged: until there is a new one, each start begins with fetching it."""
     driven = Driven(*entries(1, 2), mark=2)
@@ -249,7 +254,41 @@ def test_a_state_that_was_learned_again_is_saved_at_once() -> None:
     driven.take(2, Heartbeat(FIRST, 4, 1, quorum_connected=True, read_only=False))
     driven.take(2, Slots(3, 4, False, entries(3, 4)))
     driven.wait(SECOND)
-    assert [job.slot for job in driven.jobs if isinstance(job, SnapshotWrite) and job.last] == [4]
+    assert ended(driven) == [4]
+
+
+def test_a_state_that_was_learned_again_is_saved_although_a_snapshot_began_on_the_way() -> None:
+    """That snapshot lacks some of the lost slots: without a later one, the damage is back at the next start."""
+    driven = Driven(*entries(1, 2), mark=2, options=ReplicaOptions(snapshot_log_bytes=LOG_BYTES))
+    driven.start(lost_upto=4)
+    driven.meet(hello(2, last_slot=4))
+    driven.take(2, Heartbeat(FIRST, 4, 1, quorum_connected=True, read_only=False))
+    driven.replica.snapshots.log_grown = LOG_BYTES
+    driven.wait(100 * MILLISECOND)
+    driven.replica.snapshot_saved(2, 0, driven.now)
+    driven.take(2, Slots(3, 4, False, entries(3, 4)))
+    driven.wait(SECOND)
+    assert ended(driven) == [2, 4]
+
+
+def test_a_state_that_was_learned_again_is_saved_when_there_is_room() -> None:
+    """The log of an idle cell does not grow, so no other snapshot is due. Each try fills the disk: they have pauses."""
+    driven = Driven(*entries(1, 2), mark=2)
+    driven.start(lost_upto=4)
+    driven.meet(hello(2, last_slot=4))
+    driven.take(2, Heartbeat(FIRST, 4, 1, quorum_connected=True, read_only=False))
+    driven.take(2, Slots(3, 4, False, entries(3, 4)))
+    driven.wait(SECOND)
+    driven.replica.snapshot_saved(0, 0, driven.now)  # no room: the disk names the snapshot that it had before
+    driven.wait(REPLACE_PAUSE // 2)
+    assert ended(driven) == [4]
+    driven.wait(REPLACE_PAUSE)
+    assert ended(driven) == [4, 4]
+    driven.replica.snapshot_saved(4, 0, driven.now)
+    driven.take(2, Slots(5, 5, False, entries(5)))
+    driven.wait(2 * REPLACE_PAUSE)
+    assert driven.replica.tree.slot == 5
+    assert ended(driven) == [4, 4]
 
 
 class Silent:

@@ -43,6 +43,7 @@ class Snapshots:
         """Bytes written to the log since the latest snapshot began."""
         # Until a snapshot holds these slots, which were damaged, each start begins with fetching them.
         self._lost_upto = recovered.lost_upto
+        self._repair_not_before = now
         self._is_unreadable = False  # the file of the latest snapshot is damaged or deleted
         self._replace_not_before = now
         self._writing: Slot | None = None  # the slot of a snapshot that the tree still hands out
@@ -65,7 +66,7 @@ class Snapshots:
             return False
         if self._writing is not None:
             return now >= self._next_step_at
-        is_repaired = 0 < self._lost_upto <= tree.slot
+        is_repaired = 0 < self._lost_upto <= tree.slot and now >= self._repair_not_before
         if self.log_grown < self._options.snapshot_log_bytes and not is_repaired and not self._is_unreadable:
             return False
         # A backup that waits for its slot begins the next snapshot, which will serve as well.
@@ -101,13 +102,15 @@ class Snapshots:
         self._is_first_step = False
         if is_last:
             self._writing = None
+            if slot >= self._lost_upto:
+                self._repair_not_before = now + REPLACE_PAUSE  # the disk may have had no room for it
 
     def _begin(self, tree: Tree) -> None:
         tree.begin_snapshot()
         self._writing = tree.slot
         self._is_first_step = self._is_unsaved = True
         self._is_unreadable = False
-        self.log_grown = self._lost_upto = 0
+        self.log_grown = 0
 
     def unreadable(self, slot: Slot, now: Micros, out: Ready) -> None:
         """Replace a snapshot that a peer could not be sent, if it is the latest: no other replica may have its slots."""
@@ -125,6 +128,8 @@ class Snapshots:
         """The snapshot is durable."""
         self._is_unsaved = False
         self.slot = max(self.slot, slot)
+        if slot >= self._lost_upto:
+            self._lost_upto = 0
         backup = self.backup
         if backup is not None and backup.slot:
             backup.saved = slot == backup.slot
