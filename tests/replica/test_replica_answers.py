@@ -6,10 +6,10 @@ import struct
 from collections.abc import Iterator
 
 import pytest
-from replica_driven import Driven, entries, hello
+from replica_driven import Driven, batch, entries, hello
 
 from synod.base import SECOND, Ballot
-from synod.paxos import Heartbeat
+from synod.paxos import Accept, Heartbeat
 from synod.replica import Forward, ReplicaOptions, Touch, TouchAck, encode_message
 from synod.replica._client_output import HELD_PARTS_MAX
 from synod.replica._login import USER_BYTES_MAX
@@ -353,6 +353,31 @@ def test_a_client_lives_while_its_pings_wait_behind_its_requests() -> None:
             break
     assert driven.now - began > 4 * SECOND, "it took longer than the session's timeout"
     assert driven.now - began < 90 * SECOND
+
+
+def test_a_client_lives_while_its_writes_are_applied_in_parts() -> None:
+    """Its replica has many watchers to tell, and reads no more of its socket. The leader has applied the writes long ago."""
+    driven = serving(outstanding_requests_max=1_000)
+    (session,) = driven.replica.tree.sessions
+    for conn in range(2, 202):
+        driven.connect(conn, 60_000)
+        driven.say(conn, add_watch(1, b"/"))
+    leader, slot = Ballot(9, 3), driven.replica.tree.slot + 1
+    follow(driven, read_only=False)
+    driven.replica.client_data(1, b"".join(put(xid) for xid in range(1, 3_001)) + PING, driven.now)
+    (forward,) = (message for _, message in driven.drain() if isinstance(message, Forward))
+    driven.take(3, Accept(leader, slot, slot - 1, 1, batch(*forward.groups)))
+    began = touched_at = driven.now
+    while driven.replica.tree.slot < slot:
+        driven.now += SECOND // 4
+        driven.replica.tick(driven.now, 0)
+        for _, message in driven.take(3, Heartbeat(leader, slot, 1, quorum_connected=True, read_only=False), turns=1):
+            if isinstance(message, Touch):
+                driven.replica.step(3, encode_message(TouchAck(message.round, ())), driven.now)
+                touched_at = driven.now if session in message.sessions else touched_at
+        assert driven.now - touched_at < 2 * SECOND
+    assert driven.now - began > 4 * SECOND, "it took longer than the session's timeout"
+    assert not driven.hung_up
 
 
 def test_answers_for_many_clients_come_in_portions() -> None:

@@ -480,6 +480,7 @@ class Front(ClientSessions):
         if c is not None and c.attach_epoch == attach_epoch:
             c.queue.appendleft(0)
             c.slices += 1
+            c.progress = True  # its pings may be unread, and `output` counts only the first part as an answer
 
     def group_applied(self, origin: ReplicaId, boot: int, seq: int) -> None:
         """A group of some origin took effect; the first one of this process must be what it has sent.
