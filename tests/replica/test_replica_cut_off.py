@@ -319,6 +319,22 @@ def test_the_last_ping_at_a_distant_replica_keeps_no_dead_client() -> None:
     assert client.ended_at >= died_at + 30 * SECOND
 
 
+def test_a_late_refusal_keeps_no_dead_client_while_leaders_change() -> None:
+    """Each new leader refuses the last ping, and acknowledges its repeat, which has left before the refusal arrives."""
+    cell = WithSite()
+    cell.site, cell.round_trip = cell.follower(), 900 * MILLISECOND
+    cell.run(5 * SECOND)
+    client = Client(cell, cell.site, 10_000, every=3_600 * SECOND)
+    cell.run(4 * SECOND)
+    died_at = cell.now + 300 * MILLISECOND
+    cell.tell(cell.site, client.replica.client_data, client.id, PING, after=died_at - cell.now)
+    while cell.now < died_at + 13 * SECOND:
+        (successor,) = set(IDS) - {cell.site, cell.leader()}
+        cell.replicas[cell.leader()].hand_over(cell.now, successor)
+        cell.run(2 * SECOND)
+    assert died_at + 10 * SECOND <= client.ended_at <= died_at + 13 * SECOND
+
+
 def test_a_client_whose_pings_are_not_read_is_disconnected_in_time() -> None:
     """Its pings stand behind reads whose answers it does not take, so its replica has nothing to report."""
     cell = Cell()

@@ -202,9 +202,12 @@ class Forwarder:
     def touch_answered(self, round_: int, refused: Iterable[int], tree: Tree, now: Micros) -> None:
         """The leader has answered a round of touches."""
         touches = self._front.touches
+        # The sessions of an earlier round went along with the latest one. A late refusal would report them once more.
+        counts = touches.awaits(round_)
         for session in touches.answered(round_, refused, now):
             self._front.pong(session)
-        touches.refuse([session for session in refused if session in tree.sessions], now)
+        if counts:
+            touches.refuse([session for session in refused if session in tree.sessions], now)
         if touches.probes and (self._paxos.behind or tree.slot < self._paxos.chosen_mark):
             self._front.close_timed_out(now)
 

@@ -119,9 +119,13 @@ class Touches:
         self.next_at = now + self._patience
         return Touch(self._round, tuple(self._sessions))
 
+    def awaits(self, round_: int) -> bool:
+        """Whether an answer to this round counts: it is the latest one, and has no answer yet."""
+        return self._awaits_answer and round_ == self._round
+
     def answered(self, round_: int, refused: Iterable[int], now: Micros) -> tuple[int, ...]:
         """The sessions whose touch the leader has acknowledged by its answer to a round."""
-        if not self._awaits_answer or round_ != self._round:
+        if not self.awaits(round_):
             # It does not count, since the sessions of the latest round were heard later. But it shows how long the way is.
             for late, began_at in self._late:
                 if late == round_:
