@@ -378,3 +378,29 @@ def test_a_disk_that_is_too_full_to_delete_does_not_stop_the_replica(refused: st
     thread.stop()
     assert events.failures == []
     assert False in events.rooms
+
+
+@pytest.mark.parametrize("refused", [".snap", ".seg"])
+def test_a_peers_snapshot_is_installed_on_a_disk_that_is_too_full_to_delete(refused: str) -> None:
+    """The replica goes on. The files that stay are not used, and later snapshots delete them."""
+    fs = NeedsRoomToDelete()
+    store = opened(fs)
+    for slot in (1, 2):
+        store.append(promised=Ballot(2, 1), chosen_mark=slot, entries=[Entry(slot, Ballot(2, 1), bytes(40_000))])
+        store.snapshot_begin(slot)
+        store.snapshot_commit(keep=(0,))
+    fs.refused = refused
+    events = Events()
+    thread = Disk(store, events, lambda report, *arguments: report(*arguments))
+    thread.submit(TransferWrite(9, 0, peers_snapshot(9, 5_000)))
+    thread.submit(SnapshotInstall(9, Ballot(2, 1)))
+    thread.start()
+    thread.stop()
+    assert (events.failures, events.refused) == ([], [])
+    assert (store.log_start, store.read(1, 1)) == (9, [])
+    again = Store.open(fs.copy(), "/data", cell_id=CELL, replica_id=1)
+    assert (again.log_start, again.read(1, 1)) == (9, [])
+    fs.refused = None
+    store.snapshot_begin(10)
+    store.snapshot_commit()
+    assert [sum(name.endswith(end) for name in fs.list_dir("/data")) for end in (".snap", ".seg")] == [2, 1]

@@ -500,6 +500,27 @@ def test_a_full_disk_while_a_segment_is_made_leaves_no_half_of_one(
     assert list(tmp_path.iterdir()) == []
 
 
+def test_a_disk_that_is_too_full_to_delete_half_a_segment_is_only_full(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The replica abstains until there is room. Any other error than NoSpace would stop it."""
+
+    def full(*_: object) -> None:
+        raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
+
+    store = open_store(formatted(RealFileSystem(), str(tmp_path)), str(tmp_path))
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "pwrite", full)
+        patch.setattr(os, "unlink", full)
+        for _ in range(2):
+            with pytest.raises(NoSpace):
+                store.prepare()
+    store.prepare()
+    write(store, 1)
+    store.sync()
+    store.close()
+
+
 # -- a disk that fails ---------------------------------------------------------------------------------------------
 
 

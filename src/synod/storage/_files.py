@@ -335,7 +335,8 @@ class RealFileSystem:
             file.sync()
         except StorageError:
             file.close()
-            Path(path).unlink(missing_ok=True)
+            with contextlib.suppress(OSError):  # a full disk may refuse even this; the next attempt replaces the file
+                Path(path).unlink()
             self._deleter.hurry()
             raise
         return file
