@@ -375,9 +375,38 @@ def test_a_client_lives_while_its_writes_are_applied_in_parts() -> None:
             if isinstance(message, Touch):
                 driven.replica.step(3, encode_message(TouchAck(message.round, ())), driven.now)
                 touched_at = driven.now if session in message.sessions else touched_at
-        assert driven.now - touched_at < 2 * SECOND
+        assert driven.now - touched_at < SECOND
     assert driven.now - began > 4 * SECOND, "it took longer than the session's timeout"
     assert not driven.hung_up
+
+
+@pytest.mark.parametrize("takes_answers", [True, False])
+def test_a_client_lives_while_its_writes_wait_behind_those_of_another(takes_answers: bool) -> None:
+    """Its replica applies slowly, and reads no more of its socket. A client that takes no answers counts as silent."""
+    driven = serving(outstanding_requests_max=3_000)
+    (session,) = driven.replica.tree.sessions
+    for conn in range(2, 202):
+        driven.connect(conn, 60_000)
+        driven.say(conn, add_watch(1, b"/"))
+    leader, slot = Ballot(9, 3), driven.replica.tree.slot + 1
+    follow(driven, read_only=False)
+    writes = b"".join(put(xid) for xid in range(1, 3_001))
+    driven.replica.client_data(2, writes, driven.now)
+    (forward,) = (message for _, message in driven.drain() if isinstance(message, Forward))
+    driven.replica.client_flow(1, not takes_answers, driven.now)
+    driven.say(1, writes + PING)
+    driven.take(3, Accept(leader, slot, slot - 1, 1, batch(*forward.groups)))
+    touched_at, longest = driven.now, 0
+    while driven.replica.tree.slot < slot:
+        driven.now += SECOND // 4
+        driven.replica.tick(driven.now, 0)
+        for _, message in driven.take(3, Heartbeat(leader, slot, 1, quorum_connected=True, read_only=False), turns=1):
+            if isinstance(message, Touch):
+                driven.replica.step(3, encode_message(TouchAck(message.round, ())), driven.now)
+                touched_at = driven.now if session in message.sessions else touched_at
+        longest = max(longest, driven.now - touched_at)
+    assert longest < 3 * SECOND if takes_answers else longest > 4 * SECOND
+    assert driven.hung_up == ([] if takes_answers else [1])
 
 
 def test_answers_for_many_clients_come_in_portions() -> None:

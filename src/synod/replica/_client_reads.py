@@ -297,6 +297,17 @@ class ClientReads(ClientOutput):
             first = min((c.overdue_at for c in self._by_session.values()), default=now + self._soon)
             self.touches.probes = first <= now and not self.read_only
             self._look_at = first if first > now else now + self._soon
+            if self.touches.probes:
+                self._hear_paused(now)
+
+    def _hear_paused(self, now: Micros) -> None:
+        """Report the sessions of overdue connections that wait for this replica: their pings may be in the socket.
+
+        A client that takes no answers does not wait for this replica, and counts as silent.
+        """
+        for c in self._by_session.values():
+            if c.paused and not c.full and c.overdue_at <= now:
+                self.touches.heard[c.session] = now
 
     def next_close_at(self, looked_at: Micros) -> Micros | None:
         """When `close_untrusted` is due after its call at `looked_at`. None while this replica waits for no leader."""
