@@ -216,6 +216,16 @@ def test_a_replica_that_misses_a_change_of_the_members_learns_it_before_it_votes
     assert votes(driven), "nobody has taught it, and the cell must go on"
 
 
+@pytest.mark.parametrize(("mark", "has_quorum", "waits"), [(2, True, False), (3, True, True), (2, False, True)])
+def test_only_a_leader_with_a_quorum_shows_that_no_change_was_missed(mark: int, has_quorum: bool, waits: bool) -> None:
+    """A missing slot may be that change, and a leader without a quorum may not know of it."""
+    driven = Driven(*entries(1, 2), mark=2)
+    driven.meet(hello(2), hello(3, changes=1))
+    driven.take(2, Heartbeat(FIRST, mark, 1, quorum_connected=has_quorum, read_only=False))
+    driven.take(3, ProbeAnswer(0, False, FIRST, 2))
+    assert driven.replica.paxos.only_learns is waits
+
+
 def test_a_candidate_gives_no_other_value_to_a_slot_that_is_chosen() -> None:
     """One of the two replicas has lost the value, and the third one, which has it, is away."""
     for told in (0, 5):

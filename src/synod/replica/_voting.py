@@ -62,6 +62,8 @@ class Voting:
         if not fresh and len(voters) == 1:
             # The disk may be an older one, of a time before the others were promoted.
             voters = tuple(member.id for member in members.members)
+        elif not fresh and voters:
+            voters = self._possible_voters()
         others = [voter for voter in voters if voter != me]
         self.admission = Admission(
             others,
@@ -89,6 +91,17 @@ class Voting:
             paxos.abstain(True, now, f"this disk holds nothing: {waits}", remembers=False)
         elif self.admission.pending:
             paxos.only_learn(True)
+
+    def _possible_voters(self) -> tuple[ReplicaId, ...]:
+        """List the voters, and the learners too if this disk holds a change that is not known to be chosen.
+
+        The disk may be an older one, and that change a promotion. The promoted replica may then be the only peer that has
+        seen more of the disk.
+        """
+        members = self._peers.configuration
+        if self._paxos.changes_known == members.generation:
+            return members.voters
+        return tuple(member.id for member in members.members if member.role != "observer")
 
     # -- what the peers say ------------------------------------------------------------------------------
 
@@ -204,7 +217,7 @@ class Voting:
             return
         if fresh and self.founding is not None:
             admission.all_have_met = self.founding.is_complete(peers.connected)
-        if not fresh and now < self._learns_members_until and self._misses_members():
+        if not fresh and now < self._learns_members_until and self._misses_members() and not self._is_current():
             return  # this disk may be older than a change, and its new members must look at it, too
         if not admission.ended():
             return
@@ -219,6 +232,13 @@ class Voting:
         """Whether a peer knows of a change of members that is not known here."""
         known = self._paxos.changes_known
         return any(changes > known for changes in self._peers.changes_of.values())
+
+    def _is_current(self) -> bool:
+        """Whether this replica has all chosen slots of a leader that has a quorum without it.
+
+        It then knows the present members. A further change in a peer's hello was only accepted, and may have lost since.
+        """
+        return self._paxos.quorum_connected and not self._paxos.behind
 
     def found(self, out: Ready) -> None:
         """Become a founder if all first voters have met, and tell the peers what has changed."""
@@ -264,7 +284,7 @@ class Voting:
         peers = self._peers
         if not self._paxos.only_learns or self.admission.fresh:
             return
-        others = (voter for voter in peers.configuration.voters if voter != peers.me)
+        others = (voter for voter in self._possible_voters() if voter != peers.me)
         self.admission = Admission(others, fresh=False, patience=self._options.paxos.election_timeout)
         self.admission.look(now)
         for peer in peers.connected:

@@ -1,0 +1,84 @@
+"""A replica starts while some disk holds a change of the members that is accepted, and not known to be chosen."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from test_sim_members import CALM, ask, busy, end, join, leader_of
+
+from synod.base import MILLISECOND, SECOND
+from synod.sim import World
+
+
+def cut(world: World, a: int, b: int) -> None:
+    world.network.cut[a, b] = world.network.cut[b, a] = None
+    world.network.disconnect(a, b)
+
+
+def test_a_change_that_was_never_chosen_does_not_delay_the_next_leader() -> None:
+    """A dead leader is replaced at once. The hello of a former leader has told a restarted voter of a change that lost."""
+    world = busy()
+    world.quiet = True
+    world.run(world.now + SECOND)
+    former = leader_of(world)
+    for voter in world.members.voters:
+        world.network.cut[former.id, voter] = None
+    ask(world, world.members.added(4, "127.0.0.1:7004"))
+    world.run(world.now + 50 * MILLISECOND)
+    former.kill(power_cut=False)
+    world.network.heal()
+    world.run(world.now + SECOND)
+    leader = leader_of(world)
+    third = next(m for m in world.machines.values() if m not in (former, leader))
+    third.kill(power_cut=False)
+    cut(world, former.id, leader.id)
+    third.start()
+    former.start()
+    world.run(world.now + 50 * MILLISECOND)
+    world.network.heal()
+    world.run(world.now + SECOND)
+    assert world.members.generation == 0
+    leader_of(world).kill(power_cut=False)
+    world.run(world.now + SECOND // 2)
+    assert any(machine.leads for machine in world.machines.values())
+    world.quiet = False
+    end(world)
+
+
+def test_a_copy_that_holds_an_undecided_promotion_waits_for_the_promoted_replica() -> None:
+    """Each slot has one value. The other old voter knows as little as the copy, and the two are a quorum of the new voters."""
+    world = World(5, replace(CALM, replicas=2))
+    world.begin()
+    world.run(world.now + 3 * SECOND)
+    new = join(world, 3)
+    world.quiet = True
+    world.run(world.now + SECOND)
+    old = leader_of(world)
+    other = world.machines[3 - old.id]
+    world.set_distance(old.id, other.id, 40 * MILLISECOND)
+    ask(world, world.members.promoted(new.id, new.disk))
+    world.run(world.now + 15 * MILLISECOND)
+    old.keep_image()
+    while not world.members.votes(new.id, 1, new.disk):
+        world.run(world.now + MILLISECOND)
+    cut(world, other.id, old.id)
+    cut(world, other.id, new.id)
+    world.set_distance(old.id, other.id, 0)
+    world.quiet = False
+    world.run(world.now + 3 * SECOND)
+    if old.replica is not None and old.leads:
+        old.replica.hand_over(old.now(), new.id)
+    world.run(world.now + 2 * SECOND)
+    assert leader_of(world) is new
+
+    old.hurt = True
+    assert old.image is not None
+    old.put_back(old.image)
+    del world.network.cut[old.id, other.id], world.network.cut[other.id, old.id]
+    cut(world, old.id, new.id)  # the server calls again within half a second
+    old.start()
+    world.run(world.now + 400 * MILLISECOND)
+    world.network.heal()
+    world.run(world.now + 3 * SECOND)
+    assert "must not vote until it is re-admitted" in str(old.gone)
+    end(world)
