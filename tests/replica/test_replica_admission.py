@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 from replica_driven import CELL, FIRST, Driven, entries, hello
 
@@ -293,3 +295,21 @@ def test_a_replica_that_learns_that_it_is_a_voter_lets_its_disk_be_looked_at() -
     assert not votes(driven)
     driven.wait(driven.options.paxos.election_timeout)
     assert votes(driven)
+
+
+def test_a_replica_that_learns_that_it_is_the_only_voter_waits_for_later_members() -> None:
+    """Its disk may be an older one, and the removed peer that tells it knows nothing of the members since."""
+
+    class OfTwo(Driven):
+        cell = replace(CELL, members=CELL.members[:2])
+
+    removal = Entry(2, FIRST, Change(OfTwo.cell.removed(2), OfTwo.cell.digest(), bytes(16)).encode())
+    driven = OfTwo(*entries(1), removal, mark=1, options=ReplicaOptions(first_wait=2 * SECOND))
+    driven.meet(replace(hello(2, last_slot=2, changes=1), configuration=OfTwo.cell.digest()))
+    driven.take(2, ProbeAnswer(0, False, FIRST, 2))
+    driven.take(2, Slots(2, 2, False, (removal,)))
+    assert driven.replica.paxos.voters == (1,)
+    driven.wait(SECOND)
+    assert driven.replica.paxos.only_learns
+    driven.wait(2 * SECOND)
+    assert driven.replica.paxos.serving

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from test_sim_members import CALM, ask, busy, end, join, leader_of
+from test_sim_members import CALM, ask, busy, end, join, leader_of, promote
 
 from synod.base import MILLISECOND, SECOND
 from synod.sim import World
@@ -81,4 +81,43 @@ def test_a_copy_that_holds_an_undecided_promotion_waits_for_the_promoted_replica
     world.network.heal()
     world.run(world.now + 3 * SECOND)
     assert "must not vote until it is re-admitted" in str(old.gone)
+    end(world)
+
+
+def test_a_copy_that_becomes_the_only_voter_waits_for_later_members() -> None:
+    """Each slot has one value. The removed voter was down since, and helps the copy to the removal and no further."""
+    world = World(5, replace(CALM, replicas=2, members=True))
+    world.begin()
+    world.drop_events("operator", "fault")
+    world.run(world.now + 4 * SECOND)
+    world.quiet = True
+    world.run(world.now + SECOND)
+    old = leader_of(world)
+    removed = world.machines[3 - old.id]
+    world.set_distance(old.id, removed.id, 40 * MILLISECOND)
+    ask(world, world.members.removed(removed.id))
+    world.run(world.now + 15 * MILLISECOND)
+    old.keep_image()
+    while removed.id in world.members.voters:
+        world.run(world.now + MILLISECOND)
+    removed.kill(power_cut=False)
+    world.set_distance(old.id, removed.id, 0)
+    world.run(world.now + SECOND)
+    later = [join(world, id_) for id_ in (3, 4)]
+    for machine in later:
+        promote(world, machine)
+        cut(world, removed.id, machine.id)
+
+    old.hurt = True
+    assert old.image is not None
+    old.put_back(old.image)
+    for machine in later:
+        cut(world, old.id, machine.id)  # the server calls again within half a second
+    removed.start()
+    old.start()
+    world.run(world.now + 400 * MILLISECOND)
+    world.network.heal()
+    world.run(world.now + 3 * SECOND)
+    assert "must not vote until it is re-admitted" in str(old.gone)
+    world.quiet = False
     end(world)

@@ -58,7 +58,7 @@ class Voting:
         is_first_voter = first.votes(me, peers.incarnation, disk)
         fresh = is_empty and not peers.history.is_founder and is_first_voter
         voters = first.voters if fresh else members.voters if paxos.votes else ()
-        is_alone = len(voters) == 1 and not fresh and options.first_wait > 0
+        is_alone = bool(voters) and not fresh and self._may_be_alone()
         if not fresh and len(voters) == 1:
             # The disk may be an older one, of a time before the others were promoted.
             voters = tuple(member.id for member in members.members)
@@ -68,7 +68,7 @@ class Voting:
         self.admission = Admission(
             others,
             fresh=fresh,
-            patience=options.first_wait if fresh or is_alone else options.paxos.election_timeout,
+            patience=options.first_wait if fresh else self._patience(is_alone=is_alone),
             patience_known=options.paxos.election_timeout,
             may_be_called=is_alone,
             refused_by=peers.history.refused_by if fresh else (),
@@ -91,6 +91,17 @@ class Voting:
             paxos.abstain(True, now, f"this disk holds nothing: {waits}", remembers=False)
         elif self.admission.pending:
             paxos.only_learn(True)
+
+    def _may_be_alone(self) -> bool:
+        """Whether this voter must wait for calls of later members: it is the only one, or an undecided change may make it so."""
+        members = self._peers.configuration
+        undecided = self._paxos.changes_known - members.generation
+        return self._options.first_wait > 0 and len(members.voters) - undecided <= 1
+
+    def _patience(self, *, is_alone: bool) -> Micros:
+        """How long a disk with data waits: for the other voters, and for later members if it may be alone."""
+        for_voters = self._options.paxos.election_timeout if len(self._peers.configuration.voters) > 1 else 0
+        return max(for_voters, self._options.first_wait) if is_alone else self._options.paxos.election_timeout
 
     def _possible_voters(self) -> tuple[ReplicaId, ...]:
         """List the voters, and the learners too if this disk holds a change that is not known to be chosen.
@@ -285,7 +296,9 @@ class Voting:
         if not self._paxos.only_learns or self.admission.fresh:
             return
         others = (voter for voter in self._possible_voters() if voter != peers.me)
-        self.admission = Admission(others, fresh=False, patience=self._options.paxos.election_timeout)
+        is_alone = self._paxos.votes and self._may_be_alone()
+        patience = self._patience(is_alone=is_alone)
+        self.admission = Admission(others, fresh=False, patience=patience, may_be_called=is_alone)
         self.admission.look(now)
         for peer in peers.connected:
             if peer in peers.heard:
