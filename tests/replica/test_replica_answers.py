@@ -44,6 +44,7 @@ from synod.wire import (
     GetData,
     Multi,
     MultiRead,
+    Reconfig,
     SetACL,
     SetData,
     encode_connect_request,
@@ -130,6 +131,15 @@ def test_more_reads_than_may_wait_are_all_answered(reads: str) -> None:
     driven.wait(SECOND)
     assert [xid for xid, _, _ in answers(driven)] == [*range(1, 101), XID_PING]
     assert not driven.replica.front.connections[1].paused
+
+
+def test_a_socket_is_read_again_after_a_reconfig_that_held_up_reads() -> None:
+    """The last read reaches the limit, and no byte follows it. An unread socket would keep the session of a dead client."""
+    driven = serving(reads="sequential", reconfig=True, outstanding_requests_max=10)
+    driven.say(1, encode_request(1, Reconfig(leaving="3")) + b"".join(map(get, range(2, 11))))
+    assert [xid for xid, _, _ in answers(driven)] == [*range(1, 11)]
+    driven.wait(7 * SECOND)
+    assert not driven.replica.tree.sessions
 
 
 def test_more_writes_than_may_wait_are_all_refused_while_the_cell_is_read_only() -> None:

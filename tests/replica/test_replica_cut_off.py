@@ -388,6 +388,26 @@ def test_a_paused_replica_disconnects_its_client_before_it_has_caught_up(says: b
     assert cell.late_clients() == []
 
 
+@pytest.mark.parametrize("says", [FLOOD, READ * OUTSTANDING_MAX], ids=["writes", "reads"])
+def test_a_replica_that_cannot_catch_up_keeps_no_dead_client(says: bytes) -> None:
+    """The client's last requests get no answer there, so its socket is not read. The leader hears that replica."""
+    cell = Cell(options=ReplicaOptions(paxos=PaxosOptions(cache_bytes_max=1_000)))
+    id_ = cell.follower()
+    client = Client(cell, id_, 4_000, every=3_600 * SECOND)
+    Client(cell, cell.leader(), 4_000, WRITE, every=20 * MILLISECOND)
+    cell.run(SECOND)
+    cell.cut(id_)
+    cell.run(400 * MILLISECOND)
+    cell.log_read = 3_600 * SECOND
+    cell.reconnect()
+    cell.run(100 * MILLISECOND)
+    cell.tell(id_, client.replica.client_data, client.id, says)
+    died_at = cell.now
+    cell.run(7 * SECOND)
+    assert not client.is_read
+    assert client.ended_at >= died_at + 4 * SECOND
+
+
 @pytest.mark.parametrize(
     ("timeout_ms", "heartbeat_ms"), [(100, 100), (200, 100), (300, 100), (600, 100), (700, 100), (1_000, 300)]
 )

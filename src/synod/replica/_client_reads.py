@@ -291,13 +291,13 @@ class ClientReads(ClientOutput):
             if now - c.vouched_at >= c.timeout_ms * MILLISECOND:
                 self.close(c, "the session may have ended in a part of the log that this replica has not applied")
 
-    def _probe_for_overdue(self, now: Micros) -> None:
+    def _probe_for_overdue(self, now: Micros, *, is_behind: bool) -> None:
         """Keep asking for a leader's answer while a connection is overdue: its pings may be unread, dropped or refused."""
         if now >= self._look_at:
             first = min((c.overdue_at for c in self._by_session.values()), default=now + self._soon)
             self.touches.probes = first <= now and not self.read_only
             self._look_at = first if first > now else now + self._soon
-            if self.touches.probes:
+            if self.touches.probes and not is_behind:
                 self._hear_paused(now)
 
     def _hear_paused(self, now: Micros) -> None:
@@ -316,7 +316,7 @@ class ClientReads(ClientOutput):
             return None
         return max(since + self._wait_min, looked_at + self._look_every)
 
-    def close_untrusted(self, now: Micros) -> None:
+    def close_untrusted(self, now: Micros, *, is_behind: bool) -> None:
         """Close connections that have waited for a third of their session timeout, unless a leader answers.
 
         The cell may end such a session soon. Its client must not feel connected when another one gets its locks. A
@@ -325,8 +325,13 @@ class ClientReads(ClientOutput):
 
         If the timeout is short, an election has time to finish. While the cell is read-only no session ends, and the
         client could not come back. After a pause of this process, the leader has half an election timeout to answer.
+
+        Args:
+            now: the time.
+            is_behind: whether this replica lacks chosen slots. It may never catch up, so it reports no client whose
+                socket it does not read: a dead one would keep its locks for as long.
         """
-        self._probe_for_overdue(now)
+        self._probe_for_overdue(now, is_behind=is_behind)
         since = self.touches.waits_since
         if since is None or self.read_only or now - since < self._wait_min:
             return

@@ -317,7 +317,7 @@ class Front(ClientSessions):
         self._serve(c)
         self._await_round(c)
         c.changes_members = False
-        if c.buffer:
+        if c.buffer or c.paused:
             self.later[c.id] = c
 
     def seal(self, now: Micros) -> None:
