@@ -4,10 +4,12 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import pytest
 from test_sim_members import CALM, ask, busy, end, join, leader_of, promote
 
-from synod.base import MILLISECOND, SECOND
+from synod.base import MILLISECOND, SECOND, Micros
 from synod.sim import World
+from synod.sim._machine import Machine  # a test of the simulator may open its machines
 
 
 def cut(world: World, a: int, b: int) -> None:
@@ -45,8 +47,11 @@ def test_a_change_that_was_never_chosen_does_not_delay_the_next_leader() -> None
     end(world)
 
 
-def test_a_copy_that_holds_an_undecided_promotion_waits_for_the_promoted_replica() -> None:
-    """Each slot has one value. The other old voter knows as little as the copy, and the two are a quorum of the new voters."""
+def before_a_promotion(*, holds_it: bool) -> tuple[World, Machine]:
+    """Put back a copy from before a promotion was chosen. The other old voter has accepted the promotion, and nothing since.
+
+    Returns the world and the machine with the copy. Its link to the promoted replica, which leads, is cut.
+    """
     world = World(5, replace(CALM, replicas=2))
     world.begin()
     world.run(world.now + 3 * SECOND)
@@ -56,9 +61,11 @@ def test_a_copy_that_holds_an_undecided_promotion_waits_for_the_promoted_replica
     old = leader_of(world)
     other = world.machines[3 - old.id]
     world.set_distance(old.id, other.id, 40 * MILLISECOND)
+    old.keep_image()
     ask(world, world.members.promoted(new.id, new.disk))
     world.run(world.now + 15 * MILLISECOND)
-    old.keep_image()
+    if holds_it:
+        old.keep_image()
     while not world.members.votes(new.id, 1, new.disk):
         world.run(world.now + MILLISECOND)
     cut(world, other.id, old.id)
@@ -76,7 +83,28 @@ def test_a_copy_that_holds_an_undecided_promotion_waits_for_the_promoted_replica
     old.put_back(old.image)
     del world.network.cut[old.id, other.id], world.network.cut[other.id, old.id]
     cut(world, old.id, new.id)  # the server calls again within half a second
+    return world, old
+
+
+def test_a_copy_that_holds_an_undecided_promotion_waits_for_the_promoted_replica() -> None:
+    """Each slot has one value. The other old voter knows as little as the copy, and the two are a quorum of the new voters."""
+    world, old = before_a_promotion(holds_it=True)
     old.start()
+    world.run(world.now + 400 * MILLISECOND)
+    world.network.heal()
+    world.run(world.now + 3 * SECOND)
+    assert "must not vote until it is re-admitted" in str(old.gone)
+    end(world)
+
+
+@pytest.mark.parametrize("pause", [0, 6 * SECOND])
+def test_a_copy_that_misses_a_promotion_waits_after_a_pause_too(pause: Micros) -> None:
+    """Each slot has one value. A process that stands still at its start can learn of no later members in that time."""
+    world, old = before_a_promotion(holds_it=False)
+    old.start()
+    old.paused_until = world.now + pause
+    world.wake_at(old, old.paused_until + 1)
+    world.run(old.paused_until)
     world.run(world.now + 400 * MILLISECOND)
     world.network.heal()
     world.run(world.now + 3 * SECOND)

@@ -41,6 +41,22 @@ REFUSED_BEFORE: Final = "it knows votes that this disk has lost, so that it must
 """The reason of a peer that has refused this disk before the last start."""
 
 
+class Countdown:
+    """A wait that begins with the first look, when the peers are called, and leaves out pauses of the process."""
+
+    __slots__ = ("left", "looked_at")
+
+    def __init__(self, left: Micros) -> None:
+        self.left = left
+        self.looked_at: Micros = -1
+
+    def look(self, now: Micros) -> None:
+        """Let time pass."""
+        if self.looked_at >= 0:
+            self.left -= min(now - self.looked_at, 2 * LOOK)
+        self.looked_at = now
+
+
 class Admission:
     """Which peers a replica waits for before it votes.
 
@@ -57,12 +73,11 @@ class Admission:
 
     __slots__ = (
         "_is_known",
-        "_left",
-        "_looked_at",
         "_may_be_called",
         "_members_changed",
         "_patience_known",
         "_refusals",
+        "_wait",
         "_waits_for",
         "all_have_met",
         "fresh",
@@ -81,8 +96,7 @@ class Admission:
         members_changed: bool = False,
     ) -> None:
         self._waits_for = dict.fromkeys(peers)
-        self._left = patience
-        self._looked_at: Micros = -1  # the wait begins with the first look, when the peers are called
+        self._wait = Countdown(patience)
         self._is_known = False
         self._patience_known = patience_known
         self._refusals = dict.fromkeys(refused_by, REFUSED_BEFORE)
@@ -123,24 +137,22 @@ class Admission:
         """A founder has accepted the hello of this disk, which holds nothing."""
         if not self._is_known:
             self._is_known = True
-            self._left = self._patience_known
+            self._wait.left = self._patience_known
 
     def look(self, now: Micros) -> None:
         """Let time pass."""
-        if self._looked_at >= 0:
-            self._left -= min(now - self._looked_at, 2 * LOOK)
-        self._looked_at = now
+        self._wait.look(now)
 
     def ended(self) -> bool:
         """Whether the replica may vote from now on, as of the last look."""
         if self.fresh and self._refusals:
             return False  # although a founder accepts the disk, another peer may know a vote that it has lost
-        if self._may_be_called and self._left > 0:
+        if self._may_be_called and self._wait.left > 0:
             return False
         unknown = self.fresh and not self._is_known
-        if self._waits_for and (unknown or self._left > 0):
+        if self._waits_for and (unknown or self._wait.left > 0):
             return False
-        if unknown and (self._members_changed or self._left > 0 or not self.all_have_met):
+        if unknown and (self._members_changed or self._wait.left > 0 or not self.all_have_met):
             return False
         self._waits_for.clear()
         self.fresh = self.pending = False
@@ -152,7 +164,7 @@ class Admission:
             self.fresh and not self._is_known and (self._waits_for or self._members_changed or not self.all_have_met)
         )
         return (
-            self._looked_at + (min(LOOK, self._left) if self._left > 0 else LOOK)
+            self._wait.looked_at + (min(LOOK, self._wait.left) if self._wait.left > 0 else LOOK)
             if self.pending and not stays
             else None
         )

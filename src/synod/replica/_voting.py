@@ -11,7 +11,7 @@ from synod.base import BALLOT_ZERO, Ballot, Micros, ReplicaId
 from synod.paxos import Paxos, Probe
 from synod.paxos import encode as encode_paxos
 
-from ._admission import Admission, listed
+from ._admission import Admission, Countdown, listed
 from ._founding import UNKNOWN, Founding, vouches
 from ._messages import Hello, Met
 from ._options import ReplicaOptions
@@ -83,7 +83,7 @@ class Voting:
         self._looked: set[ReplicaId] = set()  # peers that have accepted this disk on a connection that does not stay
         self._greeted_with: dict[ReplicaId, int] = {}  # `founding` of each peer's last hello, on any connection
         self._doubts: dict[ReplicaId, int] = {}  # how often a peer has refused this process since it accepted it last
-        self._learns_members_until = now + LEARNS_MEMBERS_MAX * options.paxos.election_timeout
+        self._learns_members = Countdown(LEARNS_MEMBERS_MAX * options.paxos.election_timeout)
         if fresh:
             waits = f"it votes once it has met {listed(others)}" if others else "it is alone"
             if peers.history.refused_by or peers.history.members_changed:
@@ -218,6 +218,12 @@ class Voting:
 
     # -- what follows from it ----------------------------------------------------------------------------
 
+    def look(self, now: Micros) -> None:
+        """Let time pass for the waits before a vote."""
+        self._learns_members.look(now)
+        if self.admission.pending:
+            self.admission.look(now)
+
     def admit(self, now: Micros, out: Ready) -> None:
         """Vote, once enough peers have looked at this disk."""
         paxos, peers, admission = self._paxos, self._peers, self.admission
@@ -228,7 +234,7 @@ class Voting:
             return
         if fresh and self.founding is not None:
             admission.all_have_met = self.founding.is_complete(peers.connected)
-        if not fresh and now < self._learns_members_until and self._misses_members() and not self._is_current():
+        if not fresh and self._learns_members.left > 0 and self._misses_members() and not self._is_current():
             return  # this disk may be older than a change, and its new members must look at it, too
         if not admission.ended():
             return
