@@ -34,7 +34,7 @@ SEES_NOTHING = """def refusal(self, *hello: object, **more: object) -> None:
         except RolledBackDisk:
             return
 
-    def judged(self, hello: Hello,"""
+    def judged("""
 
 ABOUT = {"seed": 0, "seconds": 0, "replicas": 0, "faults": [], "missing": {}, "network": "proxy"}
 
@@ -146,7 +146,7 @@ def test_votes_after_a_loss_of_data_are_caught(tmp_path: Path) -> None:
     environment = broken(
         tmp_path,
         ("replica/_voting.py", "fresh = is_empty and not peers.history.is_founder and is_first_voter", "fresh = False"),
-        ("replica/_peer_history.py", "def refusal(self, hello: Hello,", SEES_NOTHING),
+        ("replica/_peer_history.py", "def refusal(", SEES_NOTHING),
         ("replica/_front.py", "if not self.outbox.holds(seq, batch):", "if False:"),
         (
             "paxos/_paxos.py",
