@@ -125,3 +125,8 @@ def test_progress_is_told_where_there_is_no_terminal(monkeypatch, capsys) -> Non
     assert told[:2] == ["seed 3: one holder too many", "3/10 seeds, 1 violations"]
     assert 2 <= len(told) <= 5
     assert "\r" not in "".join(told)
+
+
+def test_watches_are_judged_only_when_they_are_set_again() -> None:
+    """With slow disks, a client reconnected just before the end. The judge missed an event that was not due yet."""
+    assert run_seed(547_383).violation is None

@@ -463,6 +463,11 @@ class Client:
         """A reply has shown a znode as of its last change."""
         self.seen.append(Seen("reply", path, zxid))
 
+    @property
+    def sets_watches(self) -> bool:
+        """Whether it waits for the answer to setting its watches again, which comes behind the events that it has missed."""
+        return bool(self.conn) and self._sets_watches
+
     def armed(self) -> dict[str, int]:
         """The watches that wait for an event, each with the zxid it was set at; none without a connection."""
         heard = self.conn and self._greeted and self.world.now > self.paused_until

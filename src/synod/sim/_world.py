@@ -448,9 +448,18 @@ class World(Schedule):
                 self.violated(f"after healing, the replicas do not reach one slot: {slots}")
             self.run(self.now + 50 * MILLISECOND)
         self.run(self.now + 2 * SECOND)  # so that the last messages and events arrive
+        self._await_watches()
         self._compare_states()
         if self.plan.versions and len(self.sound()) == len(self.members.members):
             self._demand_level(until)
+
+    def _await_watches(self) -> None:
+        """Let clients that have just reconnected hear what their watches have missed."""
+        until = self.now + self.patience
+        while any(client.sets_watches and client.armed() for client in self.clients.values()):
+            if self.now >= until:
+                self.violated("after healing, a client cannot set its watches again")
+            self.run(self.now + 50 * MILLISECOND)
 
     def _compare_states(self) -> None:
         for machine in self.sound():
