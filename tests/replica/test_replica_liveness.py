@@ -77,9 +77,11 @@ def test_no_touch_is_acknowledged_while_an_expiry_is_under_way():
     """Otherwise a client would rely on a lease that the log is about to end."""
     sessions = {7: FakeSession()}
     deadlines = reigning(sessions)
-    run(deadlines, sessions, 0, 3 * SECOND)
-    deadlines.settled(deadlines.proposed(), 3 * SECOND)  # of its silence nothing is left but the expiry to come
-    expired, _ = run(deadlines, sessions, 3 * SECOND, 5 * SECOND)
+    for now in range(0, 5 * SECOND, STEP):
+        deadlines.settled(deadlines.proposed(), now)  # no silence stays on its way, which would refuse the touch too
+        expired, _ = run(deadlines, sessions, now, now + STEP)
+        if expired:
+            break
     assert expired
     assert not deadlines.touch(7, 2, sessions, 5 * SECOND)
     deadlines.settled(deadlines.proposed(), 5 * SECOND)
