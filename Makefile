@@ -1,9 +1,9 @@
 # Entry points for people and for CI. `make` alone lists them.
 
 PYTHON ?= python3
-# More than twice as many workers as a small machine has cores, because many tests mostly wait for real processes.
-# tests/conftest.py defines which tests share a worker, and which start first.
-WORKERS ?= 5
+# Three times as many workers as a small machine has cores, because many tests mostly wait for real processes.
+# tests/_scheduling.py defines which tests share a worker, and which start first.
+WORKERS ?= 6
 parallel := --numprocesses $(WORKERS) --dist worksteal
 
 # Cells sync each write, so tests would mostly wait for the one disk. Their files are in memory if it has 4 GB of room and

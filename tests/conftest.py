@@ -6,11 +6,9 @@ test is skipped, and says so; where SYNOD_REQUIRE names it (`SYNOD_REQUIRE=zooke
 
 from __future__ import annotations
 
-import functools
 import gc
 import importlib.util
 import os
-import re
 import shutil
 import signal
 import sys
@@ -20,10 +18,10 @@ from pathlib import Path
 
 import hypothesis
 import pytest
-from xdist.scheduler import LoadScopeScheduling
 
 import _forks
 import _peers
+from _scheduling import Scheduling, take_priority
 from stores.postgres_server import programs
 from synod.base import is_compiled
 from synod.storage import Ring
@@ -45,9 +43,17 @@ os.environ["XDG_CONFIG_HOME"] = "/nowhere"
 # Each HTTP client reads the authorities of the system, which takes 50 ms of a core. No test speaks to the internet.
 os.environ["SSL_CERT_FILE"] = str(Path(__file__).with_name("authority.pem"))
 
+take_priority()
+
 _peers.Processes.popen = staticmethod(_forks.started)
 
-hypothesis.settings.register_profile("house", deadline=None, print_blob=True, max_examples=50)  # others in each run
+hypothesis.settings.register_profile(
+    "house",
+    deadline=None,
+    suppress_health_check=[hypothesis.HealthCheck.too_slow],  # it fails on a busy machine
+    print_blob=True,
+    max_examples=50,  # others in each run
+)
 hypothesis.settings.load_profile("house")
 
 
@@ -116,35 +122,6 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     """Slow tests begin first, in whatever order they come: else the last one of a run keeps a single worker busy."""
     items.sort(key=lambda item: not any(map(item.get_closest_marker, ("slow", "thorough"))))
-
-
-class Scheduling(LoadScopeScheduling):
-    """Each test goes to whichever worker is free, but tests that share something costly stay together on one worker.
-
-    So a cell of a module, each system that interop tests compare, and each image of a machine is made once in a run, and
-    not once for each worker. What stays together begins first, in the order of its size: only short tests come last. (A
-    group marker cannot say this: it does not outlive the way to the scheduler, which knows a test only by its id.)
-    """
-
-    def _split_scope(self, nodeid: str) -> str:
-        path, _, name = nodeid.partition("::")
-        if path.startswith("tests/interop/"):
-            return "tests/interop/"
-        if path.startswith(("tests/client/", "tests/recipes/", "tests/service/")) and _OF_REAL_SYSTEMS.search(name):
-            return "tests of client_systems"
-        if path.startswith("tests/stores/") and _OF_POSTGRES.search(nodeid):
-            return "tests of PostgreSQL"
-        return path if _has_module_fixtures(self.config.rootpath / path) else nodeid
-
-
-_OF_REAL_SYSTEMS = re.compile(r"[\[-](cell|zookeeper)[\]-]")
-
-_OF_POSTGRES = re.compile(r"postgres|psycopg|asyncpg")
-
-
-@functools.cache
-def _has_module_fixtures(path: Path) -> bool:
-    return 'scope="module"' in path.read_text()
 
 
 @pytest.hookimpl(optionalhook=True)

@@ -191,4 +191,4 @@ if __name__ == "__main__":
     preload()
     with tempfile.TemporaryDirectory(prefix="synod-edge-") as made:
         main(Path(made))
-        os._exit(0)
+    os._exit(0)

@@ -105,4 +105,4 @@ if __name__ == "__main__":
     preload()
     with tempfile.TemporaryDirectory(prefix="synod-hosts-") as made:
         main(Path(made), sys.argv[1])
-        os._exit(0)
+    os._exit(0)

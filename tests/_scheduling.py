@@ -1,0 +1,70 @@
+"""Decide which worker of a parallel run gets which test.
+
+Many tests wait for real processes, which must get the CPU when they need it. Others compute in virtual time, and do not
+care when. So one worker runs only the latter, at a low priority, in the time that the others leave.
+"""
+
+from __future__ import annotations
+
+import functools
+import os
+import re
+from pathlib import Path
+
+from xdist.scheduler import LoadScopeScheduling
+from xdist.workermanage import WorkerController
+
+_COMPUTING = tuple(
+    f"tests/{room}/" for room in ("balance", "model", "paxos", "replica", "shards", "sim", "tree", "wire")
+)
+
+_BACKGROUND_WORKER = "gw5"
+"""The sixth worker: a run with fewer workers has none to spare."""
+
+_BACKGROUND_NICENESS = 10
+"""Leaves it a tenth of a busy core, so that its tests end within their timeout."""
+
+_OF_REAL_SYSTEMS = re.compile(r"[\[-](cell|zookeeper)[\]-]")
+
+_OF_POSTGRES = re.compile(r"postgres|psycopg|asyncpg")
+
+
+def take_priority() -> None:
+    """Lower the priority of this process if it is the background worker."""
+    if os.environ.get("PYTEST_XDIST_WORKER") == _BACKGROUND_WORKER:
+        os.nice(_BACKGROUND_NICENESS)
+
+
+class Scheduling(LoadScopeScheduling):
+    """Each test goes to whichever worker is free, but tests that share something costly stay together on one worker.
+
+    So a cell of a module, each system that interop tests compare, and each image of a machine is made once in a run, and
+    not once for each worker. What stays together begins first, in the order of its size: only short tests come last. (A
+    group marker cannot say this: the scheduler knows a test only by its id.)
+    """
+
+    def _split_scope(self, nodeid: str) -> str:
+        path, _, name = nodeid.partition("::")
+        if path.startswith("tests/interop/"):
+            return "tests/interop/"
+        if path.startswith(("tests/client/", "tests/recipes/", "tests/service/")) and _OF_REAL_SYSTEMS.search(name):
+            return "tests of client_systems"
+        if path.startswith("tests/stores/") and _OF_POSTGRES.search(nodeid):
+            return "tests of PostgreSQL"
+        return path if _has_module_fixtures(self.config.rootpath / path) else nodeid
+
+    def _assign_work_unit(self, node: WorkerController) -> None:
+        """Give a worker the next tests of its kind. The others help the background worker when they have none left."""
+        in_background = node.gateway.id == _BACKGROUND_WORKER
+        scope = next((scope for scope in self.workqueue if scope.startswith(_COMPUTING) == in_background), None)
+        if scope is not None:
+            self.workqueue.move_to_end(scope, last=False)
+        elif in_background:
+            node.shutdown()
+            return
+        super()._assign_work_unit(node)
+
+
+@functools.cache
+def _has_module_fixtures(path: Path) -> bool:
+    return 'scope="module"' in path.read_text()
