@@ -7,10 +7,11 @@ import dataclasses
 import pytest
 
 from synod.base import MILLISECOND, SECOND
-from synod.replica import Backup
+from synod.replica import Backup, DigestReport, encode_message
 from synod.sim import Plan, World
 from synod.sim._faulty_disk import DIRECTORY  # a test of the simulator may open its machines
 from synod.sim._machine import Machine
+from synod.sim._network import Network
 from synod.storage import parse_snapshot
 from synod.tree import Tree, summarize
 
@@ -120,3 +121,27 @@ def test_a_backup_outlives_a_change_of_leaders() -> None:
     leader.kill(power_cut=True)
     run_until_complete(world, made)
     assert leader_of(world) is not leader
+
+
+def test_a_backup_outlives_the_next_snapshot(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Clients write so much that another snapshot is saved before the digests of the peers arrive."""
+    world = busy(6, dataclasses.replace(CALM, snapshots=True))
+    machine = leader_of(world)
+    send = Network.send
+    late: list[tuple[int, int, bytes]] = []
+
+    def hold_digests(self: Network, a: int, b: int, message: bytes) -> None:
+        if message[0] == encode_message(DigestReport(1, bytes(16)))[0]:
+            late.append((a, b, message))
+        else:
+            send(self, a, b, message)
+
+    monkeypatch.setattr(Network, "send", hold_digests)
+    made = begin(world, machine)
+    while not 0 < made.slot < machine.replica.snapshot_slot:
+        assert world.now < 30 * SECOND
+        world.run(world.now + 50 * MILLISECOND)
+    assert not made.complete
+    for a, b, message in late:
+        send(world.network, a, b, message)
+    run_until_complete(world, made)

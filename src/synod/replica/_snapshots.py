@@ -131,7 +131,7 @@ class Snapshots:
         if slot >= self._lost_upto:
             self._lost_upto = 0
         backup = self.backup
-        if backup is not None and backup.slot:
+        if backup is not None and backup.slot and not backup.saved:
             backup.saved = slot == backup.slot
             if not backup.saved:
                 self.fail_backup("there is no room on the disk for another snapshot")
