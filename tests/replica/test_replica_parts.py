@@ -6,9 +6,10 @@ import pytest
 
 from synod.base import Ballot
 from synod.replica import Hello, RolledBackDisk, SnapshotAsk, SnapshotChunk
-from synod.replica._digests import DigestBoard
+from synod.replica._digests import STEP_GAP, DigestBoard, DigestSchedule
 from synod.replica._peer_history import PeerHistory
 from synod.replica._transfer import ASK_AGAIN_AFTER, HOPELESS_AFTER, Download
+from synod.tree import Tree
 
 A, B, C = b"a" * 16, b"b" * 16, b"c" * 16
 
@@ -43,6 +44,19 @@ def test_digests_of_different_slots_are_not_compared():
     assert board.report(1, 1024, A) is None
     assert board.report(2, 2048, B) is None
     assert board.report(3, 2048, B) is None
+
+
+def test_a_digest_that_the_next_one_completes_is_reported():
+    """Backups at several replicas ask for digests in close slots, and each waits for that of its own slot."""
+    tree, schedule = Tree(), DigestSchedule(0, 0)
+    reported = []
+    for slot, now in ((1, 0), (2, 1), (3, STEP_GAP), (None, 2 * STEP_GAP)):
+        if slot is not None:
+            tree.slot = slot
+            tree.freeze()
+        if schedule.step(tree, now) is not None:
+            reported.append(schedule.reported)
+    assert reported == [1, 2, 3]
 
 
 def test_a_disk_that_shows_less_than_it_has_shown_is_refused():

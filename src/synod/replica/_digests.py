@@ -95,7 +95,8 @@ class DigestSchedule:
 
     def step(self, tree: Tree, now: Micros) -> bytes | None:
         """Go on with a digest that was begun; returns it once it is complete."""
-        if tree.digest_pending and now >= self._next:
+        # A freeze completes the digest before it. Report that one first: a step could replace it, and a backup may need it.
+        if tree.digest_slot == self.reported and tree.digest_pending and now >= self._next:
             self._next = now + STEP_GAP
             tree.digest_step(ZNODES_PER_STEP)
         if tree.digest_slot == self.reported:
