@@ -6,6 +6,7 @@ import contextlib
 import errno
 import fcntl
 import os
+import resource
 import signal
 import struct
 import subprocess
@@ -790,3 +791,26 @@ def test_a_segment_that_cannot_be_deleted_for_want_of_room_can_still_be_read(
     assert [found.slot for found in store.read(1, 1 << 20)] == [1, 2, 3]
     assert store.reclaim()
     store.close()
+
+
+def test_a_long_log_that_is_kept_for_a_peer_needs_few_descriptors(tmp_path: Path) -> None:
+    """A replica that may open no more files stops, and could not start again. An hour's log has thousands of segments."""
+    directory, slots = str(tmp_path / "data"), range(1, 151)
+    fs = formatted(RealFileSystem(), directory)
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (len(list(Path("/dev/fd").iterdir())) + 100, limits[1]))
+    try:
+        store = open_store(fs, directory)
+        for slot in slots:
+            store.append(promised=Ballot(1, 1), chosen_mark=slot, entries=[entry(slot, size=8_000)])
+            if slot % 50 == 0:
+                store.snapshot_begin(slot)
+                store.snapshot_commit(keep=(0,))
+        for _ in range(2):
+            assert store.read(1, 1 << 30) == [entry(slot, size=8_000) for slot in slots]
+            store.close()
+            store = open_store(fs, directory)
+        assert store.reclaim()
+        store.close()
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
