@@ -205,6 +205,19 @@ def test_a_change_that_only_a_dead_peer_knew_does_not_delay_a_vote() -> None:
     assert not driven.replica.paxos.only_learns
 
 
+def test_a_change_counts_when_a_second_connection_replaces_the_first() -> None:
+    """Both replicas have called at once. The host closes the first connection after it has checked the second hello."""
+    driven = Driven(*entries(1, 2), mark=2)
+    driven.meet(hello(2), hello(3, changes=1))
+    for peer in (2, 3):
+        driven.take(peer, ProbeAnswer(0, False, NEW, 2))
+    second = driven.replica.check_hello(encode_message(hello(3, changes=1)))
+    driven.replica.peer_closed(3, driven.now)
+    driven.replica.peer_connected(second, driven.now)
+    driven.wait(SECOND)
+    assert not votes(driven)
+
+
 def test_a_replica_that_misses_a_change_of_the_members_learns_it_before_it_votes() -> None:
     """Its disk may be from before that change, and the new voters must look at it, too."""
     driven = Driven(*entries(1, 2), mark=2)

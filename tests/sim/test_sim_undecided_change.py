@@ -112,6 +112,24 @@ def test_a_copy_that_misses_a_promotion_waits_after_a_pause_too(pause: Micros) -
     end(world)
 
 
+def test_a_copy_that_misses_a_promotion_waits_after_a_broken_connection_too() -> None:
+    """Each slot has one value. The peer whose hello has told of the promotion is back a moment later."""
+    world, old = before_a_promotion(holds_it=False)
+    old.start()
+    world.run(world.now + 50 * MILLISECOND)
+    other = 3 - old.id
+    assert old.replica is not None
+    assert old.replica.has_met(other)
+    cut(world, old.id, other)
+    world.run(world.now + 100 * MILLISECOND)
+    del world.network.cut[old.id, other], world.network.cut[other, old.id]
+    world.run(world.now + 330 * MILLISECOND)
+    world.network.heal()
+    world.run(world.now + 3 * SECOND)
+    assert "must not vote until it is re-admitted" in str(old.gone)
+    end(world)
+
+
 def test_a_copy_that_becomes_the_only_voter_waits_for_later_members() -> None:
     """Each slot has one value. The removed voter was down since, and helps the copy to the removal and no further."""
     world = World(5, replace(CALM, replicas=2, members=True))

@@ -206,7 +206,6 @@ class Peers:
         if peer in self.connected:
             del self.connected[peer]
             self._lost_at[peer] = now
-        self.changes_of.pop(peer, None)  # a change that only that peer knew may never be chosen
 
     def absence(self, peer: ReplicaId, now: Micros) -> Micros:
         """For how long this process has had no connection to a peer; 0 if it has one."""

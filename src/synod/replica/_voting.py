@@ -84,6 +84,7 @@ class Voting:
         self._greeted_with: dict[ReplicaId, int] = {}  # `founding` of each peer's last hello, on any connection
         self._doubts: dict[ReplicaId, int] = {}  # how often a peer has refused this process since it accepted it last
         self._learns_members = Countdown(LEARNS_MEMBERS_MAX * options.paxos.election_timeout)
+        self._away: dict[ReplicaId, Countdown] = {}  # how long the hello of a disconnected peer still counts
         if fresh:
             waits = f"it votes once it has met {listed(others)}" if others else "it is alone"
             if peers.history.refused_by or peers.history.members_changed:
@@ -118,6 +119,7 @@ class Voting:
 
     def met(self, hello: Hello, out: Ready, *, main: bool) -> None:
         """A peer's hello was accepted. One that is not of the main connection may be older than what is known here."""
+        self._away.pop(hello.id, None)
         flags = self._greeted_with[hello.id] = hello.founding if hello.incarnation == 1 else 0
         if flags == UNKNOWN and hello.promised == BALLOT_ZERO and not self.admission.fresh:
             flags = 0  # it may be an emptied disk that another voter refuses, and the first release cannot say so
@@ -151,11 +153,19 @@ class Voting:
     def connected(self, peer: ReplicaId, out: Ready) -> None:
         """The main connection to a peer stands."""
         self._doubts.pop(peer, None)
+        self._away.pop(peer, None)
         if self.admission.pending:
             out.messages.append(
                 (peer, encode_paxos(Probe(0)), False)
             )  # an answer says that the peer accepts this process
         self._tell_met(peer, out)
+
+    def closed(self, peer: ReplicaId) -> None:
+        """Give a peer whose main connection is gone an election timeout to call again.
+
+        After that its changes of the members do not count: one that only a dead peer knew may never be chosen.
+        """
+        self._away[peer] = Countdown(self._options.paxos.election_timeout)
 
     def awaits(self, peer: ReplicaId) -> bool:
         """Whether a message of a peer is news: it shows that the peer has accepted this process."""
@@ -221,6 +231,10 @@ class Voting:
     def look(self, now: Micros) -> None:
         """Let time pass for the waits before a vote."""
         self._learns_members.look(now)
+        for peer, wait in self._away.items():
+            wait.look(now)
+            if wait.left <= 0:
+                self._peers.changes_of.pop(peer, None)
         if self.admission.pending:
             self.admission.look(now)
 
