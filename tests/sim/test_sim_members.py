@@ -228,6 +228,31 @@ def test_a_voter_that_ran_on_an_empty_disk_by_mistake_comes_back_with_its_own(cl
     assert voter.id in learner.replica.peers.connected
 
 
+def test_an_observer_that_ran_on_an_empty_disk_by_mistake_comes_back_with_its_own() -> None:
+    """Only a new member had met the empty disk. It refused the true one, whose replica stopped permanently."""
+    world = busy()
+    make(world, world.members.added(4, "127.0.0.1:7004", "observer"))
+    world.run(world.now + 2 * SECOND)
+    observer = world.machines[4]
+    observer.kill(power_cut=False)
+    own, number = observer.fs.copy(), observer.disk
+    observer.wipe()
+    learner = join(world, 5)
+    for voter in world.members.voters:
+        world.network.cut[observer.id, voter] = None
+    observer.start()
+    world.run(world.now + 2 * SECOND)
+    assert learner.replica is not None
+    assert observer.id in learner.replica.peers.connected
+    observer.put_back(own)
+    observer.disk = number
+    world.network.heal()
+    observer.start()
+    world.run(world.now + 2 * SECOND)
+    assert observer.gone is None
+    assert observer.id in learner.replica.peers.connected
+
+
 def test_a_learner_that_lags_is_not_promoted() -> None:
     """It would make a voter on whom the cell waits."""
     world = busy()

@@ -220,8 +220,12 @@ class PeerHistory:
         Only a founder is sure which disk is the true one. Another replica, such as one that has run the first release,
         remembers the first that it meets. An emptied disk promises nothing, so a disk with a promise takes its place.
         """
+        return not self.is_founder and self.shows_first_promise(hello)
+
+    def shows_first_promise(self, hello: Hello) -> bool:
+        """Whether this hello shows a promise, and the remembered disk of the peer has shown none."""
         shown = self._seen.get(hello.id)
-        return not self.is_founder and shown is not None and shown.ballot == BALLOT_ZERO < hello.promised
+        return shown is not None and shown.ballot == BALLOT_ZERO < hello.promised
 
     def meets_anew(self, hello: Hello) -> None:
         """Forget what another disk of this incarnation has shown."""

@@ -174,6 +174,9 @@ class Peers:
         are_first = self.first.votes(self.me, self.incarnation, 0) and self.first.votes(hello.id, hello.incarnation, 0)
         if main and has_data and are_first and self.history.is_outranked(hello):
             self.history.meets_anew(hello)
+        if main and hello.id not in self.configuration.voters and self.history.shows_first_promise(hello):
+            # The log does not name the disk of a learner or an observer, and the first one met may be an emptied one.
+            self.history.meets_anew(hello)
         # Only the first voters know each other's disks from the start. A later member that took an emptied disk for the
         # true one would refuse the true one, and so stop a sound replica. The emptied disk does not vote: see `_admission`.
         is_later = not self.first.votes(self.me, self.incarnation, 0)
