@@ -16,7 +16,7 @@ import pytest
 
 from synod.base import MILLISECOND, SECOND, Configuration, Member, Micros
 from synod.paxos import PaxosOptions
-from synod.replica import Replica, ReplicaOptions
+from synod.replica import KIND_FIRST, Forward, Replica, ReplicaOptions, decode_message
 from synod.storage import Identity, MemoryFileSystem, Store, StoreOptions, format_directory
 from synod.tree import Tree
 from synod.wire import (
@@ -406,6 +406,59 @@ def test_a_replica_that_cannot_catch_up_keeps_no_dead_client(says: bytes) -> Non
     cell.run(7 * SECOND)
     assert not client.is_read
     assert client.ended_at >= died_at + 4 * SECOND
+
+
+@pytest.mark.parametrize("says", [FLOOD, READ * OUTSTANDING_MAX], ids=["writes", "reads"])
+def test_a_replica_that_is_behind_lets_an_unread_client_move_in_time(says: bytes) -> None:
+    """The client lives, and its pings stay in the socket. It needs some of its timeout to reach another replica."""
+    cell = Cell(options=ReplicaOptions(paxos=PaxosOptions(cache_bytes_max=1_000)))
+    id_ = cell.follower()
+    client = Client(cell, id_, 4_000)
+    Client(cell, cell.leader(), 4_000, WRITE, every=20 * MILLISECOND)
+    cell.run(SECOND)
+    cell.cut(id_)
+    cell.run(400 * MILLISECOND)
+    cell.log_read = 6 * SECOND
+    cell.reconnect()
+    cell.run(100 * MILLISECOND)
+    cell.tell(id_, client.replica.client_data, client.id, says)
+    cell.run(5 * SECOND)
+    assert 0 < client.closed_at < client.ended_at - 4 * SECOND // 3
+
+
+class WithWaitingWrites(Cell):
+    """A cell in which the writes of the followers' clients can be kept from the leader."""
+
+    writes_wait = False
+
+    def _send(self, a: int, b: int, data: bytes) -> None:
+        if not (self.writes_wait and data[0] >= KIND_FIRST and isinstance(decode_message(data), Forward)):
+            super()._send(a, b, data)
+
+
+@pytest.mark.parametrize("beside_idle", [False, True], ids=["alone", "beside-idle"])
+@pytest.mark.parametrize("timeout_ms", [100, 200, 400, 800])
+def test_a_short_session_lives_while_its_socket_is_not_read(timeout_ms: int, beside_idle: bool) -> None:
+    """An idle client beside it is overdue all the time. When the socket is read again, silence ends the session."""
+    timeout = timeout_ms * MILLISECOND
+    for delay_ms in range(0, 500, 100):
+        cell = WithWaitingWrites(options=ReplicaOptions(session_timeout_ms_min=timeout_ms))
+        id_ = cell.follower()
+        if beside_idle:
+            Client(cell, id_, 8_000, every=3_600 * SECOND)
+        cell.run(4 * SECOND + delay_ms * MILLISECOND)
+        client = Client(cell, id_, timeout_ms, every=3_600 * SECOND)
+        cell.run(20 * MILLISECOND)
+        cell.writes_wait = True
+        cell.tell(id_, client.replica.client_data, client.id, FLOOD)
+        cell.run(3 * timeout)
+        assert not client.is_read
+        assert not client.closed_at
+        cell.writes_wait = False
+        cell.run(2 * SECOND)  # the replica sends the writes again
+        assert client.is_read
+        cell.run(timeout + SECOND)
+        assert client.ended_at
 
 
 @pytest.mark.parametrize(

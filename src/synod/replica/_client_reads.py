@@ -51,6 +51,10 @@ LOOKS_PER_TIMEOUT: Final = 20
 """Minimum number of looks for connections to close in the shortest session timeout, while no leader answers. A third of
 the timeout until the next ping, one interval, a wait of half the timeout and one look are less than the timeout."""
 
+OVERDUE_LOOKS_PER_TIMEOUT: Final = 8
+"""Minimum number of looks for overdue connections in the shortest session timeout. A look may come as late again. Half
+the timeout, two such times and one interval are less than the timeout, so an unread client is reported in time."""
+
 LIGHT_READS_MAX: Final = 256
 """Maximum number of such reads whose answers are not weighed: all of them fit into `ANSWER_BYTES_MAX`."""
 
@@ -84,6 +88,7 @@ class ClientReads(ClientOutput):
         self._soon = options.paxos.election_timeout
         self._wait_min = min(self._soon, timeout_min // 2)
         self._look_every = timeout_min // LOOKS_PER_TIMEOUT
+        self._overdue_every = timeout_min // OVERDUE_LOOKS_PER_TIMEOUT
         self._look_at: Micros = 0  # when to look for overdue connections again
 
     def serve_from(self, tree: Tree) -> None:
@@ -296,24 +301,31 @@ class ClientReads(ClientOutput):
         if now >= self._look_at:
             first = min((c.overdue_at for c in self._by_session.values()), default=now + self._soon)
             self.touches.probes = first <= now and not self.read_only
-            self._look_at = first if first > now else now + self._soon
-            if self.touches.probes and not is_behind:
-                self._hear_paused(now)
+            self._look_at = first if first > now else now + min(self._soon, self._overdue_every)
+            if self.touches.probes:
+                self._hear_paused(now, is_behind=is_behind)
 
-    def _hear_paused(self, now: Micros) -> None:
+    def _hear_paused(self, now: Micros, *, is_behind: bool) -> None:
         """Report the sessions of overdue connections that wait for this replica: their pings may be in the socket.
 
-        A client that takes no answers does not wait for this replica, and counts as silent.
+        A client that takes no answers does not wait for this replica, and counts as silent. A replica that is behind
+        may never catch up, and would keep the locks of a dead client for as long. So it closes these connections
+        instead: a client that lives takes its session to another replica.
         """
-        for c in self._by_session.values():
+        for c in list(self._by_session.values()):
             if c.paused and not c.full and c.overdue_at <= now:
-                self.touches.heard[c.session] = now
+                if is_behind:
+                    self.close(c, "this replica is behind, and cannot read the client's pings")
+                else:
+                    self.touches.heard[c.session] = now
 
     def next_close_at(self, looked_at: Micros) -> Micros | None:
-        """When `close_untrusted` is due after its call at `looked_at`. None while this replica waits for no leader."""
-        since = self.touches.waits_since
-        if since is None or self.read_only or not self._by_session:
+        """When `close_untrusted` is due after its call at `looked_at`. None while no session here can end."""
+        if self.read_only or not self._by_session:
             return None
+        since = self.touches.waits_since
+        if since is None:
+            return max(self._look_at, looked_at + self._overdue_every)
         return max(since + self._wait_min, looked_at + self._look_every)
 
     def close_untrusted(self, now: Micros, *, is_behind: bool) -> None:
@@ -328,8 +340,7 @@ class ClientReads(ClientOutput):
 
         Args:
             now: the time.
-            is_behind: whether this replica lacks chosen slots. It may never catch up, so it reports no client whose
-                socket it does not read: a dead one would keep its locks for as long.
+            is_behind: whether this replica lacks chosen slots.
         """
         self._probe_for_overdue(now, is_behind=is_behind)
         since = self.touches.waits_since
