@@ -14,6 +14,7 @@ in_memory := TMPDIR=$(or $(TMPDIR),$(memory),/tmp)
 
 bin := .venv/bin
 pip := $(bin)/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt
+pip_into = $(bin)/python -m pip --python $(1)/bin/python install --quiet --disable-pip-version-check --no-compile
 
 # Prints where a Python keeps its packages.
 packages := import sysconfig; print(sysconfig.get_path("purelib"))
@@ -56,7 +57,7 @@ wheel: .venv/.made
 # make dist PYTHONS='python3.12 python3.13'
 dist: .venv-compiled/.wheel
 	@test -z "$$(find src README.md -newer .venv-compiled/.wheel -name '*.[pm][yd]')" || { rm .venv-compiled/.wheel; $(MAKE) --no-print-directory .venv-compiled/.wheel; }
-	@$(pip) --group dist
+	@$(pip) --no-compile --group dist
 	@rm -rf dist
 	@$(bin)/python -m hatchling build --target sdist --directory dist 2>/dev/null
 	@SYNOD_COMPILE=0 $(bin)/python -m hatchling build --target wheel --directory dist 2>/dev/null
@@ -213,14 +214,15 @@ clean:
 	@$(pip) --no-build-isolation --editable .
 	@touch $@
 
+# Tests import a small part of these packages, and keep the bytecode of that part.
 .venv/.tests: .venv/.runs
 	@echo 'Installing what the tests need ...'
-	@$(pip) --group test
+	@$(pip) --no-compile --group test
 	@touch $@
 
 # For the tests of the page, which use Debian's Chromium.
 .venv/.browser: .venv/.tests
-	@$(pip) --group browser
+	@$(pip) --no-compile --group browser
 	@touch $@
 
 .venv-compiled/.wheel: .venv/.made pyproject.toml hatch_build.py $(hot)
@@ -234,25 +236,22 @@ clean:
 .venv-compiled/.made: .venv-compiled/.wheel .venv/.tests
 	@test -x .venv-compiled/bin/python || $(PYTHON) -m venv --without-pip .venv-compiled
 	@$(bin)/python -c '$(packages)' >"$$(.venv-compiled/bin/python -c '$(packages)')/borrowed.pth"
-	@$(bin)/python -m pip --python .venv-compiled/bin/python install --quiet --disable-pip-version-check --no-deps --force-reinstall \
-	  "$$(ls .venv-compiled/wheel/*-cp*.whl | head -n 1)"
+	@$(call pip_into,.venv-compiled) --no-deps --force-reinstall "$$(ls .venv-compiled/wheel/*-cp*.whl | head -n 1)"
 	@touch $@
 
 .venv-lowest/.made: .venv/.made pyproject.toml constraints.txt .ci/lowest.py
 	@echo 'Installing the lowest versions of the dependencies ...'
-	@test -x .venv-lowest/bin/python || $(PYTHON) -m venv .venv-lowest
+	@test -x .venv-lowest/bin/python || $(PYTHON) -m venv --without-pip .venv-lowest
 	@$(bin)/python .ci/lowest.py > .venv-lowest/constraints.txt
-	@.venv-lowest/bin/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt pip hatchling editables
-	@.venv-lowest/bin/python -m pip install --quiet --disable-pip-version-check --constraint .venv-lowest/constraints.txt \
-	  --no-build-isolation --editable . $(quick)
+	@$(call pip_into,.venv-lowest) --constraint constraints.txt hatchling editables
+	@$(call pip_into,.venv-lowest) --constraint .venv-lowest/constraints.txt --no-build-isolation --editable . $(quick)
 	@touch $@
 
 .venv-newest/.made: .venv/.made pyproject.toml constraints.txt
 	@echo 'Making a virtual environment for $(PYTHON_NEWEST) ...'
-	@test -x .venv-newest/bin/python || $(PYTHON_NEWEST) -m venv .venv-newest
-	@.venv-newest/bin/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt pip hatchling editables
-	@.venv-newest/bin/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt \
-	  --no-build-isolation --editable . $(quick)
+	@test -x .venv-newest/bin/python || $(PYTHON_NEWEST) -m venv --without-pip .venv-newest
+	@$(call pip_into,.venv-newest) --constraint constraints.txt hatchling editables
+	@$(call pip_into,.venv-newest) --constraint constraints.txt --no-build-isolation --editable . $(quick)
 	@touch $@
 
 # What the quick tests with other versions need.

@@ -93,6 +93,7 @@ class CompileHook(BuildHookInterface):
                 # A cache of its own: CI checks types at the same time, and a shared cache would be locked.
                 ["--config-file=", "--cache-dir=.mypy_cache/compiled", "--strict", "--follow-imports=silent", *modules],
                 opt_level="3",
+                debug_level="0",  # debug information makes the build slower and the wheel larger
                 target_dir=str(work / "c"),
                 multi_file=True,
             )
