@@ -814,3 +814,22 @@ def test_a_long_log_that_is_kept_for_a_peer_needs_few_descriptors(tmp_path: Path
         store.close()
     finally:
         resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+
+
+def test_deleting_a_long_log_needs_few_descriptors(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Segments that were kept for a peer are deleted together, far faster than the thread frees them."""
+    threads: list[threading.Thread] = []
+    monkeypatch.setattr(threading.Thread, "start", lambda thread: threads.append(thread))
+    fs, path = RealFileSystem(), tmp_path / "segment"
+    limits = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (len(list(Path("/dev/fd").iterdir())) + 100, limits[1]))
+    try:
+        for _ in range(150):
+            path.touch()
+            os.truncate(path, UNLINK_BYTES + 1)
+            fs.unlink(str(path))
+    finally:
+        resource.setrlimit(resource.RLIMIT_NOFILE, limits)
+        monkeypatch.setattr("synod.storage._files.UNLINK_GAP_S", 0)
+        for thread in threads:
+            thread.run()

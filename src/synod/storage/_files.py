@@ -26,6 +26,10 @@ UNLINK_GAP_S: Final = 0.01
 """Pause between two such steps. When hundreds of megabytes are freed at once, as after three replicas' snapshots, every
 sync takes about ten milliseconds longer."""
 
+UNLINKS_WAITING_MAX: Final = 64
+"""Maximum number of deleted files that wait to be freed in steps, each with a descriptor; further ones are freed at once.
+A log that was kept for a peer can have thousands of segments, and the server reserves at most 1,024 descriptors."""
+
 
 class File(Protocol):
     """An open file of a fixed size; offsets and sizes in bytes."""
@@ -219,6 +223,11 @@ class _Deleter:
         self._runs = False
         self._hurried = threading.Event()
 
+    @property
+    def has_room(self) -> bool:
+        """Whether another file may wait."""
+        return len(self._waiting) < UNLINKS_WAITING_MAX
+
     def add(self, fd: int) -> None:
         """Take over the writable descriptor of a file that has no name any more, and close it in the end."""
         with self._lock:
@@ -380,7 +389,7 @@ class RealFileSystem:
             if fd >= 0:
                 os.close(fd)
             raise _translate(failure, f"deleting {path}") from failure
-        if large and not at_once:
+        if large and not at_once and self._deleter.has_room:
             self._deleter.add(fd)
             return
         if at_once:
