@@ -2,17 +2,21 @@
 
 from __future__ import annotations
 
+import asyncio
 import dataclasses
+from types import SimpleNamespace
 
 import pytest
 
 from synod.base import MILLISECOND, SECOND
 from synod.replica import Backup, DigestReport, encode_message
+from synod.replica._digests import SLOTS_KEPT_MAX
+from synod.server import _backup as server
 from synod.sim import Plan, World
 from synod.sim._faulty_disk import DIRECTORY  # a test of the simulator may open its machines
 from synod.sim._machine import Machine
 from synod.sim._network import Network
-from synod.storage import parse_snapshot
+from synod.storage import open_snapshot, parse_snapshot
 from synod.tree import Tree, summarize
 
 CALM = Plan.calm(replicas=3, clients=4)
@@ -145,3 +149,90 @@ def test_a_backup_outlives_the_next_snapshot(monkeypatch: pytest.MonkeyPatch) ->
     for a, b, message in late:
         send(world.network, a, b, message)
     run_until_complete(world, made)
+
+
+def serve(world: World, machine: Machine, made: Backup, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Wait for a backup as the server does, with its timeouts, in the time of the world; check the file."""
+
+    async def sleep(seconds: float) -> None:
+        world.run(world.now + int(seconds * SECOND))
+
+    async def is_disconnected() -> bool:
+        return False
+
+    loop = SimpleNamespace(time=lambda: world.now / SECOND)
+    monkeypatch.setattr(server, "asyncio", SimpleNamespace(get_running_loop=lambda: loop, sleep=sleep))
+    host = SimpleNamespace(
+        replica=machine.replica,
+        config=machine.configuration,
+        open_snapshot=lambda slot: open_snapshot(machine.fs, DIRECTORY, slot),
+    )
+    header, file = asyncio.run(server._made(host, made, SimpleNamespace(is_disconnected=is_disconnected)))
+    slot, chunks = parse_snapshot(file.pread(0, file.size()), header.cell_id, "x")
+    assert (slot, summarize(chunks).digest.to_bytes(16, "big")) == (header.slot, header.digest)
+
+
+def test_a_backup_begins_again_if_the_peers_have_skipped_its_digest(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The peers hash more slowly, and are busy with an earlier digest when they apply the slot of the backup."""
+    world = busy(7, dataclasses.replace(CALM, clients=1, big_state=1_200))
+    machine = leader_of(world)
+    step = Tree.digest_step
+    monkeypatch.setattr(Tree, "digest_step", lambda tree, n: step(tree, n if tree is machine.replica.tree else 5))
+    machine.replica.leadership.log_digest()
+    while not machine.replica.tree.digest_slot:
+        assert world.now < 30 * SECOND
+        world.run(world.now + MILLISECOND)
+    made = begin(world, machine)
+    while not made.slot:
+        assert world.now < 30 * SECOND
+        world.run(world.now + MILLISECOND)
+    skipped = made.slot
+    serve(world, machine, made, monkeypatch)
+    assert made.slot > skipped
+
+
+def test_a_backup_outlives_many_later_digests(monkeypatch: pytest.MonkeyPatch) -> None:
+    """This replica hashes slowly, as after its start, and its peers report later slots in the meantime."""
+    world = busy(8, dataclasses.replace(CALM, clients=1, big_state=1_200))
+    leader = leader_of(world)
+    machine = next(m for m in world.machines.values() if m is not leader)
+    step = Tree.digest_step
+    with monkeypatch.context() as slow:
+        slow.setattr(Tree, "digest_step", lambda tree, n: step(tree, 1 if tree is machine.replica.tree else n))
+        made = begin(world, machine)
+        world.run(world.now + 100 * MILLISECOND)
+        for _ in range(2 * SLOTS_KEPT_MAX):
+            leader.replica.leadership.log_digest()
+            leader.drain()
+            world.run(world.now + 20 * MILLISECOND)
+    first = made.slot
+    assert made.digest is None
+    serve(world, machine, made, monkeypatch)
+    assert made.slot == first
+
+
+def test_a_backup_waits_for_a_long_snapshot_that_is_under_way(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A snapshot of a million znodes takes 46 s under load: longer than a backup waits for a leader."""
+    world = busy(9, dataclasses.replace(CALM, clients=1, big_state=300, snapshots=True))
+    machine = leader_of(world)
+    monkeypatch.setattr(server, "SLOT_WITHIN_S", 0.3)
+    before = machine.replica.snapshot_slot
+    while machine.replica.snapshot_slot == before or machine.replica.snapshots.may_begin(machine.replica.tree):
+        assert world.now < 60 * SECOND
+        world.run(world.now + 10 * MILLISECOND)
+    serve(world, machine, begin(world, machine), monkeypatch)
+
+
+def test_a_backup_that_no_quorum_confirms_ends(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Each try writes a snapshot, so there are few of them."""
+    world = busy(10)
+    made = begin(world, leader_of(world))
+    send = Network.send
+
+    def lose_its_digests(self: Network, a: int, b: int, message: bytes) -> None:
+        if made.digest is None or message != encode_message(DigestReport(made.slot, made.digest)):
+            send(self, a, b, message)
+
+    monkeypatch.setattr(Network, "send", lose_its_digests)
+    world.run(world.now + 10 * SECOND)
+    assert made.error == "no quorum has reported its digest at any of 5 slots"

@@ -8,6 +8,9 @@ A backup is a snapshot of this replica, of a slot for which the replicas compare
    applied at or above the mark, at a moment when it can begin a snapshot at that very slot.
 3. The snapshot is written as any other, the digest is computed, and a quorum reports the same one.
 
+A peer skips a digest while it has much of an earlier one to hash, and a report is lost with its connection. So this
+replica asks for further digests while it waits. If a quorum agrees on a later one first, it goes back to step 2.
+
 Nothing here blocks: reads and writes go on.
 """
 
@@ -20,6 +23,9 @@ from synod.base import SECOND, Micros, Slot
 MARK_AGAIN_AFTER: Final = SECOND
 """Time after which another digest is asked for: the leader may have changed, or this replica could not begin a
 snapshot."""
+
+TRIES_MAX: Final = 5
+"""Maximum number of slots at which one backup begins: each try writes a whole snapshot."""
 
 
 class Backup:
@@ -40,6 +46,7 @@ class Backup:
         "sessions",
         "slot",
         "taken_ms",
+        "tries",
         "znodes",
         "zxid",
     )
@@ -57,12 +64,26 @@ class Backup:
         self.digest: bytes | None = None
         self.agreed = False
         self.saved = False
+        self.tries = 1
         self.error: str | None = None
+
+    def begin_again(self) -> None:
+        """Wait for another slot, since no quorum will confirm the digest of this one."""
+        if self.tries == TRIES_MAX:
+            self.error = f"no quorum has reported its digest at any of {TRIES_MAX} slots"
+            return
+        self.tries += 1
+        self.slot, self.digest, self.saved = 0, None, False
 
     @property
     def wants_mark(self) -> bool:
         """Whether this backup waits for a slot whose digest all replicas take."""
         return self.after is not None and not self.slot and self.error is None
+
+    @property
+    def lacks_quorum(self) -> bool:
+        """Whether only the digests of the peers are missing."""
+        return self.saved and self.digest is not None and not self.agreed and self.error is None
 
     @property
     def complete(self) -> bool:

@@ -35,14 +35,15 @@ class DigestBoard:
         self.voters = voters
         self._by_slot: dict[Slot, dict[ReplicaId, bytes]] = {}
 
-    def report(self, replica: ReplicaId, slot: Slot, digest: bytes) -> str | None:
+    def report(self, replica: ReplicaId, slot: Slot, digest: bytes, *, keep: Slot = 0) -> str | None:
         """Take a report; returns why this replica must stop, or None.
 
-        A replica that reports a slot twice reports the same digest, or was restarted in between.
+        A replica that reports a slot twice reports the same digest, or was restarted in between. The reports of the slot
+        `keep` stay however many follow: a backup waits for them.
         """
         self._by_slot.setdefault(slot, {})[replica] = digest
         while len(self._by_slot) > SLOTS_KEPT_MAX:
-            del self._by_slot[min(self._by_slot)]
+            del self._by_slot[min(held for held in self._by_slot if held != keep)]
         board = self._by_slot.get(slot)
         return None if board is None else self._judge(slot, board)
 

@@ -56,6 +56,11 @@ class Snapshots:
         self.loans = Loans(options.transfer_chunk_bytes)
         self.backup: Backup | None = None
 
+    @property
+    def is_under_way(self) -> bool:
+        """Whether a snapshot has begun and is not durable yet."""
+        return self._is_unsaved
+
     def may_begin(self, tree: Tree) -> bool:
         """Whether none is under way, and the state is that of a slot: not of one that is applied in part."""
         return self._writing is None and not self._is_unsaved and not tree.is_applying
@@ -152,9 +157,9 @@ class Snapshots:
     # -- the backup: see `_backup` ---------------------------------------------------------------------------
 
     def wants_digest(self, tree: Tree, now: Micros) -> bool:
-        """Whether to ask the leader for a digest now, since the backup could begin at its slot."""
+        """Whether to ask the leader for a digest now, to begin the backup at its slot, or to learn that peers skipped one."""
         backup = self.backup
-        if backup is None or not backup.wants_mark or now < backup.mark_at:
+        if backup is None or not (backup.wants_mark or backup.lacks_quorum) or now < backup.mark_at:
             return False
         if not self.may_begin(tree) or tree.digest_pending:
             return False

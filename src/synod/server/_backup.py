@@ -23,8 +23,7 @@ if TYPE_CHECKING:
 
 LOOK_S: Final = 0.02
 SLOT_WITHIN_S: Final = 30.0
-"""Timeout for the slot of the backup. It is long because this replica may have to finish another snapshot first; a cell
-without a leader also ends in it."""
+"""Timeout for the slot of the backup, once no other snapshot is under way. A cell without a leader ends in it."""
 
 WRITTEN_WITHIN_S: Final = 600.0
 """Timeout for writing the snapshot. A million znodes take ten seconds; a slow and busy disk needs longer."""
@@ -62,12 +61,15 @@ async def _made(host: Host, made: Backup, request: Request) -> tuple[BackupHeade
     loop = asyncio.get_running_loop()
     stage, until = "", 0.0
     file: File | None = None
+    opened = 0  # the slot of that file
     try:
         while True:
             if made.error is not None:
                 raise NotApplied(f"no backup was made: {made.error}; try again, or ask another replica")
-            if file is None and made.saved:
-                file = host.open_snapshot(made.slot)
+            if made.saved and opened != made.slot:  # the backup may have begun again at a later slot
+                if file is not None:
+                    file.close()
+                file, opened = host.open_snapshot(made.slot), made.slot
             if file is not None and made.complete:
                 assert made.digest is not None
                 header = BackupHeader(
@@ -83,7 +85,7 @@ async def _made(host: Host, made: Backup, request: Request) -> tuple[BackupHeade
                 )
                 ours, file = file, None
                 return header, ours
-            now, waits = _waits_for(made)
+            now, waits = _waits_for(made, is_writing=host.replica.snapshots.is_under_way)
             if waits != stage:
                 stage, until = waits, loop.time() + now
             if loop.time() >= until:
@@ -98,8 +100,10 @@ async def _made(host: Host, made: Backup, request: Request) -> tuple[BackupHeade
             file.close()
 
 
-def _waits_for(made: Backup) -> tuple[float, str]:
-    """The timeout of the present step in seconds, and what it waits for."""
+def _waits_for(made: Backup, *, is_writing: bool) -> tuple[float, str]:
+    """The timeout of the present step in seconds, and what it waits for. `is_writing`: a snapshot is under way."""
+    if made.wants_mark and is_writing:
+        return WRITTEN_WITHIN_S, "an earlier snapshot"
     if not made.slot:
         return SLOT_WITHIN_S, "the slot to back up"
     if not made.saved or made.digest is None:
