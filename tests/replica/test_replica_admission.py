@@ -193,6 +193,19 @@ def test_a_first_voter_that_missed_the_beginning_votes_though_the_members_have_c
     assert driven.replica.admitted
 
 
+def test_an_empty_disk_learns_of_later_members_before_it_votes() -> None:
+    """It may be a copy from before its first vote, and only later members have seen more of it."""
+    driven = Driven()
+    driven.meet(*(hello(peer, changes=1, founding=MET_ALL | FOUNDER) for peer in (2, 3)))
+    for peer in (2, 3):
+        driven.take(peer, ProbeAnswer(0, False, FIRST, 0))
+    assert driven.replica.admitted
+    driven.wait(SECOND)
+    assert not votes(driven)
+    driven.wait(LEARNS_MEMBERS_MAX * driven.options.paxos.election_timeout)
+    assert votes(driven)
+
+
 def test_a_change_that_only_a_dead_peer_knew_does_not_delay_a_vote() -> None:
     """No other replica has accepted it, so it may never be chosen."""
     driven = Driven(*entries(1, 2), mark=2)

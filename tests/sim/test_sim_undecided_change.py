@@ -8,6 +8,7 @@ import pytest
 from test_sim_members import CALM, ask, busy, end, join, leader_of, promote
 
 from synod.base import MILLISECOND, SECOND, Micros
+from synod.replica import decode_message, encode_message
 from synod.sim import World
 from synod.sim._machine import Machine  # a test of the simulator may open its machines
 
@@ -166,4 +167,60 @@ def test_a_copy_that_becomes_the_only_voter_waits_for_later_members() -> None:
     world.run(world.now + 3 * SECOND)
     assert "must not vote until it is re-admitted" in str(old.gone)
     world.quiet = False
+    end(world)
+
+
+def test_a_copy_that_misses_a_promotion_waits_after_a_late_hello_too() -> None:
+    """Each slot has one value. A proxy has kept a hello of the second connection since before the promotion."""
+    world, old = before_a_promotion(holds_it=False)
+    other = world.machines[3 - old.id]
+    assert other.replica is not None
+    late = replace(decode_message(other.replica.hello(old.id)), changes=1)
+    old.start()
+    world.run(world.now + 50 * MILLISECOND)
+    world.network.hear_late(old.id, other.id, encode_message(late))
+    world.run(world.now + 430 * MILLISECOND)
+    world.network.heal()
+    world.run(world.now + 3 * SECOND)
+    assert "must not vote until it is re-admitted" in str(old.gone)
+    end(world)
+
+
+def test_a_copy_of_a_newly_formatted_disk_waits_for_later_voters() -> None:
+    """Each slot has one value. The other first voters have never seen a vote of that disk, and accept the copy."""
+    world = World(6, CALM)
+    old = world.machines[3]
+    formatted = old.fs.copy()
+    world.begin()
+    while not all(m.replica is not None and m.replica.is_founder for m in world.machines.values()):
+        world.run(world.now + MILLISECOND)
+    old.kill(power_cut=False)
+    world.run(world.now + 3 * SECOND)
+    for id_ in (4, 5):
+        promote(world, join(world, id_))
+    world.quiet = True
+    leader = leader_of(world)
+    assert leader.replica is not None
+    leader.replica.hand_over(leader.now(), 4)
+    world.run(world.now + 2 * SECOND)
+    assert leader_of(world).id == 4
+    for first in (1, 2):
+        for other in (3, 4, 5):
+            cut(world, first, other)
+    old.start()
+    world.quiet = False
+    world.run(world.now + 5 * SECOND)
+    assert leader_of(world).id >= 4
+
+    old.hurt = True
+    old.put_back(formatted)
+    for first, later in ((1, 4), (2, 5)):
+        del world.network.cut[old.id, first], world.network.cut[first, old.id]
+        cut(world, old.id, later)  # the server calls again within half a second
+    old.start()
+    world.run(world.now + 350 * MILLISECOND)
+    for later in (4, 5):
+        del world.network.cut[old.id, later], world.network.cut[later, old.id]
+    world.run(world.now + 3 * SECOND)
+    assert old.refused
     end(world)

@@ -111,7 +111,8 @@ class Peers:
             is_for_another = hello.to != self.me and self.configuration.member(hello.to) is not None
             raise (Departed if left and not is_for_another else RemoteProtocolError)(reason)
         self._late_hellos.pop(hello.id, None)
-        self.changes_of[hello.id] = hello.changes
+        if main or hello.changes > self.changes_of.get(hello.id, -1):  # another hello may be a late one
+            self.changes_of[hello.id] = hello.changes
         return hello
 
     def _why_no_member(self, hello: Hello, mark: Slot) -> str | None:

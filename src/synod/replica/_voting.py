@@ -252,12 +252,16 @@ class Voting:
             return  # this disk may be older than a change, and its new members must look at it, too
         if not admission.ended():
             return
-        paxos.only_learn(False)
+        # An empty disk may be an older one, too, whose votes only later members have seen.
+        waits_again = fresh and (peers.configuration.generation > 0 or self._misses_members())
+        paxos.only_learn(waits_again)
         peers.history.admitted()
         if fresh and self.has_room:
             paxos.abstain(False, now)
             paxos.write_soon()  # after a restart it need not wait for all others again
         self.found(out)
+        if waits_again:
+            self.members_changed(now, out)
 
     def _misses_members(self) -> bool:
         """Whether a peer knows of a change of members that is not known here."""
