@@ -437,12 +437,18 @@ class WithWaitingWrites(Cell):
 
 
 @pytest.mark.parametrize("beside_idle", [False, True], ids=["alone", "beside-idle"])
-@pytest.mark.parametrize("timeout_ms", [100, 200, 400, 800])
-def test_a_short_session_lives_while_its_socket_is_not_read(timeout_ms: int, beside_idle: bool) -> None:
-    """An idle client beside it is overdue all the time. When the socket is read again, silence ends the session."""
+@pytest.mark.parametrize(("timeout_ms", "latency_ms"), [(100, 1), (100, 3), (200, 1), (200, 6), (400, 1), (800, 1)])
+def test_a_short_session_lives_while_its_socket_is_not_read(
+    timeout_ms: int, latency_ms: int, beside_idle: bool
+) -> None:
+    """An idle client beside it is overdue all the time. When the socket is read again, silence ends the session.
+
+    With the longer latencies, each round of touches begins as the one before is answered.
+    """
     timeout = timeout_ms * MILLISECOND
     for delay_ms in range(0, 500, 100):
-        cell = WithWaitingWrites(options=ReplicaOptions(session_timeout_ms_min=timeout_ms))
+        options = ReplicaOptions(session_timeout_ms_min=timeout_ms)
+        cell = WithWaitingWrites(latency=latency_ms * MILLISECOND, options=options)
         id_ = cell.follower()
         if beside_idle:
             Client(cell, id_, 8_000, every=3_600 * SECOND)

@@ -323,10 +323,11 @@ class ClientReads(ClientOutput):
         """When `close_untrusted` is due after its call at `looked_at`. None while no session here can end."""
         if self.read_only or not self._by_session:
             return None
+        due = max(self._look_at, looked_at + self._overdue_every)
         since = self.touches.waits_since
         if since is None:
-            return max(self._look_at, looked_at + self._overdue_every)
-        return max(since + self._wait_min, looked_at + self._look_every)
+            return due
+        return min(due, max(since + self._wait_min, looked_at + self._look_every))
 
     def close_untrusted(self, now: Micros, *, is_behind: bool) -> None:
         """Close connections that have waited for a third of their session timeout, unless a leader answers.
