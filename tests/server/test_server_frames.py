@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import logging
 import random
 import socket
@@ -408,6 +409,7 @@ async def test_a_slow_reader_of_a_lasting_watch_gets_every_event_up_to_the_end_o
 async def test_a_hung_client_is_disconnected_after_its_session(server, monkeypatch):
     """After its session has ended, a client that does not read its last replies is disconnected."""
     monkeypatch.setattr(clients_module, "LOOK_S", 0.01)
+    monkeypatch.setattr(clients_module, "STALLED_S", 0.1)
     port = server.config.client.port
     async with synod.connect(f"127.0.0.1:{port}") as cell:
         await cell.create("/large", b"x" * 1_000_000)
@@ -429,43 +431,79 @@ async def test_a_hung_client_is_disconnected_after_its_session(server, monkeypat
         assert server.host.measures.refusals["slow reader"] == 1
 
 
+class FullSocket:
+    """The transport and the event loop of a client whose socket has just filled, in virtual time."""
+
+    def __init__(self, monkeypatch, timeout_ms_min):
+        self.now = 0.0
+        self.waiting = 4_000
+        self.heard_at = []
+        self.aborted_at = None
+        self._timer = None
+        host = SimpleNamespace(
+            config=SimpleNamespace(limits=SimpleNamespace(write_buffer_bytes=100), timeout_ms_min=timeout_ms_min),
+            measures=SimpleNamespace(refusals=Counter()),
+            unread=0,
+            client_connected=lambda client: None,
+            client_flow=lambda conn, *, full: self.heard_at.append(self.now),
+            warn_limited=lambda kind, text: None,
+        )
+        monkeypatch.setattr(clients_module, "asyncio", SimpleNamespace(get_running_loop=lambda: self))
+        client = clients_module.ClientConnection(host)
+        client.connection_made(self)
+        client.send(bytes(5_000))
+        client.pause_writing()
+
+    def run(self, seconds):
+        end = self.now + seconds
+        while self._timer is not None and self._timer[0] <= end:
+            (self.now, call, args), self._timer = self._timer, None
+            call(*args)
+        self.now = end
+
+    def call_later(self, delay_s, call, *args):
+        self._timer = (self.now + delay_s, call, args)
+
+    def get_extra_info(self, name):
+        return None
+
+    def set_write_buffer_limits(self, high):
+        assert high == 100
+
+    def write(self, data):
+        pass
+
+    def get_write_buffer_size(self):
+        return self.waiting
+
+    def abort(self):
+        self.aborted_at = self.now
+
+
 @pytest.mark.requires("pure")
-async def test_a_client_that_hangs_is_not_taken_for_alive_when_its_socket_fills(monkeypatch):
-    """Only data that the client reads after its socket has filled counts as a sign of life."""
-    monkeypatch.setattr(clients_module, "LOOK_S", 0)
-    waiting, heard, ended = 1_000, [], asyncio.Event()
+@pytest.mark.parametrize("timeout_ms", [100, 4_000, 60_000])
+def test_a_client_that_hangs_is_not_taken_for_alive_when_its_socket_fills(monkeypatch, timeout_ms):
+    """Only data that the client reads after its socket has filled counts as a sign of life. It is closed after 10 s."""
+    full = FullSocket(monkeypatch, timeout_ms)
+    full.run(20)
+    assert full.heard_at == [0]
+    assert full.aborted_at == pytest.approx(10, abs=0.05)
 
-    class Transport:
-        def get_extra_info(self, name):
-            return None
 
-        def set_write_buffer_limits(self, high):
-            assert high == 100
-
-        def write(self, data):
-            pass
-
-        def get_write_buffer_size(self):
-            return waiting
-
-        def abort(self):
-            ended.set()
-
-    host = SimpleNamespace(
-        config=SimpleNamespace(limits=SimpleNamespace(write_buffer_bytes=100)),
-        measures=SimpleNamespace(refusals=Counter()),
-        unread=0,
-        client_connected=lambda client: None,
-        client_flow=lambda conn, *, full: heard.append(full),
-        warn_limited=lambda kind, text: None,
-    )
-    client = clients_module.ClientConnection(host)
-    client.connection_made(Transport())
-    client.send(bytes(5_000))
-    client.pause_writing()
-    async with asyncio.timeout(PATIENCE_S):
-        await ended.wait()
-    assert heard == [True]
+@pytest.mark.requires("pure")
+@pytest.mark.parametrize("timeout_ms", [100, 600, 1_000, 4_000])
+def test_a_slow_reader_is_heard_within_its_session_timeout_until_it_stops(monkeypatch, timeout_ms):
+    """Its pings are unread. It takes a byte after each third of its timeout, as often as it would ping."""
+    timeout_s = timeout_ms / 1_000
+    full = FullSocket(monkeypatch, timeout_ms)
+    while full.now < 15:
+        full.run(timeout_s / 3)
+        full.waiting -= 1
+    stopped_at = full.now
+    full.run(20)
+    assert max(later - earlier for earlier, later in itertools.pairwise(full.heard_at)) < timeout_s * 2 / 3
+    assert stopped_at <= full.heard_at[-1] < stopped_at + timeout_s / 3
+    assert stopped_at + 10 <= full.aborted_at <= stopped_at + 11
 
 
 async def test_clients_are_limited_by_the_number_of_descriptors(server, monkeypatch, caplog):
