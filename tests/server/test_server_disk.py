@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
+from itertools import pairwise
 
 import pytest
 
 from _cells import wait_for
 from synod.base import Ballot, Configuration, Entry, Member, NoSpace
-from synod.replica import DiskWrite, SnapshotInstall, SnapshotWrite, TransferRead, TransferWrite
+from synod.replica import DiskWrite, SnapshotInstall, SnapshotRead, SnapshotWrite, TransferRead, TransferWrite
 from synod.server._disk import Disk
 from synod.storage import Identity, MemoryFileSystem, Store, StoreOptions, format_directory
 
@@ -134,6 +135,39 @@ def test_the_log_is_written_between_the_steps_of_a_snapshots_commit() -> None:
     assert order == ["persisted", "persisted", "persisted", "snapshot_saved"]
     assert events.persisted_ids == [7, 8, 9]
     assert events.saved == [3]
+
+
+def test_writes_do_not_wait_for_the_deletion_of_a_long_log_when_a_peer_asks_for_a_snapshot() -> None:
+    """A slow replica delays only its own clients. Its loan ends while it still asks, and each segment takes 10 ms to delete."""
+    store = opened(MemoryFileSystem())
+    for slot in range(1, 21):
+        store.append(promised=Ballot(1, 1), chosen_mark=slot, entries=[Entry(slot, Ballot(1, 1), b"x" * 40_000)])
+        store.snapshot_begin(slot)
+        store.snapshot_commit(keep=(1,))
+    sizes = [store.log_bytes]
+    answers: list[int] = []
+
+    class Asking(Events):
+        def persisted(self, write_id: int, seconds: float, writes: int) -> None:
+            sizes.append(store.log_bytes)
+            if not self.saved:
+                thread.submit(SnapshotRead(write_id, 1, 0, 4096))
+                thread.submit(DiskWrite(write_id + 1, Ballot(1, 1), 20, (), b""))
+
+        def snapshot_read(self, request: SnapshotRead, data: bytes, total: int) -> None:
+            answers.append(total)
+
+    events = Asking()
+    thread = Disk(store, events, lambda report, *arguments: report(*arguments))
+    thread.submit(SnapshotWrite(21, b"state", first=True, last=True))
+    thread.submit(DiskWrite(1, Ballot(1, 1), 20, (), b""))
+    thread.start()
+    wait_for(lambda: events.saved, "the end of the commit")
+    thread.stop()
+    assert events.failures == []
+    assert answers[-1] == 0, "the peer learns that its snapshot is deleted"
+    assert sizes[-1] < sizes[0] // 4
+    assert max(before - after for before, after in pairwise(sizes)) == 1 << 16, "one segment between two writes"
 
 
 def test_a_write_without_room_first_finishes_a_commit_that_frees_room() -> None:

@@ -430,7 +430,8 @@ class Disk:
 
     def _other(self, job: Other) -> None:
         store, events = self._store, self._events
-        if not isinstance(job, LogRead):
+        # Reads do not end a commit: it may delete a long log that was kept for a peer, and writes would wait for seconds.
+        if not isinstance(job, LogRead | SnapshotRead):
             self._commit_whole()
         match job:
             case LogRead():
