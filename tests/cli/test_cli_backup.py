@@ -4,8 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
+import io
 import itertools
 import json
+import os
 import secrets
 import shutil
 import signal
@@ -14,6 +17,8 @@ import subprocess
 import threading
 import zlib
 from collections.abc import Sequence
+from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 from backup_files import CELL, CONFIGURATION, file_of, written
@@ -35,7 +40,7 @@ from _cells import (
 )
 from _forks import started
 from synod.base import NoAuth, NoNode, NotApplied, SynodError, UserError
-from synod.cli._backup import Damaged, open_backup
+from synod.cli._backup import Damaged, make_backup, open_backup
 from synod.cli._restore import Entry, OnlineRestore, begin_replica, persistent_znodes
 from synod.client import BlockingCell, Cell
 from synod.client import connect as synod_connect
@@ -100,6 +105,24 @@ def test_a_backup_with_another_digest_than_the_cells_is_refused(tmp_path):
     tree = Tree(configuration=CONFIGURATION.encode())
     tree.slot = 3
     assert "agreed on" in refusal(written(tmp_path / "b", file_of(tree, digest=bytes(16))))
+
+
+def test_a_disk_that_is_too_full_for_a_backup_is_not_reported_as_damage(good, tmp_path, monkeypatch):
+    """The last write to a full disk is short and does not fail. The message must name this disk, and not the replica."""
+    answer = Mock(status=200, headers={"Content-Length": len(good)}, read=io.BytesIO(good).read)
+    monkeypatch.setattr("synod.cli._backup.find_replicas", lambda *_: [Mock(id=1)])
+    monkeypatch.setattr("synod.cli._backup.connected", lambda *_: Mock(getresponse=lambda: answer))
+
+    def write(fd, data):
+        room = len(good) - 1 - os.fstat(fd).st_size
+        if not room:
+            raise OSError(errno.ENOSPC, "No space left on device")
+        return os.write(fd, data[:room])
+
+    monkeypatch.setattr("synod.cli._backup.os", SimpleNamespace(**vars(os) | {"write": write}))
+    with pytest.raises(UserError, match="cannot hold the backup: No space left"):
+        make_backup("", str(tmp_path / "b"), force=False, timeout=1, as_json=False)
+    assert list(tmp_path.iterdir()) == []
 
 
 def newer_header(data: bytes) -> bytes:

@@ -94,7 +94,9 @@ def _fetch(replica: Found, fd: int, timeout: float) -> int:
             raise RefusedByCell(text) if answer.status in REFUSALS else OutcomeUnknown(f"{text}; there is no backup")
         promised, size, told_at = int(answer.headers["Content-Length"]), 0, 0.0
         while part := answer.read(PART_BYTES):
-            os.write(fd, part)
+            done = 0
+            while done < len(part):  # a disk that becomes full takes some bytes, and only the next write fails
+                done += os.write(fd, part[done:])
             # A replica's log may be on this disk: one sync of hundreds of megabytes at the end would delay its writes.
             os.fdatasync(fd)
             size += len(part)
