@@ -224,3 +224,46 @@ def test_a_copy_of_a_newly_formatted_disk_waits_for_later_voters() -> None:
     world.run(world.now + 3 * SECOND)
     assert old.refused
     end(world)
+
+
+def test_a_copy_that_is_still_writing_a_fetched_promotion_waits_for_the_promoted_replica() -> None:
+    """Each slot has one value. Until its sync ends, the copy knows as many changes as its peer, and only the old voters."""
+    world = World(5, replace(CALM, replicas=2))
+    world.begin()
+    world.run(world.now + 3 * SECOND)
+    new = join(world, 3)
+    world.quiet = True
+    world.run(world.now + SECOND)
+    old = leader_of(world)
+    other = world.machines[3 - old.id]
+    world.set_distance(old.id, other.id, 40 * MILLISECOND)
+    old.keep_image()
+    ask(world, world.members.promoted(new.id, new.disk))
+    while not world.members.votes(new.id, 1, new.disk):
+        world.run(world.now + MILLISECOND)
+    cut(world, other.id, old.id)
+    world.set_distance(old.id, other.id, 0)
+    world.run(world.now + 3 * SECOND)
+    if old.replica is not None and old.leads:
+        old.replica.hand_over(old.now(), new.id)
+    world.run(world.now + 2 * SECOND)
+    assert leader_of(world) is new
+    cut(world, other.id, new.id)
+    world.quiet = False
+    world.run(world.now + 3 * SECOND)
+
+    old.hurt = True
+    assert old.image is not None
+    old.put_back(old.image)
+    del world.network.cut[old.id, other.id], world.network.cut[other.id, old.id]
+    cut(world, old.id, new.id)  # the server calls again within half a second
+    old.start()
+    old.hangs_until = world.now + 350 * MILLISECOND
+    world.run(world.now + 300 * MILLISECOND)
+    assert old.replica is not None
+    assert old.replica.awaited == (new.id,)
+    world.run(world.now + 100 * MILLISECOND)
+    world.network.heal()
+    world.run(world.now + 3 * SECOND)
+    assert "must not vote until it is re-admitted" in str(old.gone)
+    end(world)

@@ -74,6 +74,7 @@ class Voting:
             refused_by=peers.history.refused_by if fresh else (),
             members_changed=fresh and peers.history.members_changed,
         )
+        self._changes_awaited = paxos.changes_known  # `admission` waits for the voters that so many changes may make
         self.founding: Founding | None = None
         """Of a first voter that still has its first disk."""
         if is_first_voter:
@@ -248,6 +249,9 @@ class Voting:
             return
         if fresh and self.founding is not None:
             admission.all_have_met = self.founding.is_complete(peers.connected)
+        if not fresh and paxos.changes_known > self._changes_awaited:
+            self.members_changed(now, out)  # a change was accepted, or was fetched and is not durable yet
+            return
         if not fresh and self._learns_members.left > 0 and self._misses_members() and not self._is_current():
             return  # this disk may be older than a change, and its new members must look at it, too
         if not admission.ended():
@@ -315,10 +319,11 @@ class Voting:
             self.found(out)
 
     def members_changed(self, now: Micros, out: Ready) -> None:
-        """Other members were adopted: a replica that does not vote yet lets the new voters look at its disk."""
+        """The members have changed, or may have: a replica that does not vote yet lets the new voters look at its disk."""
         peers = self._peers
         if not self._paxos.only_learns or self.admission.fresh:
             return
+        self._changes_awaited = self._paxos.changes_known
         others = (voter for voter in self._possible_voters() if voter != peers.me)
         is_alone = self._paxos.votes and self._may_be_alone()
         patience = self._patience(is_alone=is_alone)
