@@ -327,6 +327,39 @@ def test_a_client_that_ends_its_session_or_falls_silent_is_disconnected() -> Non
     assert not made.replica.tree.visitors
 
 
+def test_a_slow_reader_stays_while_its_pings_are_unread_and_then_has_its_whole_timeout() -> None:
+    """It asks faster than it takes the answers, so it waits in its socket. Only the time after that is silence."""
+    made = site(ReplicaOptions(outstanding_requests_max=4))
+    made.greeting(READER)
+    made.replica.client_flow(READER, True, made.now)
+    assert made.ask(READER, *[encode_request(7, GetData("/flag"))] * 8) == []
+    for _ in range(8):
+        made.wait(SECOND)
+        made.replica.client_flow(READER, True, made.now)  # it has taken some bytes
+    assert READER not in made.hung_up
+    made.replica.client_flow(READER, False, made.now)
+    made.wait(3_900 * MILLISECOND)
+    assert len(FrameSplitter().feed(made.output[READER])) == 8
+    assert READER not in made.hung_up
+    made.wait(2 * SECOND)
+    assert READER in made.hung_up
+
+
+def test_a_socket_is_read_again_when_a_cut_fails_the_requests_that_filled_its_limit() -> None:
+    """No request is left in the buffer, and no slot is applied that would make the replica look at the connection."""
+    made = site(ReplicaOptions(outstanding_requests_max=4))
+    made.greeting(READER)
+    made.is_cut = True
+    made.replica.client_flow(READER, True, made.now)
+    made.ask(READER, *[encode_request(7, GetData("/flag"))] * 4, *[bounded(0)] * 4)
+    made.replica.client_flow(READER, False, made.now)
+    made.wait(3_500 * MILLISECOND)
+    assert len(FrameSplitter().feed(made.output[READER])) == 8
+    assert not made.replica.front.connections[READER].paused
+    made.wait(5 * SECOND)
+    assert READER in made.hung_up
+
+
 def test_a_replica_that_was_never_up_to_date_serves_no_client() -> None:
     """A wiped disk, or one whose cell has not voted yet, has nothing to show."""
     made = Site()

@@ -384,6 +384,7 @@ class Front(ClientSessions):
             and c.outstanding < self._options.outstanding_requests_max
         ):
             c.paused = False
+            c.heard_at = now  # silence counts only while the socket is read
             self._pauses.append((c.id, False))
 
     def go_on(self, now: Micros) -> None:

@@ -182,7 +182,8 @@ class ReadOnlySessions(ClientReads):
             # After a pause of this process, what the clients have sent waits in its sockets.
             if now - self._looked_at < 2 * LOOK_EVERY:
                 for c in list(self.local.values()):
-                    if now - c.heard_at >= c.timeout_ms * MILLISECOND:
+                    # The pings of a paused connection are unread. The host closes it if its client takes no answers.
+                    if not c.paused and now - c.heard_at >= c.timeout_ms * MILLISECOND:
                         self.close(c, "the client was silent for its session timeout")
             self._looked_at = now
 
@@ -318,7 +319,7 @@ class ReadOnlySessions(ClientReads):
         for c in self.local.values():
             if c.queue and c.state == OPEN:
                 self._give_up(c)
-                if c.buffer:
+                if c.buffer or c.paused:
                     self.later[c.id] = c
 
     def _give_up(self, c: Connection) -> None:
