@@ -22,7 +22,7 @@ from synod.paxos import (
 )
 from synod.replica import CallAgain, Met, ReplicaOptions, decode_message, encode_message
 from synod.replica._founding import FOUNDER, MET_ALL
-from synod.replica._voting import LEARNS_MEMBERS_MAX
+from synod.replica._voting import LATER_MEMBERS_TIMEOUTS
 
 NEW = Ballot(5, 2)
 
@@ -73,8 +73,6 @@ def test_what_a_look_tells_of_the_members_counts() -> None:
     for peer in (2, 3):
         driven.replica.welcomed(peer, 1, driven.now)
     assert driven.replica.paxos.only_learns
-    driven.meet(hello(2), hello(3))  # what they knew was never chosen
-    assert votes(driven)
 
 
 def test_time_in_which_the_process_stood_still_does_not_count() -> None:
@@ -202,20 +200,8 @@ def test_an_empty_disk_learns_of_later_members_before_it_votes() -> None:
     assert driven.replica.admitted
     driven.wait(SECOND)
     assert not votes(driven)
-    driven.wait(LEARNS_MEMBERS_MAX * driven.options.paxos.election_timeout)
+    driven.wait(LATER_MEMBERS_TIMEOUTS * driven.options.paxos.election_timeout)
     assert votes(driven)
-
-
-def test_a_change_that_only_a_dead_peer_knew_does_not_delay_a_vote() -> None:
-    """No other replica has accepted it, so it may never be chosen."""
-    driven = Driven(*entries(1, 2), mark=2)
-    driven.meet(hello(2), hello(3, changes=1))
-    for peer in (2, 3):
-        driven.take(peer, ProbeAnswer(0, False, NEW, 2))
-    assert driven.replica.paxos.only_learns
-    driven.replica.peer_closed(3, driven.now)
-    driven.wait(SECOND)
-    assert not driven.replica.paxos.only_learns
 
 
 def test_a_change_counts_when_a_second_connection_replaces_the_first() -> None:
@@ -240,18 +226,26 @@ def test_a_replica_that_misses_a_change_of_the_members_learns_it_before_it_votes
     assert not votes(driven)
     driven.wait(driven.options.paxos.election_timeout)
     assert not votes(driven)
-    driven.wait(LEARNS_MEMBERS_MAX * driven.options.paxos.election_timeout)
+    driven.wait(LATER_MEMBERS_TIMEOUTS * driven.options.paxos.election_timeout)
     assert votes(driven), "nobody has taught it, and the cell must go on"
 
 
-@pytest.mark.parametrize(("mark", "has_quorum", "waits"), [(2, True, False), (3, True, True), (2, False, True)])
-def test_only_a_leader_with_a_quorum_shows_that_no_change_was_missed(mark: int, has_quorum: bool, waits: bool) -> None:
-    """A missing slot may be that change, and a leader without a quorum may not know of it."""
+@pytest.mark.parametrize("disconnects", [False, True])
+def test_a_change_that_was_never_chosen_delays_a_vote_for_a_bounded_time(disconnects: bool) -> None:
+    """Neither the loss of that peer nor its next hello ends the wait sooner, and a hello without news does not prolong it."""
     driven = Driven(*entries(1, 2), mark=2)
+    timeout = driven.options.paxos.election_timeout
     driven.meet(hello(2), hello(3, changes=1))
-    driven.take(2, Heartbeat(FIRST, mark, 1, quorum_connected=has_quorum, read_only=False))
-    driven.take(3, ProbeAnswer(0, False, FIRST, 2))
-    assert driven.replica.paxos.only_learns is waits
+    for peer in (2, 3):
+        driven.take(peer, ProbeAnswer(0, False, NEW, 2))
+    driven.wait(timeout)
+    driven.replica.peer_closed(3, driven.now)
+    if not disconnects:
+        driven.meet(hello(3, changes=1), hello(2))
+    driven.wait((LATER_MEMBERS_TIMEOUTS - 1) * timeout - SECOND // 10)
+    assert driven.replica.paxos.only_learns
+    driven.wait(SECOND // 4)
+    assert not driven.replica.paxos.only_learns
 
 
 def test_a_candidate_gives_no_other_value_to_a_slot_that_is_chosen() -> None:

@@ -11,7 +11,6 @@ from replica_alone import new_replica, started
 from synod.base import MILLISECOND, SECOND, Ballot, Configuration, Member, Micros
 from synod.paxos import Probe, encode
 from synod.replica import DiskWrite, Hello, Replica, ReplicaOptions, encode_message
-from synod.replica._voting import LEARNS_MEMBERS_MAX
 from synod.server._status import why_not_ready
 from synod.storage import Identity, MemoryFileSystem, Store, format_directory
 from synod.wire import OP_CREATE, OPEN_ACL, Create, FrameSplitter, frame
@@ -164,10 +163,11 @@ def test_an_older_copy_that_a_later_member_has_called_once_does_not_lead_at_once
     begun.run(2 * SECOND)
     one = One(begun.fs.copy(), first_wait=2 * SECOND)
     later = Hello(1, 1, bytes.fromhex(ONE.cell_id), ONE.digest(), 2, 1, 1, 1, 1, Ballot(7, 2), 100, changes=2)
+    one.run(3 * SECOND // 2)
     one.replica.check_hello(encode_message(later))
-    one.run(3 * SECOND)
+    one.run(3 * SECOND // 2)
     assert not one.replica.paxos.serving
-    one.run(LEARNS_MEMBERS_MAX * SECOND)
+    one.run(2 * SECOND)
     assert one.replica.paxos.serving, "the change that the caller knew was never chosen"
 
 

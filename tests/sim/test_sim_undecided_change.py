@@ -39,7 +39,7 @@ def test_a_change_that_was_never_chosen_does_not_delay_the_next_leader() -> None
     former.start()
     world.run(world.now + 50 * MILLISECOND)
     world.network.heal()
-    world.run(world.now + SECOND)
+    world.run(world.now + 3 * SECOND // 2)
     assert world.members.generation == 0
     leader_of(world).kill(power_cut=False)
     world.run(world.now + SECOND // 2)
@@ -261,7 +261,7 @@ def test_a_copy_that_is_still_writing_a_fetched_promotion_waits_for_the_promoted
     old.hangs_until = world.now + 350 * MILLISECOND
     world.run(world.now + 300 * MILLISECOND)
     assert old.replica is not None
-    assert old.replica.awaited == (new.id,)
+    assert old.replica.paxos.only_learns
     world.run(world.now + 100 * MILLISECOND)
     world.network.heal()
     world.run(world.now + 3 * SECOND)

@@ -10,7 +10,9 @@ the disk can, and refuses the hello (`_peer_history`). So a replica first shows 
     ... and is known  as a disk that holds something: a founder has accepted its hello, and its log is whole and has no
                       vote. A founder knows every disk that has ever voted, and refuses any other
     holds something   every other voter has accepted its hello, or an election timeout has passed
-    ... and is alone  an election timeout has passed without a call of a later member
+    ... and is alone  a moment has passed without a call of a later member
+    ... and may miss  it has learned that change and its voters have accepted its hello, or later members have had time
+    a member change   to call
     of a non-voter    (it does not vote)
 
 A refusal of an empty disk is written down, and stands after a restart until that same peer accepts the disk. So does the

@@ -59,8 +59,6 @@ class Peers:
         """The latest accepted hello of each peer, which may be gone."""
         self.heard: dict[ReplicaId, Heard] = {}
         """Peers that have sent a message to this process, and so accepted it."""
-        self.changes_of: dict[ReplicaId, int] = {}
-        """How many changes of members each peer knows, by its latest hello or answer."""
         self._late_hellos: dict[ReplicaId, int] = {}  # in a row, by peer
         self._counts: dict[ReplicaId, bool] = {}  # answers of `counts` under this configuration
         self._releases: dict[ReplicaId, None] = {}  # members that refuse this replica because it has left
@@ -111,8 +109,6 @@ class Peers:
             is_for_another = hello.to != self.me and self.configuration.member(hello.to) is not None
             raise (Departed if left and not is_for_another else RemoteProtocolError)(reason)
         self._late_hellos.pop(hello.id, None)
-        if main or hello.changes > self.changes_of.get(hello.id, -1):  # another hello may be a late one
-            self.changes_of[hello.id] = hello.changes
         return hello
 
     def _why_no_member(self, hello: Hello, mark: Slot) -> str | None:

@@ -18,9 +18,9 @@ from ._options import ReplicaOptions
 from ._peers import LATE_HELLOS_MAX, Peers
 from ._ready import Ready
 
-LEARNS_MEMBERS_MAX: Final = 10
-"""Maximum number of election timeouts for which a replica does not vote because a peer knows members that it has not
-learned."""
+LATER_MEMBERS_TIMEOUTS: Final = 3
+"""Minimum number of election timeouts that a replica leaves to members that it does not know, to call it. A member calls
+twice a second, so this is time for two calls and a handshake."""
 
 
 class Voting:
@@ -62,8 +62,6 @@ class Voting:
         if not fresh and len(voters) == 1:
             # The disk may be an older one, of a time before the others were promoted.
             voters = tuple(member.id for member in members.members)
-        elif not fresh and voters:
-            voters = self._possible_voters()
         others = [voter for voter in voters if voter != me]
         self.admission = Admission(
             others,
@@ -74,7 +72,6 @@ class Voting:
             refused_by=peers.history.refused_by if fresh else (),
             members_changed=fresh and peers.history.members_changed,
         )
-        self._changes_awaited = paxos.changes_known  # `admission` waits for the voters that so many changes may make
         self.founding: Founding | None = None
         """Of a first voter that still has its first disk."""
         if is_first_voter:
@@ -84,8 +81,8 @@ class Voting:
         self._looked: set[ReplicaId] = set()  # peers that have accepted this disk on a connection that does not stay
         self._greeted_with: dict[ReplicaId, int] = {}  # `founding` of each peer's last hello, on any connection
         self._doubts: dict[ReplicaId, int] = {}  # how often a peer has refused this process since it accepted it last
-        self._learns_members = Countdown(LEARNS_MEMBERS_MAX * options.paxos.election_timeout)
-        self._away: dict[ReplicaId, Countdown] = {}  # how long the hello of a disconnected peer still counts
+        self._changes_told = 0  # the most changes of the members that any peer has told this process of
+        self._later_members = self._wait_for_later_members()
         if fresh:
             waits = f"it votes once it has met {listed(others)}" if others else "it is alone"
             if peers.history.refused_by or peers.history.members_changed:
@@ -95,32 +92,21 @@ class Voting:
             paxos.only_learn(True)
 
     def _may_be_alone(self) -> bool:
-        """Whether this voter must wait for calls of later members: it is the only one, or an undecided change may make it so."""
-        members = self._peers.configuration
-        undecided = self._paxos.changes_known - members.generation
-        return self._options.first_wait > 0 and len(members.voters) - undecided <= 1
+        """Whether this voter must wait for calls of later members because no other voter can tell it of them."""
+        return self._options.first_wait > 0 and len(self._peers.configuration.voters) == 1
 
     def _patience(self, *, is_alone: bool) -> Micros:
-        """How long a disk with data waits: for the other voters, and for later members if it may be alone."""
-        for_voters = self._options.paxos.election_timeout if len(self._peers.configuration.voters) > 1 else 0
-        return max(for_voters, self._options.first_wait) if is_alone else self._options.paxos.election_timeout
+        """How long a disk with data waits: for the other voters, or for later members if it may be alone."""
+        return self._options.first_wait if is_alone else self._options.paxos.election_timeout
 
-    def _possible_voters(self) -> tuple[ReplicaId, ...]:
-        """List the voters, and the learners too if this disk holds a change that is not known to be chosen.
-
-        The disk may be an older one, and that change a promotion. The promoted replica may then be the only peer that has
-        seen more of the disk.
-        """
-        members = self._peers.configuration
-        if self._paxos.changes_known == members.generation:
-            return members.voters
-        return tuple(member.id for member in members.members if member.role != "observer")
+    def _wait_for_later_members(self) -> Countdown:
+        return Countdown(max(self._options.first_wait, LATER_MEMBERS_TIMEOUTS * self._options.paxos.election_timeout))
 
     # -- what the peers say ------------------------------------------------------------------------------
 
     def met(self, hello: Hello, out: Ready, *, main: bool) -> None:
         """A peer's hello was accepted. One that is not of the main connection may be older than what is known here."""
-        self._away.pop(hello.id, None)
+        self._told_of(hello.changes)
         flags = self._greeted_with[hello.id] = hello.founding if hello.incarnation == 1 else 0
         if flags == UNKNOWN and hello.promised == BALLOT_ZERO and not self.admission.fresh:
             flags = 0  # it may be an emptied disk that another voter refuses, and the first release cannot say so
@@ -134,6 +120,12 @@ class Voting:
                 f"this disk holds nothing, and the members of the cell have changed since it was formatted: it may have "
                 f"been wiped, so it does not vote; `synod member replace {self._peers.me}` re-admits it",
             )
+
+    def _told_of(self, changes: int) -> None:
+        """A peer knows this many changes of the members. No later hello and no lost connection takes that back."""
+        if changes > self._changes_told:
+            self._changes_told = changes
+            self._later_members = self._wait_for_later_members()
 
     def replaced(self, peer: ReplicaId, now: Micros, *, was_founder: bool) -> None:
         """A peer has another disk, and this replica has not voted yet: write that down, and begin anew as a founder."""
@@ -154,19 +146,11 @@ class Voting:
     def connected(self, peer: ReplicaId, out: Ready) -> None:
         """The main connection to a peer stands."""
         self._doubts.pop(peer, None)
-        self._away.pop(peer, None)
         if self.admission.pending:
             out.messages.append(
                 (peer, encode_paxos(Probe(0)), False)
             )  # an answer says that the peer accepts this process
         self._tell_met(peer, out)
-
-    def closed(self, peer: ReplicaId) -> None:
-        """Give a peer whose main connection is gone an election timeout to call again.
-
-        After that its changes of the members do not count: one that only a dead peer knew may never be chosen.
-        """
-        self._away[peer] = Countdown(self._options.paxos.election_timeout)
 
     def awaits(self, peer: ReplicaId) -> bool:
         """Whether a message of a peer is news: it shows that the peer has accepted this process."""
@@ -177,7 +161,7 @@ class Voting:
     def looked(self, peer: ReplicaId, changes: int, now: Micros, out: Ready) -> None:
         """A peer has accepted this disk on a connection that does not stay; it knows this many changes of members."""
         self._looked.add(peer)
-        self._peers.changes_of[peer] = changes
+        self._told_of(changes)
         self._accepted(peer, vouches(self._greeted_with.get(peer, 0)), now, out)
 
     def accepted_by(self, peer: ReplicaId, now: Micros, out: Ready) -> None:
@@ -231,11 +215,7 @@ class Voting:
 
     def look(self, now: Micros) -> None:
         """Let time pass for the waits before a vote."""
-        self._learns_members.look(now)
-        for peer, wait in self._away.items():
-            wait.look(now)
-            if wait.left <= 0:
-                self._peers.changes_of.pop(peer, None)
+        self._later_members.look(now)
         if self.admission.pending:
             self.admission.look(now)
 
@@ -249,10 +229,7 @@ class Voting:
             return
         if fresh and self.founding is not None:
             admission.all_have_met = self.founding.is_complete(peers.connected)
-        if not fresh and paxos.changes_known > self._changes_awaited:
-            self.members_changed(now, out)  # a change was accepted, or was fetched and is not durable yet
-            return
-        if not fresh and self._learns_members.left > 0 and self._misses_members() and not self._is_current():
+        if not fresh and self._later_members.left > 0 and self._misses_members():
             return  # this disk may be older than a change, and its new members must look at it, too
         if not admission.ended():
             return
@@ -268,16 +245,11 @@ class Voting:
             self.members_changed(now, out)
 
     def _misses_members(self) -> bool:
-        """Whether a peer knows of a change of members that is not known here."""
-        known = self._paxos.changes_known
-        return any(changes > known for changes in self._peers.changes_of.values())
+        """Whether this disk or a peer knows of a change that the present members do not show. It may have been chosen.
 
-    def _is_current(self) -> bool:
-        """Whether this replica has all chosen slots of a leader that has a quorum without it.
-
-        It then knows the present members. A further change in a peer's hello was only accepted, and may have lost since.
+        If not, the welcome of all present voters is enough: a quorum of them has accepted any next change that was chosen.
         """
-        return self._paxos.quorum_connected and not self._paxos.behind
+        return max(self._changes_told, self._paxos.changes_known) > self._peers.configuration.generation
 
     def found(self, out: Ready) -> None:
         """Become a founder if all first voters have met, and tell the peers what has changed."""
@@ -319,12 +291,11 @@ class Voting:
             self.found(out)
 
     def members_changed(self, now: Micros, out: Ready) -> None:
-        """The members have changed, or may have: a replica that does not vote yet lets the new voters look at its disk."""
+        """Other members were adopted: a replica that does not vote yet lets the new voters look at its disk."""
         peers = self._peers
         if not self._paxos.only_learns or self.admission.fresh:
             return
-        self._changes_awaited = self._paxos.changes_known
-        others = (voter for voter in self._possible_voters() if voter != peers.me)
+        others = (voter for voter in peers.configuration.voters if voter != peers.me)
         is_alone = self._paxos.votes and self._may_be_alone()
         patience = self._patience(is_alone=is_alone)
         self.admission = Admission(others, fresh=False, patience=patience, may_be_called=is_alone)
