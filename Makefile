@@ -67,10 +67,10 @@ dist: .venv-compiled/.wheel
 	  >.venv-compiled/audit 2>&1 || { cat .venv-compiled/audit; exit 1; }
 	@ls dist
 
-test: lint types
+test: lint types .venv/.collected
 	$(in_memory) $(bin)/pytest --quiet $(parallel) -m 'not thorough'
 
-check: lint types
+check: lint types .venv/.collected
 	$(in_memory) $(bin)/pytest --quiet $(parallel) -m 'not slow and not thorough'
 
 thorough: .venv/.tests .venv-compiled/.made
@@ -220,15 +220,26 @@ clean:
 	@$(pip) --no-compile --group test
 	@touch $@
 
+# Without bytecode, each worker would compile all tests and libraries. An error shows again when the tests run.
+.venv/.collected: .venv/.tests
+	@$(bin)/pytest --collect-only >/dev/null 2>&1 || true
+	@touch $@
+
 # For the tests of the page, which use Debian's Chromium.
 .venv/.browser: .venv/.tests
 	@$(pip) --no-compile --group browser
 	@touch $@
 
-.venv-compiled/.wheel: .venv/.made pyproject.toml hatch_build.py $(hot)
+# Another level of optimization makes the wheel again, so that no release has the quick build of CI.
+level := .venv-compiled/.level-$(or $(SYNOD_OPT_LEVEL),3)
+$(level):
+	@mkdir -p .venv-compiled
+	@rm -f .venv-compiled/.level-*
+	@touch $@
+
+.venv-compiled/.wheel: .venv/.made pyproject.toml hatch_build.py $(hot) $(level)
 	@echo 'Compiling the core: this takes one to two minutes ...'
 	@rm -rf .venv-compiled/wheel
-	@mkdir -p .venv-compiled
 	@SYNOD_COMPILE=1 $(bin)/python -m pip wheel --quiet --disable-pip-version-check --constraint constraints.txt --no-deps --wheel-dir .venv-compiled/wheel .
 	@touch $@
 

@@ -2,6 +2,7 @@
 
 `SYNOD_COMPILE=1` requires this, `SYNOD_COMPILE=0` disables it. By default it is done if there are a C compiler and
 Python's headers, and if it fails, the wheel is pure Python. Editable installs are always pure.
+`SYNOD_OPT_LEVEL` is the C compiler's level of optimization, 3 by default.
 """
 
 from __future__ import annotations
@@ -92,7 +93,7 @@ class CompileHook(BuildHookInterface):
             extensions = mypycify(
                 # A cache of its own: CI checks types at the same time, and a shared cache would be locked.
                 ["--config-file=", "--cache-dir=.mypy_cache/compiled", "--strict", "--follow-imports=silent", *modules],
-                opt_level="3",
+                opt_level=os.environ.get("SYNOD_OPT_LEVEL", "3"),
                 debug_level="0",  # debug information makes the build slower and the wheel larger
                 target_dir=str(work / "c"),
                 multi_file=True,
