@@ -373,6 +373,17 @@ def test_only_the_first_leader_of_a_restored_cell_raises_the_zxid() -> None:
         assert zxid < odd.zxid < 1 << 62
 
 
+def test_the_zxid_rises_also_after_a_backup_from_before_the_first_write() -> None:
+    """At feature level 1 such a backup has the zxid 0. The old cell may have issued fencing tokens since."""
+    old = World()
+    old.open_ballot(Ballot(1, 1))
+    assert old.tree.zxid == 0
+    old.tree.begin_anew(members(2))
+    new = World(Tree.restore(whole(old.tree)))
+    new.apply(encode_batch(feature_level=1, cell_time_ms=0, wall_ms=10**12, commands=[encode_opening(Ballot(1, 1))]))
+    assert new.tree.zxid == 10**12 * 128
+
+
 def test_a_digest_is_skipped_while_much_of_the_last_one_is_left() -> None:
     """Finishing a large digest at once would delay every request."""
     world = World()

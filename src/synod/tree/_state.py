@@ -448,6 +448,8 @@ class State:
         its last writes may be undone. When the first leader takes over, the zxid rises: see `Tree.apply`.
         """
         self.era += 1
+        # The first leader would not raise 0, and the old cell may have had its first writes after the backup.
+        self.zxid = max(self.zxid, 1)
         self.opening_ballot = BALLOT_ZERO
         self.origins = {}
         self.configuration = configuration
