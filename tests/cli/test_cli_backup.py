@@ -170,6 +170,19 @@ def test_a_backup_newer_than_the_clock_is_refused(good, tmp_path, monkeypatch):
     assert not (tmp_path / "data").exists()
 
 
+@pytest.mark.parametrize("is_local", [False, True])
+@pytest.mark.parametrize("is_ahead", [False, True])
+def test_a_restore_warns_if_the_tokens_of_the_backup_are_ahead_of_the_clock(is_ahead, is_local, tmp_path):
+    """The first leader of the old cell had a wrong clock. The clock of the new one cannot raise the tokens above its zxids."""
+    tree = Tree(zxid=1 << 60 if is_ahead else 1_700_000_000_000 * 128, configuration=CONFIGURATION.encode())
+    tree.slot = 3
+    config = write_config(tmp_path / "replica.toml", config_document(tmp_path))
+    target = ("--data-dir", str(tmp_path / "cell")) if is_local else (str(config),)
+    done = synod("restore", written(tmp_path / "b", file_of(tree)), *target)
+    assert done.returncode == 0, done.stderr
+    assert done.stderr.count("repeats the fencing tokens") == is_ahead
+
+
 def test_a_restore_interrupted_by_a_power_cut_can_be_repeated(good, tmp_path):
     """The directory has the state, but no identity yet. The same backup completes it, and other files are kept."""
     path = written(tmp_path / "good", good)

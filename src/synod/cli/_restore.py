@@ -20,7 +20,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from synod.base import NoAuth, NodeExists, NoNode, NotApplied, NotEmpty, UserError, counted
+from synod.base import ZXIDS_PER_MILLISECOND, NoAuth, NodeExists, NoNode, NotApplied, NotEmpty, UserError, counted
 from synod.certs import SHARED, Bundle, CertError, Machine, checked_host, load, replica_uri
 from synod.client import parse_hosts
 from synod.wire import ACL, CREATE_CONTAINER, CREATE_TTL, OPEN_ACL, PERM_ALL, Create, Delete, SetData, Stat
@@ -37,7 +37,7 @@ if TYPE_CHECKING:
     from synod.base import Configuration
     from synod.client import Cell
     from synod.server import Config
-    from synod.storage import BackupReader
+    from synod.storage import BackupHeader, BackupReader
     from synod.tree import Tree
 
 OPERATIONS_MAX: Final = 500
@@ -105,6 +105,7 @@ def begin_machines(file: str, directory: str, hosts: Sequence[str], *, force: bo
             begun, files = bundle.begin_anew(machines, Path(file), header.digest.hex(), header.slot)
     except OSError as failure:
         raise UserError(f"{directory} cannot be written: {failure.strerror}; nothing was changed") from failure
+    warn_of_repeated_tokens(file, header)
     if as_json:
         print_json({"cell_id": begun.cell_id, "slot": header.slot, "files": [str(path) for path in files]})
         return
@@ -229,6 +230,7 @@ def begin_replica(file: str, config: Config, *, part: tuple[int, int] | None = N
     """
     with open_backup(file, part=part) as (reader, _):
         begin_from(reader, file, config)
+        warn_of_repeated_tokens(file, reader.header)
 
 
 def begin_from(reader: BackupReader, file: str, config: Config) -> None:
@@ -275,6 +277,19 @@ def _check_clock(file: str, reader: BackupReader) -> None:
         raise UserError(
             f"{file} was made at {taken:%Y-%m-%d %H:%M} UTC, and the clock of this machine is behind that; nothing "
             f"was changed: set it, because a new cell derives its zxids from the time, and must not repeat any"
+        )
+
+
+def warn_of_repeated_tokens(file: str, header: BackupHeader) -> None:
+    """Warn if the zxids of the old cell are ahead of the clock: the new cell then only counts on from the backup.
+
+    The restore is not refused, since that clock may have been years ahead, and the backup may be the only copy.
+    """
+    if header.zxid > time.time() * 1000 * ZXIDS_PER_MILLISECOND:
+        print_error(
+            f"the cell of {file} began while a clock was ahead, so the new cell repeats the fencing tokens that were issued "
+            f"after the backup: stop all clients of the old cell, then lower each token above {header.zxid} that a store keeps "
+            f"to that number"
         )
 
 

@@ -228,7 +228,7 @@ class Up:
             Damaged: the backup is damaged; nothing was changed.
         """
         from ._backup import open_backup
-        from ._restore import begin_from
+        from ._restore import begin_from, warn_of_repeated_tokens
 
         with open_backup(file) as (reader, _):
             if self._existing_ids():
@@ -237,6 +237,7 @@ class Up:
                 configs = self._make(by_clock=False)
                 for config in configs:
                     begin_from(reader, file, config)
+            warn_of_repeated_tokens(file, reader.header)
         return configs
 
     @contextlib.contextmanager
