@@ -87,10 +87,9 @@ async def read(hosts: str, ledger: Ledger) -> None:
                 continue
 
 
-def begun(seed: int, plan: Plan = PLAN) -> tuple[World, Ledger]:
-    """A cell with an observer, one client that writes at the voters, and one that reads at the site."""
+def with_site(seed: int, plan: Plan) -> World:
+    """A cell with an observer."""
     world = World(seed, plan)
-    ledger = Ledger(world)
     world.begin()
     world.run(world.now + 2 * SECOND)
     leader = next(m for m in world.machines.values() if m.running and m.replica and m.replica.paxos.serving)
@@ -101,6 +100,13 @@ def begun(seed: int, plan: Plan = PLAN) -> tuple[World, Ledger]:
     leader.drain()
     world.run(world.now + 3 * SECOND)
     assert world.machines[SITE].replica is not None
+    return world
+
+
+def begun(seed: int, plan: Plan = PLAN) -> tuple[World, Ledger]:
+    """A cell with an observer, one client that writes at the voters, and one that reads at the site."""
+    world = with_site(seed, plan)
+    ledger = Ledger(world)
     simulation = Simulation(world)
     simulation.process(write, "replica-1:2181,replica-2:2181,replica-3:2181", ledger, forever=True)
     simulation.process(read, f"replica-{SITE}:2181", ledger, forever=True)
@@ -323,3 +329,16 @@ def test_a_site_that_hears_its_leader_and_is_not_heard_reads_on() -> None:
     assert reads_in(world, ledger, 3) > 6
     assert replica.can_read, "the site still hears its leader"
     assert ledger.refused > refused
+
+
+def test_the_log_of_a_site_is_trimmed_in_an_idle_cell(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The observer records the age of its state each minute. Only a snapshot of a new slot lets it delete these records."""
+    options = Plan.options
+    monkeypatch.setattr(Plan, "options", lambda *given: replace(options(*given), log_block_bytes=4096))
+    world = with_site(0, replace(PLAN, snapshots=True))
+    replica = site(world).replica
+    assert replica is not None
+    for _ in range(2):
+        before = replica.snapshots.slot
+        world.run(world.now + 130 * SECOND)
+        assert replica.snapshots.slot > before

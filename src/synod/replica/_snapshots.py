@@ -78,6 +78,10 @@ class Snapshots:
         waits_for_backup = self.backup is not None and self.backup.wants_mark
         return (tree.slot > self.slot or self._is_unreadable) and self.may_begin(tree) and not waits_for_backup
 
+    def lacks_new_slot(self, tree: Tree) -> bool:
+        """Whether the log has grown enough, and no snapshot can shorten it because the latest one is of this slot."""
+        return tree.slot == self.slot and self.log_grown >= self._options.snapshot_log_bytes
+
     def next_deadline(self) -> Micros | None:
         """When the next step is due."""
         return None if self._writing is None or self._awaits_disk else self._next_step_at
