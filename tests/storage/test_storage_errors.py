@@ -102,6 +102,17 @@ def test_the_configuration_file_may_lie_in_the_directory_that_is_formatted() -> 
     assert open_store(fs).identity == IDENTITY
 
 
+@pytest.mark.parametrize("ending", ["old", "0000000000000001 (copy)"])
+def test_a_file_that_only_looks_like_a_segment_or_a_snapshot(ending: str) -> None:
+    """An operator has copied or renamed it. A snapshot can be done without, and a segment may hold the last votes."""
+    fs = memory()
+    fs.append_new(f"{DIRECTORY}/snapshot-{ending}.snap").close()
+    open_store(fs).close()
+    fs.append_new(f"{DIRECTORY}/log-{ending}.seg").close()
+    with pytest.raises(Corruption, match=r"\.seg is no name of a log segment"):
+        open_store(fs)
+
+
 def _rewrite(fs: MemoryFileSystem, path: str, data: bytes) -> None:
     fs.unlink(path)
     file = fs.append_new(path)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import contextlib
 import hashlib
+import re
 import struct
 import zlib
 from collections.abc import Callable, Collection, Iterator
@@ -24,6 +25,7 @@ _HEADER: Final = struct.Struct(">8sH16sQI")
 _CHUNK: Final = struct.Struct(">II")
 _DIGEST_BYTES: Final = 16
 NAME: Final = "snapshot-{:016x}.snap"
+_NAME: Final = re.compile(r"snapshot-[0-9a-f]{16}\.snap")
 TEMPORARY: Final = "snapshot-writing.tmp"
 PARTIAL: Final = "snapshot-transfer.tmp"
 """The received part of a peer's snapshot. The transfer survives lost connections, but not a restart."""
@@ -366,7 +368,7 @@ class Snapshots:
     def stored(fs: FileSystem, directory: str) -> list[Slot]:
         """List the slots of the snapshots in a directory, without changing it."""
         names = fs.list_dir(directory)
-        return sorted(int(n[9:25], 16) for n in names if n.startswith("snapshot-") and n.endswith(".snap"))
+        return sorted(int(n[9:25], 16) for n in names if _NAME.fullmatch(n))
 
     def load(self, slot: Slot) -> Iterator[bytes]:
         """Yield the chunks of a stored snapshot, and drop the pages that were read from the kernel's cache.
