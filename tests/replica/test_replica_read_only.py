@@ -327,6 +327,19 @@ def test_a_client_that_ends_its_session_or_falls_silent_is_disconnected() -> Non
     assert not made.replica.tree.visitors
 
 
+def test_the_end_of_a_session_waits_for_the_reads_before_it_and_for_no_leader() -> None:
+    """A client whose answers are delayed gets the same ones, in the order of its requests."""
+    made = site()
+    made.greeting(READER)
+    made.is_cut = True
+    made.replica.client_flow(READER, True, made.now)
+    assert made.ask(READER, encode_request(1, GetData("/flag")), bounded(0, xid=2), frame(3, OP_CLOSE_SESSION)) == []
+    assert READER not in made.hung_up
+    made.replica.client_flow(READER, False, made.now)
+    assert [(xid, err) for xid, err, _ in made.ask(READER)] == [(1, 0), (2, ERR_TOO_OLD), (3, 0)]
+    assert READER in made.hung_up
+
+
 def test_a_slow_reader_stays_while_its_pings_are_unread_and_then_has_its_whole_timeout() -> None:
     """It asks faster than it takes the answers, so it waits in its socket. Only the time after that is silence."""
     made = site(ReplicaOptions(outstanding_requests_max=4))

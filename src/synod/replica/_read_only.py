@@ -72,6 +72,8 @@ read."""
 
 _WRITES: Final = WRITE_OPS | {OP_RECONFIG}
 _NOT_BOUNDED: Final = _WRITES | {OP_AUTH, OP_PING, OP_EXTENSION}
+_NOT_QUEUED: Final = frozenset((OP_AUTH, OP_CLOSE_SESSION))
+"""Requests that take effect at once. They stay in the buffer until the requests before them are answered."""
 
 
 class ReadOnlySessions(ClientReads):
@@ -218,8 +220,10 @@ class ReadOnlySessions(ClientReads):
                 self._refuse(c, f"a frame of {length} bytes")
                 return
             end = at + 4 + length
-            if end > size or (op == OP_AUTH and c.queue):
-                break  # credentials wait for the requests before them
+            if op == OP_CLOSE_SESSION:
+                self._give_up(c)  # the end of a session waits for no leader
+            if end > size or (c.queue and op in _NOT_QUEUED):
+                break
             self._take_read_only(c, xid, op, data[at:end])
             c.received += 1
             at = end
@@ -234,7 +238,6 @@ class ReadOnlySessions(ClientReads):
             waits = c.queue or self._is_being_told(c)  # as in `pong`
             self._reply_with_age(c, XID_PING, 0, 0 if waits else self.tree.zxid)
         elif op == OP_CLOSE_SESSION:
-            self._give_up(c)
             self._reply(c, xid, 0, self.tree.zxid)
             self.close(c, "the client has ended its session")
         elif op == OP_AUTH:
