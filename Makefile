@@ -23,7 +23,7 @@ packages := import sysconfig; print(sysconfig.get_path("purelib"))
 
 .PHONY: help demo wheel dist test check thorough lint types compiled machines test-compiled test-lowest test-newest sim torment mutants
 .PHONY: engines bench bench-quick bench-smoke bench-growth bench-self clean .smoke-load .smoke-start .smoke-tls .smoke-killed
-.PHONY: .smoke-silent .test-compiled-core .test-compiled-server .test-newest .thorough-seeds .thorough-searches .thorough-cells
+.PHONY: .smoke-silent .test-compiled-core .test-compiled-server .test-newest .thorough-seeds .thorough-searches .thorough-cells .before-tests
 
 help:
 	@echo 'make demo     a cell, three instances of a service, 20,000 requests, a restart, two kills and an audit'
@@ -67,11 +67,14 @@ dist: .venv-compiled/.wheel
 	  >.venv-compiled/audit 2>&1 || { cat .venv-compiled/audit; exit 1; }
 	@ls dist
 
-test: lint types .venv/.collected
+test: .before-tests
 	$(in_memory) $(bin)/pytest --quiet $(parallel) -m 'not thorough'
 
-check: lint types .venv/.collected
+check: .before-tests
 	$(in_memory) $(bin)/pytest --quiet $(parallel) -m 'not slow and not thorough'
+
+.before-tests: .venv/.tests
+	@$(MAKE) --no-print-directory --jobs=2 --output-sync=target types lint .venv/.collected
 
 thorough: .venv/.tests .venv-compiled/.made
 	@$(MAKE) --no-print-directory --jobs=2 --output-sync=target .thorough-searches .thorough-cells .thorough-seeds
