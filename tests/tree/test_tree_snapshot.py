@@ -410,6 +410,21 @@ def test_a_snapshot_whose_members_cannot_be_read_is_no_valid_state() -> None:
         Tree.restore(chunks)
 
 
+@pytest.mark.parametrize(
+    "value", [b"z}", b"{\xff}", b"[]", b'{"addresses": {"q": ["", ""]}}', b'{"addresses": {"1": 2}}']
+)
+def test_a_snapshot_whose_addresses_cannot_be_read_is_no_valid_state(value: bytes) -> None:
+    """A replica would stop after each start from it. At feature level 1 the value is not read, and may be anything."""
+    world = World(Tree(configuration=members(1)))
+    world.tree.show(b"/zookeeper/synod", value)
+    Tree.restore(whole(world.tree))
+    world.command(encode_raise(2))
+    Tree.restore(whole(world.tree))
+    world.tree.show(b"/zookeeper/synod", value)
+    with pytest.raises(Corruption, match="addresses"):
+        Tree.restore(whole(world.tree))
+
+
 def test_watches_from_before_a_restore_fire() -> None:
     """A client that only reads has no session to lose. The restore may have undone what it has seen."""
     old = World(Tree(configuration=members(1)))

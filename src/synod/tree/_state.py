@@ -418,7 +418,15 @@ class State:
                 left = ENTITIES_PER_STEP
                 yield
         if self.feature_level >= ZOOKEEPER_LEVEL:
+            self._check_addresses()
             yield from self.quotas.begin_all()
+
+    def _check_addresses(self) -> None:
+        """Refuse a loaded state whose addresses cannot be read: each start would end at their first use."""
+        try:
+            addresses_in(self.nodes[FEATURES].data or b"{}")
+        except (ValueError, TypeError, AttributeError, RecursionError) as broken:
+            raise _corruption(f"the addresses of its members cannot be read: {broken}") from broken
 
     def dissolve(self) -> Iterator[None]:
         """Free the memory of a state that is not used any more, in steps of about a third of a millisecond.
