@@ -5,7 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 import pytest
-from test_sim_members import CALM, ask, busy, end, join, leader_of, promote
+from test_sim_members import CALM, ask, busy, end, join, leader_of, make, promote
 
 from synod.base import MILLISECOND, SECOND, Micros
 from synod.replica import decode_message, encode_message
@@ -263,6 +263,50 @@ def test_a_copy_that_is_still_writing_a_fetched_promotion_waits_for_the_promoted
     assert old.replica is not None
     assert old.replica.paxos.only_learns
     world.run(world.now + 100 * MILLISECOND)
+    world.network.heal()
+    world.run(world.now + 3 * SECOND)
+    assert "must not vote until it is re-admitted" in str(old.gone)
+    end(world)
+
+
+def test_a_copy_waits_for_later_voters_although_a_removed_voter_with_an_emptied_disk_accepts_it() -> None:
+    """Each slot has one value. The removed voter has forgotten the later changes, and the third voter has missed them."""
+    world = World(6, replace(CALM, replicas=2, members=True))
+    world.begin()
+    world.drop_events("operator", "fault")
+    world.run(world.now + 4 * SECOND)
+    world.quiet = True
+    removed = leader_of(world)
+    behind = 3 - removed.id
+    world.install(3, 1)
+    old = world.machines[3]
+    formatted = old.fs.copy()
+    cut(world, behind, old.id)
+    make(world, world.members.added(old.id, "127.0.0.1:7003"))
+    old.start()
+    world.run(world.now + SECOND)
+    promote(world, old)
+    for other in (removed.id, 4):
+        cut(world, behind, other)
+    promote(world, join(world, 4))
+    leader = leader_of(world)
+    assert leader.replica is not None
+    leader.replica.hand_over(leader.now(), 4)
+    world.run(world.now + SECOND)
+    make(world, world.members.removed(removed.id))
+    world.quiet = False
+    world.run(world.now + 3 * SECOND)
+
+    removed.wipe()
+    old.hurt = True
+    old.put_back(formatted)
+    del world.network.cut[old.id, behind], world.network.cut[behind, old.id]
+    cut(world, old.id, 4)  # the server calls again within half a second
+    removed.start()
+    old.start()
+    world.run(world.now + 390 * MILLISECOND)
+    assert old.replica is not None
+    assert old.replica.paxos.only_learns
     world.network.heal()
     world.run(world.now + 3 * SECOND)
     assert "must not vote until it is re-admitted" in str(old.gone)

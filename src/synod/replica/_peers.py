@@ -187,6 +187,15 @@ class Peers:
             self._late_hellos[hello.id] = late + 1
             raise Overtaken(f"a hello of replica {hello.id} was overtaken by another one") from proof
 
+    def has_own_disk(self, hello: Hello) -> bool:
+        """Whether an accepted hello shows the disk of a present member, and not one that may have taken its place."""
+        member = self.configuration.member(hello.id)
+        if member is None or member.incarnation != hello.incarnation:
+            return False
+        if member.disk:
+            return member.disk == hello.disk
+        return hello.promised > BALLOT_ZERO or self.history.disk_of(hello.id) == hello.disk
+
     # -- connections -------------------------------------------------------------------------------------
 
     def connect(self, hello: Hello) -> bool:

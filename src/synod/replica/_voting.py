@@ -80,6 +80,7 @@ class Voting:
         self._founded_by = 0  # the first write after which the disk holds a vote, and says that it is a founder's
         self._looked: set[ReplicaId] = set()  # peers that have accepted this disk on a connection that does not stay
         self._greeted_with: dict[ReplicaId, int] = {}  # `founding` of each peer's last hello, on any connection
+        self._last_hellos: dict[ReplicaId, Hello] = {}  # on any connection
         self._doubts: dict[ReplicaId, int] = {}  # how often a peer has refused this process since it accepted it last
         self._changes_told = 0  # the most changes of the members that any peer has told this process of
         self._later_members = self._wait_for_later_members()
@@ -106,6 +107,7 @@ class Voting:
 
     def met(self, hello: Hello, out: Ready, *, main: bool) -> None:
         """A peer's hello was accepted. One that is not of the main connection may be older than what is known here."""
+        self._last_hellos[hello.id] = hello
         self._told_of(hello.changes)
         flags = self._greeted_with[hello.id] = hello.founding if hello.incarnation == 1 else 0
         if flags == UNKNOWN and hello.promised == BALLOT_ZERO and not self.admission.fresh:
@@ -179,10 +181,19 @@ class Voting:
             founding.accepted_by(peer)
             if self.admission.fresh and self._has_never_voted and by_founder:
                 self.admission.is_known()
-        self.admission.welcomed(peer)
+        self._welcomed(peer)
         self._peers.history.accepts(peer)
         self.admit(now, out)
         self.found(out)
+
+    def _welcomed(self, peer: ReplicaId) -> None:
+        """Wait no longer for a peer that has accepted this disk, unless the peer's own disk may be an emptied one.
+
+        Such a peer may have been removed since. It has forgotten the changes of the members that it had accepted.
+        """
+        hello = self._last_hellos.get(peer)
+        if self.admission.fresh or hello is None or self._peers.has_own_disk(hello):
+            self.admission.welcomed(peer)
 
     def says(self, peer: ReplicaId, flags: int, now: Micros, out: Ready) -> None:
         """A peer says which first voters it has met: see `_founding`."""
@@ -302,7 +313,7 @@ class Voting:
         self.admission.look(now)
         for peer in peers.connected:
             if peer in peers.heard:
-                self.admission.welcomed(peer)
+                self._welcomed(peer)
         self.admit(now, out)
 
     def abstain(self, abstaining: bool, now: Micros) -> None:
