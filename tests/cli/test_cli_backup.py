@@ -510,13 +510,19 @@ def test_a_restore_shows_no_data_that_an_access_list_forbids(login):
     assert seen == {b"public"}
 
 
-async def test_sequential_znodes_go_on_after_a_restore(capsys):
-    """Their directory was deleted by mistake. With a counter below the restored numbers, each new one would fail."""
+@pytest.mark.parametrize("present", [(), ("/orders",), ("/orders", "/orders/other", "/orders/order-0000000700")])
+async def test_sequential_znodes_go_on_after_a_restore(capsys, present):
+    """Their directory was deleted by mistake, and perhaps made again by a program or an interrupted restore.
+
+    With a counter below the restored numbers, each new one would fail.
+    """
     wanted = {"/orders": Entry(b"", OPEN_ACL), "/times": Entry(b"", OPEN_ACL)}
     wanted |= {f"/orders/order-{number:010}": Entry(b"", OPEN_ACL) for number in (5, 6, 700)}
     wanted["/times/1734567890"] = Entry(b"", OPEN_ACL)
     with local() as started_here:
         async with synod_connect(started_here.hosts) as cell:
+            for path in present:
+                await cell.create(path)
             await OnlineRestore(cell, wanted, "/", force=True).run()
             assert await cell.create("/orders/order-", sequential=True) == "/orders/order-0000000701"
     assert "/times: the next sequential znode there gets the number 1" in capsys.readouterr().err

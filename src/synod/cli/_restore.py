@@ -12,9 +12,8 @@ import re
 import secrets
 import sys
 import time
-from collections import Counter
 from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from pathlib import Path
@@ -509,7 +508,7 @@ class OnlineRestore:
         above = {path.rpartition("/")[0] for path, _ in missing}
         unfinished = {path: (*entry.acl, own) for path, entry in missing if path in above and entry.acl != OPEN_ACL}
         await self._write(entry.create(path, unfinished.get(path, entry.acl)) for path, entry in missing)
-        await self._pass_numbers({path for path, _ in missing})
+        await self._pass_numbers()
         for path in reversed(unfinished):
             await self._cell.set_acl(path, self._wanted[path].acl)
         self.outcome.created = len(missing)
@@ -539,30 +538,35 @@ class OnlineRestore:
         if self._below != "/":
             await self._cell.ensure_path(self._below.rpartition("/")[0] or "/")
 
-    async def _pass_numbers(self, created: set[str]) -> None:
+    async def _pass_numbers(self) -> None:
         """Let the next sequential znodes get higher numbers than the restored ones have.
 
         A znode numbers its children by counting them, and a new one has counted only those that were restored. So children
         are created and deleted in one transaction until the count is high enough.
         """
-        counted: Counter[str] = Counter()
         highest: dict[str, int] = {}
-        for path in created:
+        for path in self._wanted:
             parent, _, name = path.rpartition("/")
-            if parent in created:
-                counted[parent] += 1
-                if NUMBERED.search(name):
-                    highest[parent] = max(highest.get(parent, 0), int(name[-10:]))
+            if NUMBERED.search(name) and not self._is_hidden(path):
+                highest[parent] = max(highest.get(parent, 0), int(name[-10:]))
         for parent, number in highest.items():
-            lacks = number + 1 - counted[parent]
-            if lacks > NUMBERS_MAX:
-                print_error(
-                    f"{parent}: the next sequential znode there gets the number {counted[parent]:,}, though there is one with "
-                    f"{number:,}: if these are numbers of sequential znodes, use another directory"
-                )
-                continue
+            stat = await self._cell.exists(parent or "/")
+            if stat is None:
+                continue  # another client has deleted it, which the comparison reports
+            following = (stat.cversion + stat.children_count) // 2  # cversion counts deletions too
+            lacks = number + 1 - following
             passing = f"{parent}/synod-restore"
-            await self._write(change for _ in range(lacks) for change in (Create(passing), Delete(passing)))
+            if lacks <= NUMBERS_MAX:
+                with suppress(NoAuth):
+                    for batch in _batches(
+                        change for _ in range(lacks) for change in (Create(passing), Delete(passing))
+                    ):
+                        await self._cell.multi(batch)
+                    continue
+            print_error(
+                f"{parent or '/'}: the next sequential znode there gets the number {following:,}, though there is one with "
+                f"{number:,}: if these are numbers of sequential znodes, use another directory"
+            )
 
     async def _compare(self, holding: set[str]) -> None:
         """Read everything back.
