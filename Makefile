@@ -29,7 +29,7 @@ help:
 	@echo 'make demo     a cell, three instances of a service, 20,000 requests, a restart, two kills and an audit'
 	@echo 'make wheel    dist/synod_cell-*.whl, which installs here and on other machines (SYNOD_COMPILE=0: in seconds, without a compiler)'
 	@echo 'make dist     the files of a release in dist/: sources, a pure wheel, and a compiled one for other Linux machines'
-	@echo 'make test     lint, types, layers and the test suite (about 6 minutes on 2 cores)'
+	@echo 'make test     lint, types, layers and the test suite (about 5 minutes on 2 cores)'
 	@echo 'make check    the same without the slow tests (about 1 minute)'
 	@echo 'make thorough        tests that compute for long: searches, many seeds (needs a C compiler; about 5 minutes)'
 	@echo 'make test-compiled   the tests of the hot rooms on a core compiled by mypyc (needs a C compiler)'
