@@ -27,7 +27,7 @@ ZXIDS_PER_MILLISECOND: Final = 128
 """A restored cell, and a cell in memory, start their zxids at wall milliseconds times this.
 
 Fencing tokens are zxids. A store that outlives a cell must see them rise, so the new cell must start above every zxid of the
-old one. That holds because no cell has had more than 128 writes in every millisecond of its life."""
+old one. That holds while the old cell has averaged fewer than 128 writes a millisecond; at full load a cell makes more."""
 
 
 class Ballot(NamedTuple):
