@@ -11,6 +11,7 @@ from synod.base import MILLISECOND, SECOND, Micros
 from synod.replica import decode_message, encode_message
 from synod.sim import World
 from synod.sim._machine import Machine  # a test of the simulator may open its machines
+from synod.storage import MemoryFileSystem
 
 
 def cut(world: World, a: int, b: int) -> None:
@@ -311,3 +312,89 @@ def test_a_copy_waits_for_later_voters_although_a_removed_voter_with_an_emptied_
     world.run(world.now + 3 * SECOND)
     assert "must not vote until it is re-admitted" in str(old.gone)
     end(world)
+
+
+def founded(world: World, old: Machine) -> None:
+    """Begin a cell, and stop one of its founders before the first vote."""
+    world.begin()
+    world.drop_events("operator", "fault")
+    world.quiet = True
+    while not all(m.replica is not None and m.replica.is_founder for m in world.machines.values()):
+        world.run(world.now + MILLISECOND)
+    old.kill(power_cut=False)
+    world.run(world.now + 3 * SECOND)
+
+
+def put_back_beside_an_emptied_voter(world: World, old: Machine, copy: MemoryFileSystem) -> None:
+    """Let replicas 4 and 5 take the place of 1, unknown to 2. Then 2 and the emptied 1 reach a copy of 3 before them."""
+    for other in (1, 3, 4, 5):
+        cut(world, 2, other)
+    if old.replica is None:
+        old.start()
+    world.run(world.now + 3 * SECOND)
+    for id_ in (4, 5):
+        promote(world, join(world, id_))
+    leader = leader_of(world)
+    assert leader.replica is not None
+    leader.replica.hand_over(leader.now(), 4)
+    world.run(world.now + SECOND)
+    make(world, world.members.removed(1))
+    world.quiet = False
+    world.run(world.now + SECOND)
+
+    removed = world.machines[1]
+    removed.wipe()
+    old.hurt = True
+    old.put_back(copy)
+    del world.network.cut[old.id, 2], world.network.cut[2, old.id]
+    for later in (4, 5):
+        cut(world, removed.id, later)  # no member calls a removed replica
+        cut(world, old.id, later)  # the server calls again within half a second
+    removed.start()
+    old.start()
+    world.run(world.now + 390 * MILLISECOND)
+    assert old.replica is not None
+    assert old.replica.paxos.only_learns or not old.replica.admitted
+    world.network.heal()
+    world.run(world.now + 3 * SECOND)
+    assert old.refused
+    end(world)
+
+
+@pytest.mark.parametrize("copied", ["formatted", "founder"])
+def test_a_copy_without_a_vote_waits_for_later_voters_although_an_emptied_disk_accepts_it(copied: str) -> None:
+    """Each slot has one value. The founder that accepts the copy has seen neither its votes nor a change of the members."""
+    world = World(6, replace(CALM, members=True))
+    old = world.machines[3]
+    formatted = old.fs.copy()
+    founded(world, old)
+    put_back_beside_an_emptied_voter(world, old, formatted if copied == "formatted" else old.fs.copy())
+
+
+def test_a_copy_that_is_no_founder_does_not_trust_the_first_disk_that_it_meets() -> None:
+    """Each slot has one value. Power failed before the replica had written down the true disk of the removed voter."""
+    world = World(12, replace(CALM, members=True))
+    old = world.machines[3]
+    cut(world, 1, old.id)
+    world.begin()
+    world.drop_events("operator", "fault")
+    world.quiet = True
+    world.run(world.now + 2 * SECOND)
+    old.hangs_until = world.now + 200 * MILLISECOND
+    world.network.heal()
+    while not all(m.replica is not None and m.replica.is_founder for m in world.machines.values()):
+        world.run(world.now + MILLISECOND)
+    old.kill(power_cut=True)
+    world.run(world.now + 2 * SECOND)
+    assert leader_of(world).id == 2, "a ballot of replica 1 in the copy's log would show that its disk was emptied"
+    cut(world, 1, old.id)
+    old.start()
+    world.run(world.now + 2 * SECOND)
+    assert old.replica is not None
+    assert old.replica.peers.history.disk_of(1) is None
+    cut(world, 2, 1)
+    cut(world, 2, old.id)
+    old.keep_image()
+    assert old.image is not None
+    del world.network.cut[old.id, 1], world.network.cut[1, old.id]
+    put_back_beside_an_emptied_voter(world, old, old.image)

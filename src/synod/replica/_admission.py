@@ -7,8 +7,8 @@ the disk can, and refuses the hello (`_peer_history`). So a replica first shows 
     ----------------  ------------------------------------------------------------------------------------------------
     holds nothing     all voters of the first configuration have accepted the hellos of all others, however long that
                       takes, and no later member has called for a moment. If the cell has grown, later members do call
-    ... and is known  as a disk that holds something: a founder has accepted its hello, and its log is whole and has no
-                      vote. A founder knows every disk that has ever voted, and refuses any other
+    ... and is known  all first voters have met, or an election timeout has passed. Known means: a founder has accepted
+                      its hello, and its log is whole and has no vote. A founder refuses any disk that it does not know
     holds something   every other voter has accepted its hello, or an election timeout has passed
     ... and is alone  a moment has passed without a call of a later member
     ... and may miss  it has learned that change and its voters have accepted its hello, or later members have had time
@@ -156,6 +156,8 @@ class Admission:
             return False
         if unknown and (self._members_changed or self._wait.left > 0 or not self.all_have_met):
             return False
+        if self.fresh and not self.all_have_met and self._wait.left > 0:
+            return False  # one welcome may be that of an emptied disk, which has forgotten a change of the members
         self._waits_for.clear()
         self.fresh = self.pending = False
         return True

@@ -194,7 +194,9 @@ class Peers:
             return False
         if member.disk:
             return member.disk == hello.disk
-        return hello.promised > BALLOT_ZERO or self.history.disk_of(hello.id) == hello.disk
+        # A replica that is no founder remembers the first disk that it meets, perhaps from this very hello.
+        is_known = self.history.is_founder and self.history.disk_of(hello.id) == hello.disk
+        return is_known or hello.promised > BALLOT_ZERO
 
     # -- connections -------------------------------------------------------------------------------------
 
