@@ -58,6 +58,39 @@ def test_the_lost_connection_may_be_what_cancels_the_call():
     assert left_after(story) == []
 
 
+def test_the_answer_may_come_between_the_timeout_and_the_cancellation():
+    """Two calls of a task group time out together, and the process stands still in one of the turns around that."""
+    left = []
+    for turns in range(7):
+
+        async def main(hosts, world, turns=turns):
+            async with synod.connect(hosts) as cell:
+                await cell.create("/m")
+                with contextlib.suppress(ExceptionGroup):
+                    async with asyncio.TaskGroup() as group:
+                        group.create_task(cell.set("/m", b"", timeout=0))
+                        creates = group.create_task(cell.create("/m/me", ephemeral=True, timeout=0))
+                        for _ in range(turns):
+                            await asyncio.sleep(0)
+                        next(iter(world.processes.values())).pause(0.1)
+                await asyncio.sleep(5)
+                if creates.cancelled():
+                    left.append(await cell.children("/m"))
+
+        in_calm_world(main)
+    assert left
+    assert not any(left)
+
+
+def test_a_znode_that_was_created_without_data_is_recognized():
+    async def story(cell, cut):
+        cancelled = creating(cell, None)
+        await cut()
+        cancelled.cancel()
+
+    assert left_after(story) == []
+
+
 @pytest.mark.parametrize("round_trips", range(4))
 def test_another_znode_of_the_prefix_may_be_deleted_during_the_search(round_trips):
     async def story(cell, cut):

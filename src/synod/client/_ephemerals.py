@@ -97,7 +97,8 @@ class Doubt:
             self._lost = [
                 lost
                 for lost in self._lost
-                if lost.path != other.path or (lost.flags & CREATE_SEQUENTIAL and lost.data != other.data)
+                if lost.path != other.path
+                or (lost.flags & CREATE_SEQUENTIAL and (lost.data or b"") != (other.data or b""))
             ]
 
     async def settle(self, cell: Operations) -> None:
@@ -128,10 +129,10 @@ class Doubt:
         if data in self._asked_for(prefix, path) and stat.czxid > self._after and stat.czxid not in self._known:
             await delete_made(cell, [path], stat.czxid)
 
-    def _asked_for(self, prefix: str, path: str) -> list[bytes | None]:
+    def _asked_for(self, prefix: str, path: str) -> list[bytes]:
         """Return the data of the creates in doubt that may have made this znode."""
         return [
-            lost.data
+            lost.data or b""
             for lost in self._lost
             if lost.path == prefix and (path[:-10] if lost.flags & CREATE_SEQUENTIAL else path) == prefix
         ]

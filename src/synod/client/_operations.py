@@ -458,15 +458,19 @@ class Operations(Requests):
         future = self.submit(request, path, lambda reader: (take(reader), self._session.last_zxid), timeout=timeout)
         self._holds[future] = request
         future.add_done_callback(self._hold_answered)
+        # The caller wakes two turns after a timeout. A late answer in between raises the last zxid to that of its znodes.
+        seen: list[int] = []
+        if ephemerals is not None:
+            future.add_done_callback(lambda _: seen.append(self._session.last_zxid))
         try:
             return await (future if ephemerals is None else asyncio.shield(future))
         except asyncio.CancelledError:
             if ephemerals is None:
                 raise
             if future.done():
-                self._give_back(request, ephemerals, future)
+                self._give_back(request, ephemerals, seen, future)
             elif self._session.is_under_way(future):
-                future.add_done_callback(partial(self._give_back, request, ephemerals))
+                future.add_done_callback(partial(self._give_back, request, ephemerals, seen))
             else:
                 future.cancel()  # it is never sent
             raise
@@ -485,8 +489,13 @@ class Operations(Requests):
                 _tell_of(doubt, request, answered)
 
     def _give_back(
-        self, request: Request, ephemerals: Callable[[T], Sequence[str]], answered: asyncio.Future[tuple[T, int]]
+        self,
+        request: Request,
+        ephemerals: Callable[[T], Sequence[str]],
+        seen: Sequence[int],
+        answered: asyncio.Future[tuple[T, int]],
     ) -> None:
+        """Delete the ephemerals of a cancelled call. `seen` has the last zxid at its end, unless it has just ended."""
         if answered.cancelled():
             return
         with contextlib.suppress(UserError):  # the client is closed: the end of the session deletes them
@@ -495,7 +504,7 @@ class Operations(Requests):
                 made = list(ephemerals(answer))
                 self.clean_up(made, delete_made(self, made, zxid))
             elif isinstance(answered.exception(), OutcomeUnknown):
-                doubt = Doubt(request, after=self._session.last_zxid, session_id=self.session_id)
+                doubt = Doubt(request, after=seen[0] if seen else self._session.last_zxid, session_id=self.session_id)
                 for hold, other in self._holds.items():
                     if hold.done() and hold is not answered:
                         _tell_of(doubt, other, hold)
