@@ -114,6 +114,7 @@ def test_a_replica_that_is_behind_does_not_back_up_the_past() -> None:
     world.network.heal()
     run_until_complete(world, made)
     assert first.slot < acknowledged < made.slot
+    assert made.tries == 1, "it began at the old slot, and only a missing digest made it begin again"
 
 
 def test_a_backup_outlives_a_change_of_leaders() -> None:
