@@ -39,7 +39,7 @@ from _cells import (
     write_config,
 )
 from _forks import started
-from synod.base import NoAuth, NoNode, NotApplied, SynodError, UserError
+from synod.base import NoAuth, NoNode, NotApplied, OutcomeUnknown, SynodError, UserError
 from synod.cli._backup import Damaged, make_backup, open_backup
 from synod.cli._restore import Entry, OnlineRestore, begin_replica, persistent_znodes
 from synod.client import BlockingCell, Cell
@@ -105,6 +105,16 @@ def test_a_backup_with_another_digest_than_the_cells_is_refused(tmp_path):
     tree = Tree(configuration=CONFIGURATION.encode())
     tree.slot = 3
     assert "agreed on" in refusal(written(tmp_path / "b", file_of(tree, digest=bytes(16))))
+
+
+def test_a_route_that_is_lost_during_a_backup_is_not_blamed_on_the_disk(good, tmp_path, monkeypatch):
+    """Such an error is no ConnectionError, and neither is one of TLS."""
+    read = Mock(side_effect=[good[:10], OSError(errno.EHOSTUNREACH, "No route to host")])
+    answer = Mock(status=200, headers={"Content-Length": len(good)}, read=read)
+    monkeypatch.setattr("synod.cli._backup.find_replicas", lambda *_: [Mock(id=1)])
+    monkeypatch.setattr("synod.cli._backup.connected", lambda *_: Mock(getresponse=lambda: answer))
+    with pytest.raises(OutcomeUnknown, match=r"broke off .*No route to host"):
+        make_backup("", str(tmp_path / "b"), force=False, timeout=1, as_json=False)
 
 
 def test_a_disk_that_is_too_full_for_a_backup_is_not_reported_as_damage(good, tmp_path, monkeypatch):

@@ -84,6 +84,7 @@ def _fetch(replica: Found, fd: int, timeout: float) -> int:
     """Request the backup and write each part as it arrives; return the size in bytes."""
     address = replica.http
     connection: http.client.HTTPConnection | None = None
+    is_writing = False  # an OSError is then the disk's, and otherwise the connection's
     try:
         connection = connected(address, timeout, replica.tls)
         connection.request("POST", "/operator/backup", "{}", {"Content-Type": "application/json"})
@@ -94,16 +95,19 @@ def _fetch(replica: Found, fd: int, timeout: float) -> int:
             raise RefusedByCell(text) if answer.status in REFUSALS else OutcomeUnknown(f"{text}; there is no backup")
         promised, size, told_at = int(answer.headers["Content-Length"]), 0, 0.0
         while part := answer.read(PART_BYTES):
-            done = 0
+            done, is_writing = 0, True
             while done < len(part):  # a disk that becomes full takes some bytes, and only the next write fails
                 done += os.write(fd, part[done:])
             # A replica's log may be on this disk: one sync of hundreds of megabytes at the end would delay its writes.
             os.fdatasync(fd)
+            is_writing = False
             size += len(part)
             if sys.stderr.isatty() and time.monotonic() - told_at > 0.1:
                 told_at = time.monotonic()
                 sys.stderr.write(f"\r\x1b[K{size / 1e6:,.0f} of {promised / 1e6:,.0f} MB")
-    except (ValueError, http.client.HTTPException, ConnectionError, TimeoutError) as failure:
+    except (ValueError, http.client.HTTPException, OSError) as failure:
+        if is_writing:
+            raise
         raise OutcomeUnknown(f"the replica at {address} broke off ({failure!r}); there is no backup") from failure
     finally:
         if connection is not None:
