@@ -22,7 +22,7 @@ from client_calls import CALLS, prepare
 
 import synod
 import synod.tree._watches as watches_module
-from client.client_systems import PATIENCE_S, end_raised_at, interrupted, left_in, raised_at, wait_until
+from client.client_systems import PATIENCE_S, Relay, end_raised_at, interrupted, left_in, raised_at, wait_until
 from synod.base import (
     AuthFailed,
     BadArguments,
@@ -37,7 +37,7 @@ from synod.client import ACL, OPEN_ACL, PERM_READ, Cell, Create, SessionOptions
 from synod.client._claim import claim, tick_of
 from synod.recipes import BlockingDoubleBarrier, BlockingQueue
 from synod.sim import Plan, run
-from synod.wire import CREATE_EPHEMERAL
+from synod.wire import CREATE_EPHEMERAL, CREATE_SEQUENTIAL
 
 SLOW = replace(Plan.calm(replicas=1), delay=50_000)
 """A plan in which a round trip takes at least a tenth of a second."""
@@ -630,6 +630,53 @@ def test_a_thread_that_is_interrupted_holds_nothing(local_hosts, root, interrupt
         assert not barrier.inside
         asyncio.run(wait_until(lambda: not other.children(f"{root}/queue/barrier"), "the end of the member"))
         asyncio.run(wait_until(lambda: sorted(other.children(root)) == ["lock", "queue"], "the end of the ephemerals"))
+
+
+@pytest.mark.parametrize("is_interrupted", [True, False])
+@pytest.mark.parametrize("method", ["create_stat", "_multi"])
+@pytest.mark.usefixtures("interrupts")
+def test_an_ephemeral_goes_if_its_thread_gets_an_interrupt_instead_of_the_unknown_outcome(
+    local_hosts, root, method, is_interrupted
+):
+    """It stays if the thread gets the error. So does an equal one that another caller creates before the interrupt."""
+    prefix, others = f"{root}/e-", []
+    with synod.BlockingCell(local_hosts) as cell, synod.BlockingCell(local_hosts) as other:
+        cell.create(root)
+        relay = other.run(Relay(local_hosts).__aenter__())
+        with synod.BlockingCell(relay.hosts) as creator:
+            create, work = creator.cell.create_stat, getattr(creator.cell, method)
+
+            async def hold():
+                relay.hold_answers()
+
+            async def cut():
+                await wait_until(lambda: cell.children(root), "the znode")
+                relay.cut()
+                relay.mend()
+
+            async def loses_its_answer(*args, **options):
+                other.run(hold())
+                other.finish(cut)
+                try:
+                    return await work(*args, **options)
+                except ConnectionLoss:
+                    await creator.cell.wait_connected()
+                    others.append((await create(prefix, ephemeral=True, sequential=True))[0])
+                    if is_interrupted:
+                        signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)
+                    raise
+
+            setattr(creator.cell, method, loses_its_answer)
+            call = {
+                "create_stat": partial(creator.create, prefix, ephemeral=True, sequential=True),
+                "_multi": partial(creator.multi, [Create(prefix, b"", OPEN_ACL, CREATE_EPHEMERAL | CREATE_SEQUENTIAL)]),
+            }[method]
+            with pytest.raises(Interrupted if is_interrupted else ConnectionLoss):
+                call()
+            creator.run(creator.cell._wait_clean(prefix, PATIENCE_S))
+            left = [f"{root}/{name}" for name in cell.children(root)]
+            assert left == (others if is_interrupted else [f"{prefix}0000000000", *others])
+        other.run(relay.__aexit__())
 
 
 def test_iterators_of_a_thread_go_on_after_an_interrupt(local_hosts, root, interrupts):

@@ -20,7 +20,15 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Literal, Self, TypeVar
 
-from synod.base import ConnectionLoss, LocalProtocolError, LockLost, LockNotAcquired, SynodError, UserError
+from synod.base import (
+    ConnectionLoss,
+    LocalProtocolError,
+    LockLost,
+    LockNotAcquired,
+    OutcomeUnknown,
+    SynodError,
+    UserError,
+)
 from synod.wire import ACL, OPEN_ACL, Stat
 from synod.wire import Change as WireChange
 
@@ -29,7 +37,7 @@ from ._arguments import blocking_client
 from ._blocking_claim import BlockingClaim
 from ._cell import Cell, SessionInfo
 from ._claim import Claim
-from ._ephemerals import delete_made, ephemerals_of
+from ._ephemerals import Doubt, delete_made, ephemerals_of
 from ._limit import BlockingLimit, WithoutCell
 from ._lock import Election, Lock
 from ._pending import State
@@ -245,10 +253,19 @@ class BlockingCell:
             if ephemeral:
                 await delete_made(self.cell, [made[0]], made[1].czxid)
 
-        made = self.cell.create_stat(
-            path, value, ephemeral=ephemeral, sequential=sequential, makepath=makepath, acl=acl
+        create = partial(
+            self.cell.create_stat, path, value, ephemeral=ephemeral, sequential=sequential, makepath=makepath, acl=acl
         )
-        return self.run(made, give_back=give_back)[0]
+        return self._run_create(create, give_back)[0]
+
+    def _run_create(self, create: Callable[[], Awaitable[T]], give_back: Callable[[T], Awaitable[object]]) -> T:
+        """Run a call that may create ephemerals. They are also deleted if an interrupt replaces `OutcomeUnknown`."""
+        untold: list[Doubt] = []
+        try:
+            return self.run(self.cell._for_thread(create, untold), give_back=give_back)  # noqa: SLF001 -- made for this
+        except BaseException as error:
+            self.finish(partial(self.cell._end_doubts, untold, is_told=isinstance(error, OutcomeUnknown)))  # noqa: SLF001 -- as above
+            raise
 
     def ensure_path(self, path: str) -> None:
         """See `Cell.ensure_path`."""
@@ -265,7 +282,7 @@ class BlockingCell:
         async def give_back(done: tuple[list[str | Stat | None], int]) -> None:
             await delete_made(self.cell, ephemerals_of(changes, done[0]), done[1])
 
-        return self.run(self.cell._multi(changes), give_back=give_back)[0]  # noqa: SLF001 -- `multi` drops the zxid
+        return self._run_create(partial(self.cell._multi, changes), give_back)[0]  # noqa: SLF001 -- `multi` drops the zxid
 
     def sync(self, path: str = "/") -> None:
         """See `Cell.sync`."""

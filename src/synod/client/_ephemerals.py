@@ -76,10 +76,11 @@ class Doubt:
         after: the last zxid that the client had seen before.
     """
 
-    __slots__ = ("_after", "_known", "_lost", "_session_id")
+    __slots__ = ("_after", "_known", "_lost", "_session_id", "paths")
 
     def __init__(self, request: Request, *, after: int, session_id: int) -> None:
         self._lost = ephemerals_in(request)
+        self.paths = [lost.path for lost in self._lost]
         self._after = after
         self._session_id = session_id
         self._known: set[int] = set()

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
-from collections.abc import Callable, Coroutine, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
@@ -69,7 +69,7 @@ from synod.wire import (
 )
 
 from ._arguments import credentials_bytes, text
-from ._ephemerals import Doubt, delete_made, ephemerals_in, ephemerals_of, makes_ephemeral
+from ._ephemerals import Doubt, delete_made, ephemerals_of, makes_ephemeral
 from ._explain import refused
 from ._requests import Requests
 from ._transaction import Transaction
@@ -476,6 +476,8 @@ class Operations(Requests):
             raise
         except OutcomeUnknown:
             if ephemerals is not None:
+                if (untold := self._untold.get(asyncio.current_task())) is not None:
+                    untold.append(self._doubt(request, seen, future))
                 self._unknown.append((self.session_id, request))
             raise
         finally:
@@ -504,16 +506,42 @@ class Operations(Requests):
                 made = list(ephemerals(answer))
                 self.clean_up(made, delete_made(self, made, zxid))
             elif isinstance(answered.exception(), OutcomeUnknown):
-                doubt = Doubt(request, after=seen[0] if seen else self._session.last_zxid, session_id=self.session_id)
-                for hold, other in self._holds.items():
-                    if hold.done() and hold is not answered:
-                        _tell_of(doubt, other, hold)
-                for session_id, earlier in self._unknown:
-                    if session_id == self.session_id:
-                        doubt.others_found(earlier)
-                self._doubts.append(doubt)
-                paths = [lost.path for lost in ephemerals_in(request)]
-                self.clean_up(paths, doubt.settle(self)).add_done_callback(lambda _: self._doubts.remove(doubt))
+                self._settle(self._doubt(request, seen, answered))
+
+    def _doubt(self, request: Request, seen: Sequence[int], answered: asyncio.Future[tuple[T, int]]) -> Doubt:
+        """Return the doubt of a call whose answer was lost. From now on it is told of the ephemerals of other calls."""
+        doubt = Doubt(request, after=seen[0] if seen else self._session.last_zxid, session_id=self.session_id)
+        for hold, other in self._holds.items():
+            if hold.done() and hold is not answered:
+                _tell_of(doubt, other, hold)
+        for session_id, earlier in self._unknown:
+            if session_id == self.session_id:
+                doubt.others_found(earlier)
+        self._doubts.append(doubt)
+        return doubt
+
+    def _settle(self, doubt: Doubt) -> None:
+        self.clean_up(doubt.paths, doubt.settle(self)).add_done_callback(lambda _: self._doubts.remove(doubt))
+
+    async def _for_thread(self, call: Callable[[], Awaitable[T]], untold: list[Doubt]) -> T:
+        """Make a call for a thread. If its answer is lost, add its doubt to `untold`, which is for `_end_doubts`.
+
+        The thread may be interrupted after the call has ended, and then never gets its `OutcomeUnknown`.
+        """
+        task = asyncio.current_task()
+        self._untold[task] = untold
+        try:
+            return await call()
+        finally:
+            del self._untold[task]
+
+    async def _end_doubts(self, doubts: Sequence[Doubt], *, is_told: bool) -> None:
+        """Delete the ephemerals of a thread's call, unless the thread was told that the outcome is unknown."""
+        for doubt in doubts:
+            if is_told:
+                self._doubts.remove(doubt)
+            else:
+                self._settle(doubt)
 
 
 def _tell_of(doubt: Doubt, request: Request, answered: asyncio.Future[tuple[Any, int]]) -> None:

@@ -83,6 +83,7 @@ class Requests:
         # Those that have raised `OutcomeUnknown`, with their sessions.
         self._unknown: deque[tuple[int, Request]] = deque(maxlen=_UNKNOWN_MAX)
         self._doubts: list[Doubt] = []  # those that were cancelled, and whose answers were lost
+        self._untold: dict[asyncio.Task[Any] | None, list[Doubt]] = {}  # see `Operations._for_thread`
         self._cleaning: dict[asyncio.Task[None], Sequence[str]] = {}  # see `clean_up`
         self._leaving = False  # `detach` waits until locks and other znodes are given back
         self._is_foreign = False  # this process is a child of the one that started the client
