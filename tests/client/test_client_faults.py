@@ -30,6 +30,7 @@ from synod.base import (
     LocalProtocolError,
     NoAuth,
     NodeExists,
+    OperationTimeout,
     SynodError,
     UserError,
 )
@@ -676,6 +677,46 @@ def test_an_ephemeral_goes_if_its_thread_gets_an_interrupt_instead_of_the_unknow
             creator.run(creator.cell._wait_clean(prefix, PATIENCE_S))
             left = [f"{root}/{name}" for name in cell.children(root)]
             assert left == (others if is_interrupted else [f"{prefix}0000000000", *others])
+        other.run(relay.__aexit__())
+
+
+@pytest.mark.filterwarnings("ignore:coroutine", "ignore::pytest.PytestUnraisableExceptionWarning")
+def test_an_interrupt_at_any_step_of_a_create_that_times_out_leaves_no_ephemeral(local_hosts, root):
+    """This includes the steps in which the thread passes the error on to its caller."""
+    with synod.BlockingCell(local_hosts) as other:
+        other.create(root)
+        relay = other.run(Relay(local_hosts).__aenter__())
+        with synod.BlockingCell(relay.hosts) as cell:
+            create_stat = cell.cell.create_stat
+
+            async def call(function):
+                function()
+
+            async def times_out(*args, **options):
+                other.run(call(relay.hold_answers))
+                try:
+                    return await create_stat(*args, **options, timeout=0)
+                finally:
+                    other.run(call(relay.let_answers_go))
+
+            def create(path):
+                try:  # noqa: SIM105 -- `suppress` has steps of its own
+                    cell.create(path, ephemeral=True)
+                except OperationTimeout:
+                    pass
+
+            cell.cell.create_stat = times_out
+            for step in itertools.count(1):
+                path = f"{root}/{step}"
+                if not raised_at(step, partial(create, path)):
+                    break
+                cell.sync()
+                cell.run(cell.cell._wait_clean(path, PATIENCE_S))
+                assert cell.exists(path) is None, f"the znode stays after an interrupt at step {step}"
+            assert step > 10
+            assert cell.exists(path) is not None
+            cell.run(create_stat(f"{root}/next", ephemeral=True))
+            assert not cell.cell._doubts
         other.run(relay.__aexit__())
 
 

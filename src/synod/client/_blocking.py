@@ -263,8 +263,12 @@ class BlockingCell:
         untold: list[Doubt] = []
         try:
             return self.run(self.cell._for_thread(create, untold), give_back=give_back)  # noqa: SLF001 -- made for this
-        except BaseException as error:
-            self.finish(partial(self.cell._end_doubts, untold, is_told=isinstance(error, OutcomeUnknown)))  # noqa: SLF001 -- as above
+        except OutcomeUnknown:
+            if untold:  # no call or loop here: a signal handler could raise in it, and hide this error
+                untold[0].is_dropped = True
+            raise
+        except BaseException:
+            self.finish(partial(self.cell._settle_untold, untold))  # noqa: SLF001 -- as above
             raise
 
     def ensure_path(self, path: str) -> None:

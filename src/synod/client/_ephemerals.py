@@ -76,11 +76,12 @@ class Doubt:
         after: the last zxid that the client had seen before.
     """
 
-    __slots__ = ("_after", "_known", "_lost", "_session_id", "paths")
+    __slots__ = ("_after", "_known", "_lost", "_session_id", "is_dropped", "paths")
 
     def __init__(self, request: Request, *, after: int, session_id: int) -> None:
         self._lost = ephemerals_in(request)
         self.paths = [lost.path for lost in self._lost]
+        self.is_dropped = False  # set by a thread that gets the error after all: its ephemerals stay
         self._after = after
         self._session_id = session_id
         self._known: set[int] = set()

@@ -485,6 +485,7 @@ class Operations(Requests):
 
     def _hold_answered(self, answered: asyncio.Future[tuple[Any, int]]) -> None:
         """Tell the doubts of cancelled calls which ephemerals are not theirs, before they see these."""
+        self._doubts = [doubt for doubt in self._doubts if not doubt.is_dropped]
         request = self._holds.get(answered)  # None if this caller was cancelled, too
         if request is not None:
             for doubt in self._doubts:
@@ -524,7 +525,7 @@ class Operations(Requests):
         self.clean_up(doubt.paths, doubt.settle(self)).add_done_callback(lambda _: self._doubts.remove(doubt))
 
     async def _for_thread(self, call: Callable[[], Awaitable[T]], untold: list[Doubt]) -> T:
-        """Make a call for a thread. If its answer is lost, add its doubt to `untold`, which is for `_end_doubts`.
+        """Make a call for a thread. If its answer is lost, add its doubt to `untold`, for `_settle_untold`.
 
         The thread may be interrupted after the call has ended, and then never gets its `OutcomeUnknown`.
         """
@@ -535,13 +536,10 @@ class Operations(Requests):
         finally:
             del self._untold[task]
 
-    async def _end_doubts(self, doubts: Sequence[Doubt], *, is_told: bool) -> None:
-        """Delete the ephemerals of a thread's call, unless the thread was told that the outcome is unknown."""
-        for doubt in doubts:
-            if is_told:
-                self._doubts.remove(doubt)
-            else:
-                self._settle(doubt)
+    async def _settle_untold(self, untold: Sequence[Doubt]) -> None:
+        """Delete the ephemerals of a call whose thread was not told that the outcome is unknown."""
+        for doubt in untold:
+            self._settle(doubt)
 
 
 def _tell_of(doubt: Doubt, request: Request, answered: asyncio.Future[tuple[Any, int]]) -> None:
