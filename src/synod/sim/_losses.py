@@ -61,6 +61,10 @@ class Losses:
         machine.hurt = True
         return True
 
+    def all_run(self) -> bool:
+        """Whether all replicas run that have not left. An older disk is put back only then."""
+        return all(machine.running or machine.gone for machine in self._world.machines.values())
+
     # -- what is lost ----------------------------------------------------------------------------------------
 
     def rot(self, machine: Machine) -> bool:
@@ -112,7 +116,7 @@ class Losses:
         machine = world.machines[id_]
         if not machine.image_fits():
             return
-        if not all(m.running or m.gone for m in world.machines.values()):
+        if not self.all_run():
             for other in world.machines.values():
                 if other.replica is None:
                     other.start()

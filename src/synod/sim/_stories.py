@@ -222,7 +222,8 @@ class Stories:
             if rng.random() < 0.5:
                 yield from self._until(lambda: self._only_snapshot_helps(old))
             yield from self._some_time(SECOND)
-        if back is not None and back.image_fits() and self._world.faults.losses.may_hit(back):
+        losses = self._world.faults.losses
+        if back is not None and back.image_fits() and losses.all_run() and losses.may_hit(back):
             yield from self._roll_back(back, old)
         yield from self._return(side, rest)
 
