@@ -41,6 +41,8 @@ def judge(world: World) -> None:
     _judge_watches(world)
     _judge_registers(world)
     _judge_loads(world)
+    if world.restored is not None:
+        world.restored.judge(world, _at_rest(world))
 
 
 def _judge_watches(world: World) -> None:

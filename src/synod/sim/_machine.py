@@ -95,7 +95,11 @@ class Machine(FaultyDisk):
         self._formats += 1
         self.fs.fail = self.fs.after = self.fs.bytes_max = None  # an operator formats a disk until it is done
         self.disk = self.world.stream(f"disk {self.id}.{self._formats}").randrange(1, 1 << 62)
-        format_directory(self.fs, DIRECTORY, Identity(self.id, self.incarnation, self.configuration, self.disk))
+        identity = Identity(self.id, self.incarnation, self.configuration, self.disk)
+        if self.world.restored is not None and identity.needs_snapshot:
+            self.world.restored.put_on(self.fs, identity)
+        else:
+            format_directory(self.fs, DIRECTORY, identity)
 
     # -- clocks --------------------------------------------------------------------------------------------
 

@@ -47,6 +47,7 @@ FAULTS: Final[dict[str, tuple[str, ...]]] = {
     "read_errors": ("read error",),
     "replay": ("message replayed",),
     "resets": ("reset",),
+    "restores": ("cell restored",),
     "rot": ("rot in a log", "rot in a snapshot"),
     "slow_disks": ("slow sync", "disk hangs"),
     "slow_ways": ("slow way",),
@@ -93,7 +94,7 @@ STRIKES: Final = (
 )
 """The classes that strike in the middle of something."""
 
-DRAWN_LAST: Final = ("apart", "crowded_disks", "forged_values", "throttled", "unwritten")
+DRAWN_LAST: Final = ("apart", "crowded_disks", "forged_values", "restores", "throttled", "unwritten")
 """The classes that are drawn after the rest of a plan."""
 
 DISK_SHARES: Final = (0.005, 0.02, 0.1)
@@ -142,6 +143,7 @@ class Plan:
         old_disks: an older state of a disk is put back, while all other replicas run.
         late_starts: some of the first members start late, or are formatted once more at once.
         emptied: in the end a majority of the disks is emptied; they must not begin a new cell.
+        restores: the cell begins with the backup of an earlier one. An emptied first member is restored from it again.
         one_sided: nearly all clients connect to one replica.
         stories: whole histories of several steps, see `_stories`.
         turns: the maximum pause of a core that has more to do, in which messages may arrive.
@@ -219,6 +221,7 @@ class Plan:
     forged_values: float = 0.0
     throttled: int = 0
     unwritten: int = 0
+    restores: bool = False
 
     @classmethod
     def draw(cls, rng: random.Random) -> Plan:
@@ -307,6 +310,8 @@ class Plan:
             plan = replace(plan, throttled=rng.choice((5_000, 20_000, 100_000)))
         if on(0.5 if plan.slow_disks or plan.throttled else 0.05):
             plan = replace(plan, unwritten=rng.choice((1_000, 4_000)))
+        if on(0.15):
+            plan = replace(plan, restores=True)
         return plan
 
     def _for_stories(self, rng: random.Random) -> Plan:

@@ -203,8 +203,9 @@ def run(
     """
     from ._world import World, judged
 
-    drawn = plan if plan is not None else Plan.draw(random.Random(f"{seed}/plan"))
-    world = World(seed, replace(drawn, clients=0))
+    if plan is None:  # a scenario expects an empty cell
+        plan = replace(Plan.draw(random.Random(f"{seed}/plan")), restores=False)
+    world = World(seed, replace(plan, clients=0))
     world.patience = round(patience * SECOND)
     world.scenario = lambda: scenario(Simulation(world))
     return judged(world, round(seconds * SECOND))

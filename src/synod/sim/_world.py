@@ -40,6 +40,7 @@ from ._oracles import Oracles
 from ._outcome import Outcome, Violation
 from ._plan import FAULTS, Plan
 from ._processes import Process
+from ._restored import Restored
 from ._schedule import Handler, Schedule
 from ._stories import Stories
 from ._transactions import Transaction
@@ -107,7 +108,9 @@ class World(Schedule):
         self.network = Network(self)
         self.links = ClientLinks(self)
         members = tuple(Member(i, f"127.0.0.1:{7000 + i}") for i in range(1, self.plan.replicas + 1))
-        self.first = self.members = Configuration(CELL_ID, members)
+        first = Configuration(CELL_ID, members)
+        self.restored = self._restore(first) if self.plan.restores else None
+        self.first = self.members = first if self.restored is None else self.restored.first
         self.promoted = {(member.id, member.incarnation) for member in members}
         self.machines = {member.id: Machine(self, member.id, self.first) for member in members}
         self.clients = {i: Client(self, i) for i in range(1, self.plan.clients + 1)}
@@ -124,6 +127,12 @@ class World(Schedule):
         self.stories = Stories(self)
         self.trials = Trials(self)
         self._handlers = self._table()
+
+    def _restore(self, members: Configuration) -> Restored:
+        """Run an earlier cell for its backup. A cell with old versions needs one that they can read."""
+        self.count("cell restored")
+        level = 1 if self.plan.versions else self.stream("restore").choice((1, LEVEL_NEW))
+        return Restored(World(self.seed, Plan.calm(replicas=1, clients=1)), members, level)
 
     def stream(self, name: str) -> random.Random:
         """Chance of its own for one concern, so that one more draw here changes nothing there."""
