@@ -68,6 +68,14 @@ def test_data_watches(world: World, me: int, other: int) -> None:
     assert events(world, 1) == [(DELETED, b"/a")]
 
 
+@pytest.mark.parametrize("request_", [exists, get_data])
+def test_a_watch_of_the_empty_path_is_one_of_the_root(world: World, me: int, other: int, request_) -> None:
+    """A read of the empty path answers for the root, so its watch must tell of the root."""
+    world.read(me, request_(1, b"", watch=True))
+    world.write(other, set_data(1, b"/", b"x"))
+    assert events(world, 1) == [(CHANGED, b"/")]
+
+
 def test_child_watches(world: World, me: int, other: int) -> None:
     """A child watch fires once, when a child is created or deleted, and not for data."""
     world.write(other, create(1, b"/p"))

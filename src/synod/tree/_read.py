@@ -155,7 +155,7 @@ class Reader:
         node = self._node(path)
         if node is not None and not self._may(node, PERM_READ, session):
             return ERR_NO_AUTH
-        if watch and not self._watches.add(conn, session, path, DATA):
+        if watch and not self._watches.add(conn, session, path or ROOT, DATA):
             return ERR_QUOTA_EXCEEDED
         return ERR_NO_NODE if node is None else stat_bytes(node)
 
