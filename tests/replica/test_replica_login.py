@@ -188,3 +188,11 @@ def test_a_certificate_that_came_before_its_level_counts_from_then_on() -> None:
     cell.wait(SECOND)
     assert cell.replica.tree.feature_level == X509_LEVEL
     assert cell.told(1, made(2, b"/x", b"", b"auth", b"")) == [(2, 0)]
+
+
+def test_a_record_with_an_overlong_identity_proves_nothing(cell: Cell) -> None:
+    """An operator may write it by hand. A session with many such identities would not fit into a snapshot."""
+    record = user_record(b"x" * 1_000, [token_hash(b"one")])
+    assert cell.told(1, made(3, USERS + b"/long", record, b"digest", b"operators:-")) == [(3, 0)]
+    cell.comes(2)
+    assert cell.told(2, auth(b"long:one")) == [(XID_AUTH, ERR_AUTH_FAILED)]

@@ -22,6 +22,9 @@ USER_BYTES_MAX: Final = 256
 """Maximum length of a user's name. It stands in the session, and up to 16,384 times in an ACL that is made from it:
 both must fit into a record of a snapshot."""
 
+_IDENTITY_BYTES_MAX: Final = USER_BYTES_MAX + 29
+"""Maximum length of an identity: a name, a colon, and a SHA-1 in base64. An operator may write a longer one by hand."""
+
 _TOKEN: Final = re.compile(rb"[A-Za-z0-9_-]{43}")
 """The form of the tokens that `synod user` issues: 256 bits in base64."""
 
@@ -57,5 +60,5 @@ def proved(tree: Tree, scheme: str, credentials: bytes) -> tuple[bytes | None, b
     if not hashes and _TOKEN.fullmatch(token) is None:
         return digest_identity(credentials), False  # the name of a removed user is free for passwords again
     shown = token_hash(token).encode()
-    is_user = any(hmac.compare_digest(shown, known) for known in hashes)
+    is_user = len(identity) <= _IDENTITY_BYTES_MAX and any(hmac.compare_digest(shown, known) for known in hashes)
     return identity if is_user else None, is_user
