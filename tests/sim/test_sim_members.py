@@ -437,6 +437,34 @@ def test_an_operator_hears_of_a_change_whose_leader_hands_over(wait_us: int) -> 
     assert leader.replica.change_status(change) == ("applied" if is_made else "rejected")
 
 
+def test_a_change_that_a_snapshot_has_passed_is_never_called_rejected() -> None:
+    """It may have been made. That stays so when the replica leads again, and is asked for another change."""
+    world = World(5, dataclasses.replace(CALM, snapshots=True, small=True))
+    world.begin()
+    world.run(world.now + 3 * SECOND)
+    old = leader_of(world)
+    others = [id_ for id_ in world.machines if id_ != old.id]
+    after = world.members.added(4, "127.0.0.1:7004", "observer")
+    change = ask(world, after)
+    while old.replica.member_change.wanted is not None:
+        world.run(world.now + 10)
+    for other in (*others, 4):
+        world.network.cut[other, old.id] = None  # its Accept arrives, and no answer does
+    while not all(world.machines[other].store.log_start > old.replica.tree.slot + 10 for other in others):
+        assert world.now < 60 * SECOND
+        world.run(world.now + SECOND // 10)
+    world.network.heal()
+    world.run(world.now + 3 * SECOND)
+    assert old.replica.configuration == after
+    assert old.replica.change_status(change) == "unknown"
+    while leader_of(world) is not old:
+        assert world.now < 90 * SECOND
+        world.faults.hand_over(leader_of(world))
+        world.run(world.now + SECOND // 2)
+    ask(world, world.members.removed(4))
+    assert old.replica.change_status(change) == "unknown"
+
+
 def test_the_caller_learns_the_outcome_of_its_member_change() -> None:
     """It was made, or it never will be, because another value took its slot."""
     world = busy()

@@ -45,6 +45,7 @@ class MemberChange:
         self._wanted_until: Micros = 0
         self._asked_for: Change | None = None
         self._proposed: Slot = 0  # where the change that was asked for last was proposed, if it was
+        self._unseen: Change | None = None  # the last change asked for before, whose slot a snapshot has passed
         self._made: dict[bytes, Slot] = {}  # by the ids of changes
         self._configuration = configuration  # of the state that is applied here
         self._known: Slot = 0  # the last change of which a quorum was found to know
@@ -72,6 +73,8 @@ class MemberChange:
         late = self._too_early(change.configuration, mark)
         if late is not None:
             raise Lagging(late)
+        if 0 < self._proposed <= self._installed_upto:
+            self._unseen = self._asked_for
         self.wanted = self._asked_for = change
         self._wanted_until = now + self._patience
         self._proposed = 0
@@ -107,7 +110,7 @@ class MemberChange:
         if change is self.wanted:
             return "pending"
         if change is not self._asked_for or not self._proposed:
-            return "rejected"
+            return "unknown" if change is self._unseen else "rejected"
         if applied < self._proposed:
             return "pending"
         return "unknown" if self._proposed <= self._installed_upto else "rejected"
