@@ -197,6 +197,19 @@ def test_zeros_in_the_very_last_sync_read_as_torn() -> None:
     assert verdict(fs) == "refused"
 
 
+def test_zeros_up_to_the_end_of_the_log_read_as_an_older_copy() -> None:
+    """Zeros in place of the last syncs leave no proof of them: this is a limit of the format, and only peers can tell."""
+    fs = memory()
+    store = open_store(fs)
+    for slot in (1, 2, 3):
+        Group(Ballot(slot, 1), 0, (entry(slot, slot),)).append_to(store)
+        store.sync()
+    store.close()
+    zero(fs, FIRST, 2 * BLOCK, 2 * BLOCK)
+    held = open_store(fs).recovered
+    assert (held.promised, held.entries) == (Ballot(1, 1), (entry(1),))
+
+
 @pytest.mark.parametrize("lost", [1, 2, 3], ids=["head", "body", "end of the body"])
 def test_a_torn_group_proves_that_the_one_before_it_was_durable(lost: int) -> None:
     """Zeros in an acknowledged group are damage, also if a power cut tears the only group that was written after it."""
