@@ -538,6 +538,23 @@ async def test_sequential_znodes_go_on_after_a_restore(capsys, present):
     assert "/times: the next sequential znode there gets the number 1" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize(
+    "others",
+    [
+        tuple(ACL(PERM_READ, "digest", f"{'service' * 20}{k}:{'A' * 27}=") for k in range(15)),
+        tuple(ACL(PERM_READ, "ip", f"10.0.0.{k}") for k in range(40)),
+    ],
+    ids=["long entries", "many entries"],
+)
+async def test_znodes_with_large_access_lists_are_restored(others):
+    """With their lists, 500 small znodes have more bytes, or more entries, than one transaction may have."""
+    wanted = {f"/n{k}": Entry(b"v", (*OPEN_ACL, *others, ACL(PERM_READ, "digest", f"n{k}:x"))) for k in range(500)}
+    with local() as started_here:
+        async with synod_connect(started_here.hosts) as cell:
+            outcome = await OnlineRestore(cell, wanted, "/", force=True).run()
+    assert outcome.created == len(wanted)
+
+
 async def test_a_time_to_live_is_restored():
     """Else a running cell would keep the znode for good. The time begins again."""
     tree = Tree()

@@ -43,6 +43,11 @@ OPERATIONS_MAX: Final = 500
 """Most changes in one transaction, so that a replica applies it in a few milliseconds."""
 
 BYTES_MAX: Final = 512 * 1024
+"""Most bytes in one transaction; a frame can hold twice as much."""
+
+ACL_ENTRY_BYTES: Final = 32
+"""Bytes that an entry of an access list counts for, beside its texts. So `BYTES_MAX` also keeps a transaction within the
+16,384 entries that a cell takes."""
 
 NUMBERED: Final = re.compile(r"\d{10}$")
 """Ends the name of a sequential znode."""
@@ -50,8 +55,6 @@ NUMBERED: Final = re.compile(r"\d{10}$")
 NUMBERS_MAX: Final = 200_000
 """Maximum number of children that are created and deleted to raise a counter; a second or two for each 10,000. A higher one
 is mostly no counter: it may be a time."""
-
-"""Most bytes in one transaction; a frame can hold twice as much."""
 
 ASKED_AT_ONCE: Final = 256
 ASK_S: Final = 3.0
@@ -646,6 +649,8 @@ def _batches(changes: Iterable[Create | Delete | SetData]) -> Iterator[Sequence[
     size = 0
     for change in changes:
         cost = len(change.path) + (0 if isinstance(change, Delete) else len(change.data))
+        if isinstance(change, Create):
+            cost += sum(ACL_ENTRY_BYTES + len(f"{scheme}{who}".encode()) for _, scheme, who in change.acl)
         if batch and (len(batch) == OPERATIONS_MAX or size + cost > BYTES_MAX):
             yield batch
             batch, size = [], 0
