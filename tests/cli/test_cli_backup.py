@@ -555,6 +555,20 @@ async def test_znodes_with_large_access_lists_are_restored(others):
     assert outcome.created == len(wanted)
 
 
+async def test_a_full_access_list_is_restored_and_a_longer_one_refused():
+    """The restore needs an entry of its own in the list of a parent, and in a list that changes with its data."""
+    others = tuple(ACL(PERM_READ, "ip", f"10.0.0.{k}") for k in range(256))
+    full = (*OPEN_ACL, *others[:255])
+    with local() as started_here:
+        async with synod_connect(started_here.hosts) as cell:
+            await cell.create("/changed", b"old", acl=OPEN_ACL)
+            with pytest.raises(UserError, match="/long has 257 entries"):
+                await OnlineRestore(cell, {"/long": Entry(b"", (*OPEN_ACL, *others))}, "/", force=True).run()
+            wanted = {"/changed": Entry(b"new", full), "/full": Entry(b"", full), "/full/a": Entry(b"", OPEN_ACL)}
+            outcome = await OnlineRestore(cell, wanted, "/", force=True).run()
+    assert (outcome.created, outcome.changed, outcome.deleted) == (2, 1, 0)
+
+
 async def test_a_time_to_live_is_restored():
     """Else a running cell would keep the znode for good. The time begins again."""
     tree = Tree()

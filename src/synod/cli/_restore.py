@@ -455,6 +455,13 @@ def _permitted_by_both(one: Sequence[ACL], other: Sequence[ACL]) -> list[ACL]:
     return [entry for entry in common if entry.perms]
 
 
+def _with_entry(acl: Sequence[ACL], entry: ACL) -> tuple[ACL, ...]:
+    """Return an access list with one more entry. A full list loses its last ones, and so permits less."""
+    from synod.tree import ACL_ENTRIES_MAX
+
+    return (*acl[: ACL_ENTRIES_MAX - 1], entry)
+
+
 class OnlineRestore:
     """The restore of a backup into a running cell.
 
@@ -487,6 +494,7 @@ class OnlineRestore:
 
     async def run(self) -> Outcome:
         """Read the cell, write the differences, and compare the result."""
+        self._check_lists()
         own = await self._prove_identity()
         present, living = await self._read()
         if present and not self._force:
@@ -509,7 +517,9 @@ class OnlineRestore:
             (path, entry) for path, entry in self._wanted.items() if path not in present and not self._is_hidden(path)
         ]
         above = {path.rpartition("/")[0] for path, _ in missing}
-        unfinished = {path: (*entry.acl, own) for path, entry in missing if path in above and entry.acl != OPEN_ACL}
+        unfinished = {
+            path: _with_entry(entry.acl, own) for path, entry in missing if path in above and entry.acl != OPEN_ACL
+        }
         await self._write(entry.create(path, unfinished.get(path, entry.acl)) for path, entry in missing)
         await self._pass_numbers()
         for path in reversed(unfinished):
@@ -520,13 +530,25 @@ class OnlineRestore:
         new_data = [path for path in other if present[path].data != self._wanted[path].data]
         new_acl = [path for path in other if present[path].acl != self._wanted[path].acl]
         for path in {*new_data}.intersection(new_acl):
-            await self._cell.set_acl(path, [*_permitted_by_both(present[path].acl, self._wanted[path].acl), own])
+            meanwhile = _permitted_by_both(present[path].acl, self._wanted[path].acl)
+            await self._cell.set_acl(path, _with_entry(meanwhile, own))
         await self._write(SetData(path, self._wanted[path].data) for path in new_data)
         for path in new_acl:
             await self._cell.set_acl(path, self._wanted[path].acl)
         self.outcome.changed = len(other)
         await self._compare(holding)
         return self.outcome
+
+    def _check_lists(self) -> None:
+        """Refuse an access list that no client can write: at feature level 1, `auth` could make a list that long."""
+        from synod.tree import ACL_ENTRIES_MAX
+
+        for path, entry in self._wanted.items():
+            if len(entry.acl) > ACL_ENTRIES_MAX:
+                raise UserError(
+                    f"the access list of {path} has {len(entry.acl):,} entries, and a client can write {ACL_ENTRIES_MAX}; "
+                    f"nothing was changed: begin a new cell with `synod restore FILE CONFIG`"
+                )
 
     def _is_hidden(self, path: str) -> bool:
         """Whether an access list prevents this login from reading the znode or one above it."""

@@ -37,7 +37,7 @@ from ._batch import (
     void_attach,
 )
 from ._fast import Tree
-from ._limits import IDENTITIES_MAX, ZOOKEEPER_LEVEL
+from ._limits import ACL_ENTRIES_MAX, IDENTITIES_MAX, ZOOKEEPER_LEVEL
 from ._losses import Loss
 from ._members import Addresses
 from ._read import READ_BYTES
@@ -49,6 +49,7 @@ from ._watches import NO_ZXID
 from ._znode import Znode, ttl_of
 
 __all__ = [
+    "ACL_ENTRIES_MAX",
     "FEATURE_LEVEL",
     "IDENTITIES_MAX",
     "NO_ZXID",
