@@ -26,6 +26,7 @@ import synod.embedded
 from _peers import JVM, SynodCell, ZooKeeper
 from synod.base import SECOND, NoNode, SynodError
 from synod.client import Cell, connect
+from synod.client._threads import _Outcome
 
 PATIENCE_S = 60.0
 SYSTEMS = (
@@ -128,6 +129,21 @@ def raised_at(step: int, call: Callable[[], object]) -> bool:
         finally:
             sys.setprofile(None)
     return steps >= step
+
+
+def raised_twice(step: int, call: Callable[[], object]) -> bool:
+    """As `raised_at`, and raise SignalError also where the call first waits for an event loop."""
+    result = _Outcome.result
+
+    def interrupt(*_: object) -> None:
+        _Outcome.result = result
+        raise SignalError
+
+    _Outcome.result = interrupt
+    try:
+        return raised_at(step, call)
+    finally:
+        _Outcome.result = result
 
 
 def end_raised_at(step: int, block: AbstractContextManager[object]) -> bool | None:

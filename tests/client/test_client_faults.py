@@ -22,7 +22,16 @@ from client_calls import CALLS, prepare
 
 import synod
 import synod.tree._watches as watches_module
-from client.client_systems import PATIENCE_S, Relay, end_raised_at, interrupted, left_in, raised_at, wait_until
+from client.client_systems import (
+    PATIENCE_S,
+    Relay,
+    end_raised_at,
+    interrupted,
+    left_in,
+    raised_at,
+    raised_twice,
+    wait_until,
+)
 from synod.base import (
     AuthFailed,
     BadArguments,
@@ -718,6 +727,21 @@ def test_an_interrupt_at_any_step_of_a_create_that_times_out_leaves_no_ephemeral
             cell.run(create_stat(f"{root}/next", ephemeral=True))
             assert not cell.cell._doubts
         other.run(relay.__aexit__())
+
+
+@pytest.mark.filterwarnings("ignore:coroutine", "ignore::pytest.PytestUnraisableExceptionWarning")
+def test_a_second_interrupt_at_any_step_leaves_no_contender(local_hosts, root):
+    """Ctrl-C arrives twice if a parent process passes it on. The first one ends the wait for the lock."""
+    with synod.BlockingCell(local_hosts) as cell:
+        cell.create(f"{root}/other__lock__", b"holder", sequential=True, makepath=True)
+        contenders = cell.lock(root).contenders
+        for step in itertools.count(1):
+            if not raised_twice(step, cell.lock(root).acquire):
+                break
+            cell.sync()
+            cell.sync()  # a contender that goes on has joined by now
+            asyncio.run(wait_until(lambda: contenders() == ["holder"], f"the contender's end at step {step}"))
+        assert step > 10
 
 
 def test_iterators_of_a_thread_go_on_after_an_interrupt(local_hosts, root, interrupts):

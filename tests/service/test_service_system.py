@@ -30,7 +30,7 @@ from starlette.routing import Route
 
 import synod
 from _cells import PATIENCE_S, wait_for
-from client.client_systems import end_raised_at, interrupted, left_in, raised_at, wait_until
+from client.client_systems import end_raised_at, interrupted, left_in, raised_at, raised_twice, wait_until
 from synod.balance import NoEndpoint
 from synod.base import BadArguments, NotApplied, SynodError, UserError
 from synod.client import BlockingCell
@@ -503,6 +503,19 @@ def test_a_coroutine_handler_cannot_block_its_loop(system, unique):
     system._nodes._handlers.update(dict.fromkeys(system._nodes._handlers, handler))
     with pytest.raises(UserError, match="AsyncDistributedSystem"):
         system.process_request(Request("read", unique))
+
+
+@pytest.mark.filterwarnings("ignore:coroutine", "ignore::pytest.PytestUnraisableExceptionWarning")
+def test_a_second_interrupt_at_any_step_ends_the_wait_for_a_lock(system, unique):
+    """A wait that went on would get the lock before the next caller, and nothing would release it."""
+    with ThreadPoolExecutor(1) as thread:
+        lock = thread.submit(system.get_lock, unique).result()
+        step = 1
+        while raised_twice(step, partial(system.get_lock, unique, timeout=600)):
+            step += 1
+        assert step > 10
+        assert system.release_lock(lock)
+        assert thread.submit(system.get_lock, unique, timeout=PATIENCE_S).result()
 
 
 def test_a_signal_handler_that_raises_blocks_no_other_thread(hosts, unique):

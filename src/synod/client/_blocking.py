@@ -164,12 +164,17 @@ class BlockingCell:
             leave_at_end()
             raise ConnectionLoss("the client was closed during this call; it may or may not have happened") from None
         except BaseException as error:
-            self._leave_at_end()
-            if error is not call.error and not self._closed:  # the thread was interrupted
-                with contextlib.suppress(Exception):
-                    self._runner.call(call.undo, timeout=_UNDO_S)
-            elif self._runner.is_over:
-                work.close()  # the interrupting signal handler has closed the client before the work began
+            is_interrupted = error is not call.error and not self._closed
+            try:
+                self._leave_at_end()
+                if is_interrupted:
+                    with contextlib.suppress(Exception):
+                        self._runner.call(call.undo, timeout=_UNDO_S)
+                elif self._runner.is_over:
+                    work.close()  # the interrupting signal handler has closed the client before the work began
+            finally:
+                if is_interrupted:
+                    self.finish(call.undo)  # a second interrupt may have come before the loop was told
             raise
 
     def finish(self, function: Callable[[], Coroutine[Any, Any, object]]) -> None:

@@ -287,6 +287,7 @@ class Call(Generic[T]):
         self._give_back = give_back
         self._task: asyncio.Task[Any] | None = None
         self._results: list[T] = []
+        self._is_undone = False
         self.error: BaseException | None = None
 
     async def run(self) -> T:
@@ -302,7 +303,10 @@ class Call(Generic[T]):
         return self._results[0]
 
     async def undo(self) -> None:
-        """Cancel the work, and give its result back if it was done nevertheless."""
+        """Cancel the work, and give its result back if it was done nevertheless. Only the first call has an effect."""
+        if self._is_undone:
+            return
+        self._is_undone = True
         if self._task is None:
             self._work.close()
         else:

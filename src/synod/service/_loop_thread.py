@@ -79,7 +79,11 @@ class LoopThread:
             if self._runner.is_over:
                 work.close()  # a signal handler has closed the system before the coroutine was started
             elif error is not call.error:  # the thread was interrupted
-                self._runner.soon(self._undo, call)
+                try:
+                    self._runner.soon(self._undo, call)
+                except BaseException:
+                    self._runner.soon(self._undo, call)  # a second interrupt may have come before the loop was told
+                    raise
             if self._is_stopping:
                 threads.leave_at_end()
             raise
