@@ -9,8 +9,10 @@ import random
 import pytest
 
 from synod.base import MILLISECOND, SECOND, NoSpace, StorageError
+from synod.paxos import Accept, PaxosOptions, Slots, decode
 from synod.replica import Ready, ReplicaOptions, SnapshotAsk, SnapshotChunk, decode_message, encode_message
 from synod.replica._loans import Loans
+from synod.replica._messages import KIND_FIRST
 from synod.replica._snapshots import REPLACE_PAUSE
 from synod.replica._transfer import ROOM_PAUSE
 from synod.sim import Plan, World
@@ -273,6 +275,46 @@ def test_slow_disks_do_not_make_the_chunks_small(monkeypatch, slow: str, pattern
         assert len(chunks) < 30
         assert world.now < 200 * SECOND
         world.run(world.now + SECOND)
+
+
+def test_a_snapshot_comes_in_large_chunks_after_the_lent_log_was_deleted_for_room(monkeypatch) -> None:
+    """The peer asks for the log with each heartbeat. Each read of the missing slot began its loan again, at 4 KiB a chunk."""
+    paxos = PaxosOptions(cache_bytes_max=10_000)
+    options = ReplicaOptions(paxos=paxos, snapshot_log_bytes=200_000, log_block_bytes=0)
+    monkeypatch.setattr(Plan, "options", lambda *_: options)
+    world = World(1, dataclasses.replace(PLAN, clients=1))
+    world.begin()
+    world.run(world.now + 2 * SECOND)
+    source = world.machines[leader(world)]
+    late = next(m for m in world.machines.values() if not m.leads)
+    send, is_stuck, chunks = Network.send, True, []
+
+    def far(self: Network, a: int, b: int, message: bytes) -> None:
+        if message[0] == 70:
+            chunks.append(message)
+            world.at(world.now + 200 * MILLISECOND, "message", a, b, self._life[self._pair(a, b)], message)
+        elif not (
+            is_stuck and b == late.id and message[0] < KIND_FIRST and isinstance(decode(message), Accept | Slots)
+        ):
+            send(self, a, b, message)
+
+    monkeypatch.setattr(Network, "send", far)
+    world.clients[1].ask(Create("/first", bytes(20_000)), lambda *_: None)
+    world.run(world.now + 5 * SECOND)
+    for number in range(100):
+        world.clients[1].ask(Create(f"/n{number}", random.Random(number).randbytes(8_000)), lambda *_: None)
+        world.run(world.now + 20 * MILLISECOND)
+    world.quiet = True
+    world.run(world.now + 2 * SECOND)
+    assert source.store.log_start <= late.replica.tree.slot, "the log is lent"
+    assert source.store.reclaim(), "as when the next segment finds no room"
+    assert source.store.log_start > late.replica.tree.slot
+    is_stuck = False
+    while late.replica.tree.slot < source.replica.tree.slot:
+        assert len(chunks) < 30
+        assert world.now < 200 * SECOND
+        world.run(world.now + SECOND)
+    assert chunks
 
 
 @pytest.mark.parametrize("at", [11, 13, 5_000], ids=["layout", "feature level", "znode"])

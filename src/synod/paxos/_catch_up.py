@@ -209,6 +209,10 @@ class CatchUp:
             if entry.slot != read.from_slot + len(found) or entry.slot > read.upto:
                 break
             found.append(entry)
+        if not found:
+            # A full disk has deleted the log that was lent. The peer asks with each heartbeat while it fetches the snapshot,
+            # and the host would take each read for the end of that transfer.
+            self._learner.log_start = max(self._learner.log_start, read.from_slot)
         answer = Slots(read.from_slot, self._learner.mark, not found, tuple(found))
         if peer in self._paces:
             self._paces[peer].sent(answer, now)
