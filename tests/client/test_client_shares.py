@@ -193,6 +193,51 @@ def test_a_larger_share_is_used_only_after_the_answer():
     assert world.taken > RATE * 6
 
 
+def planned(copy: Share, ledger: Ledger, version: int, now: float, need: int = 1) -> Ledger:
+    """Return the write of a copy that wants all of the rate."""
+    mark = Mark(now, now)
+    new = copy.plan(ledger, version, Demand(copy.rate, need, need), now, clocks=mark, stamp=mark)
+    assert new is not None
+    return new
+
+
+def take_all(copy: Share, now: float) -> int:
+    """Take permits until there are none; return their number."""
+    taken = 0
+    while copy.take(1, now):
+        taken += 1
+    return taken
+
+
+def test_a_late_refusal_adds_nothing_to_a_full_bucket():
+    """A copy offers half of its permits, and gains as many again before it learns that another copy was faster."""
+    one, other = Share("one", 40.0, 20.0), Share("other", 40.0, 20.0)
+    ledger = planned(one, Ledger(40.0, 20.0, 20.0), 0, 0.0)
+    one.applied(1, 0.0)
+    planned(one, ledger, 1, 3.0)
+    planned(other, ledger, 1, 3.0, need=10)
+    other.applied(2, 3.5)
+    taken = take_all(one, 3.5) + take_all(other, 3.5)
+    one.refused(3.5)
+    assert taken + take_all(one, 3.5) == 20
+
+
+def test_a_late_answer_adds_nothing_to_a_full_bucket():
+    """A copy asks for free permits. Before the answer comes, its bucket and that of another copy have filled."""
+    one, other = Share("one", 40.0, 20.0), Share("other", 40.0, 20.0)
+    ledger = planned(one, Ledger(40.0, 20.0, 20.0), 0, 0.0)
+    one.applied(1, 0.0)
+    ledger = planned(other, ledger, 1, 0.0)
+    other.applied(2, 0.0)
+    take_all(one, 3.0)
+    ledger = planned(one, ledger, 2, 3.0)
+    planned(other, ledger, 3, 3.0, need=15)
+    other.applied(4, 3.0)
+    taken = take_all(one, 4.0) + take_all(other, 4.0)
+    one.applied(3, 4.0)
+    assert taken + take_all(one, 4.0) == 20
+
+
 def test_a_burst_of_one_call_for_each_copy_is_enough():
     """No copy keeps more than its part of it, for which others would have to take turns."""
     ledger, version = Ledger(50.0, 4.0, 4.0), 0

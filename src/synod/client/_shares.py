@@ -306,6 +306,10 @@ class Share:
         """Use permits, if there are enough."""
         if now < self.paused_until or self.unused(now) < number:
             return False
+        if (sent := self._sent) is not None:
+            # The bucket has filled since the write was sent. What its answer adds must fit beside these permits.
+            gain, back = min(sent.gain, sent.new.hold - self._unused), min(sent.back, sent.old.hold - self._unused)
+            self._sent = sent._replace(gain=gain, back=back)
         self._unused -= number
         self._served = True
         return True
