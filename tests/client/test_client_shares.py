@@ -238,6 +238,21 @@ def test_a_late_answer_adds_nothing_to_a_full_bucket():
     assert taken + take_all(one, 4.0) == 20
 
 
+def test_the_permits_of_a_silent_copy_without_a_rate_are_not_given_twice():
+    """It takes them at the end of its lease. The room that they had in the burst fills only from then on."""
+    first, silent, last = (Share(name, 1.0, 10.0) for name in ("first", "silent", "last"))
+    ledger = planned(first, Ledger(1.0, 10.0, 10.0), 0, 0.0)
+    first.applied(1, 0.0)
+    ledger = planned(silent, ledger, 1, 0.0, need=5)
+    silent.applied(2, 0.0)
+    left = first.release(ledger, 2, 0.0, stamp=Mark(0.0, 0.0))
+    assert left is not None
+    assert silent.take(5, KEEP_S - 2)
+    planned(last, left, 3, KEEP_S, need=10)
+    last.applied(4, KEEP_S)
+    assert 5 + take_all(last, KEEP_S) <= 1.0 * 2 + 10.0
+
+
 def test_a_burst_of_one_call_for_each_copy_is_enough():
     """No copy keeps more than its part of it, for which others would have to take turns."""
     ledger, version = Ledger(50.0, 4.0, 4.0), 0

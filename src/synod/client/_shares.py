@@ -371,7 +371,8 @@ class Share:
             mine = Portion()
         unused = self.unused(now)
 
-        if any(portion.rate for name, portion in ledger.copies.items() if name != self.name and name not in others):
+        silent = [portion for name, portion in ledger.copies.items() if name != self.name and name not in others]
+        if any(portion.rate or portion.hold for portion in silent):
             age = max(0.0, age - KEEP_S)  # until then the shares of the silent copies were theirs
         ledger = replace(ledger, copies={**others, self.name: mine}).aged(age)
         room = ledger.burst - sum(other.hold for other in others.values())
