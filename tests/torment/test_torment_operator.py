@@ -93,6 +93,17 @@ async def test_a_replica_that_lost_its_disk_is_replaced_once(lost: float) -> Non
     assert operator.lost == set()
 
 
+async def test_a_replica_may_end_between_its_replacement_and_its_new_disk() -> None:
+    """The leader may die before it tells of the change. The old process then stops rightly, and that is no finding."""
+    cell = Cell(1, 0.0)
+    operator = MemberChanger(cell)
+    operator.lost.add(3)
+    assert not await operator.settle(-1)
+    assert (cell.asked, operator.gone) == (["member-replace"], {3})
+    assert await operator.settle(30)
+    assert operator.gone == set()
+
+
 async def test_complete_members_are_left_unchanged() -> None:
     """No request is sent."""
     cell = Cell(1, 0.0)

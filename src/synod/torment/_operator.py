@@ -31,7 +31,7 @@ class MemberChanger:
         self.goal = set(replicas.ids)
         self.lost: set[int] = set()
         self.gone: set[int] = set()
-        """Replicas whose removal was requested and that have not joined again since; they may end at any time."""
+        """Replicas whose removal or replacement was requested and that have not joined again since; they may end at any time."""
         self._replicas = replicas
         # The incarnation for which each replica's directory was last formatted.
         self._formatted = dict.fromkeys(replicas.ids, 1)
@@ -87,4 +87,6 @@ class MemberChanger:
             if step == "member-remove":
                 self.gone.add(i)
                 self._replicas.expect_end(i)
+            elif step == "member-replace":
+                self.gone.add(i)  # its old process may learn of that before this operator does
             await self._replicas.operate(step, i)
