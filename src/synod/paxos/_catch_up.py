@@ -212,7 +212,8 @@ class CatchUp:
         if not found:
             # A full disk has deleted the log that was lent. The peer asks with each heartbeat while it fetches the snapshot,
             # and the host would take each read for the end of that transfer.
-            self._learner.log_start = max(self._learner.log_start, read.from_slot)
+            learner = self._learner
+            learner.log_start = max(learner.log_start, min(read.from_slot, learner.delivered))
         answer = Slots(read.from_slot, self._learner.mark, not found, tuple(found))
         if peer in self._paces:
             self._paces[peer].sent(answer, now)

@@ -208,7 +208,12 @@ class DiskThread:
             return
         match job:
             case LogRead(id_, from_slot, bytes_max, upto):
-                replica.log_read(id_, store.read(from_slot, bytes_max, upto), now)
+                entries = store.read(from_slot, bytes_max, upto)
+                if not entries and from_slot > store.log_start:  # the replica would never read up to there again
+                    self._machine.world.violated(
+                        f"replica {self._machine.id} does not find slot {from_slot} in its log"
+                    )
+                replica.log_read(id_, entries, now)
             case SnapshotWrite():
                 self._write_snapshot(job)
                 if job.last:
