@@ -8,7 +8,8 @@ from typing import Any
 import pytest
 from replica_driven import FIRST, Driven, batch, entries, hello
 
-from synod.paxos import Accept, Probe
+from synod.base import SECOND
+from synod.paxos import Accept, Accepted, Probe
 from synod.server._peers import PeerConnection
 
 pytestmark = pytest.mark.requires("pure")  # compiled connections accept only a real host
@@ -17,12 +18,24 @@ pytestmark = pytest.mark.requires("pure")  # compiled connections accept only a 
 def host_of(driven: Driven) -> Any:
     """The part of a server that its connections to peers use."""
     replica = driven.replica
+    mains: dict[int, PeerConnection] = {}
+
+    def peer_met(connection: Any) -> None:
+        mains[connection.peer] = connection
+        replica.peer_connected(connection.hello, driven.now)
+
+    def peer_lost(connection: Any) -> None:
+        if mains.get(connection.peer) is connection:
+            del mains[connection.peer]
+            replica.peer_closed(connection.peer, driven.now)
+
     return SimpleNamespace(
         replica=replica,
         inputs=replica,
         greeted_on={},
-        peer_met=lambda connection: replica.peer_connected(connection.hello, driven.now),
-        peer_lost=lambda connection: connection.peer and replica.peer_closed(connection.peer, driven.now),
+        connection=lambda peer, bulk: mains.get(peer),
+        peer_met=peer_met,
+        peer_lost=peer_lost,
         peer_refused=lambda connection, reason: None,
         forgotten=lambda peer, reason: replica.forgotten(peer, reason, driven.now),
     )
@@ -71,6 +84,26 @@ async def test_a_late_hello_stops_no_replica_though_the_other_connection_has_bro
         accept_slot_2(sound)
         quick, quick_there = End(here, dialled=1), End(there)
     quick.deliver(quick_there)
+    quick_there.connection.connection_lost(None)
+    late.deliver(late_there)
+    late_there.deliver(late)
+    assert sound.replica.stopped is None
+
+
+async def test_a_late_hello_stops_no_leader_that_has_shown_more_on_an_earlier_connection() -> None:
+    """Its call gets through just after that of the restarted replica 3, whose answers are lost."""
+    sound, judge = Driven(), Driven(*entries(1), id_=3)
+    sound.lead()
+    sound.replica.peer_closed(3, sound.now)
+    judge.start()
+    here, there = host_of(sound), host_of(judge)
+    quick, quick_there = End(here), End(there, dialled=1)
+    quick_there.deliver(quick)
+    quick.deliver(quick_there)
+    late, late_there = End(here, dialled=3), End(there)
+    sound.connect(1)
+    reports = [sent for peer, sent in sound.wait(SECOND // 4) if peer == 3 and isinstance(sent, Accepted)]
+    judge.take(1, reports[-1])
     quick_there.connection.connection_lost(None)
     late.deliver(late_there)
     late_there.deliver(late)

@@ -145,6 +145,7 @@ class Replica:
 class Host:
     replica = inputs = Replica
     greeted_on = {}
+    connection = staticmethod(lambda peer, bulk: None)
     peer_met = staticmethod(lambda connection: print("met", flush=True))
     peer_lost = staticmethod(lambda connection: print("lost", flush=True))
 

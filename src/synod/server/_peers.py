@@ -103,6 +103,7 @@ class PeerConnection:
         self.bulk = bulk
         self._look = look
         self._shown: tuple[Ballot, Slot] | None = None  # the state of this disk according to the hello that was sent
+        self._is_second = False  # whether the peer's own call got through while this one was being dialled
         self.certified: frozenset[int] | None = None
         """The replicas that the peer's certificate names; None in plain text."""
         self.peer: int | None = None
@@ -131,6 +132,8 @@ class PeerConnection:
         self._shown = self._host.replica.shows(peer)
         if kind == MAIN or (kind == LOOK and self._dialled is not None):  # the peer judges this disk by such a hello
             self._host.greeted_on[peer] = self
+        if kind == MAIN and self._dialled is not None:
+            self._is_second = self._host.connection(peer, bulk=False) is not None
         self.send(kind + self._host.replica.hello(peer))
         self.flush()
 
@@ -216,7 +219,7 @@ class PeerConnection:
             raise RemoteProtocolError("a peer did not begin with a hello")
         replica = self._host.replica
         shows_more = self._shown != replica.shows(peer)
-        is_overtaken = shows_more and self._host.greeted_on.get(peer, self) is not self
+        is_overtaken = shows_more and (self._is_second or self._host.greeted_on.get(peer, self) is not self)
         if is_overtaken or (self._look and (replica.has_met(peer) or shows_more)):
             # Another connection has shown this peer a newer state since. The peer judged a hello that arrived late.
             raise RemoteProtocolError(f"replica {peer} refuses a hello that arrived late")
