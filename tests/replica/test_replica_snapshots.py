@@ -13,7 +13,7 @@ from replica_driven import FIRST, Driven, entries, hello
 from synod.base import MILLISECOND, SECOND, Configuration, Member, Micros
 from synod.paxos import Fetch, Heartbeat, PaxosOptions, Slots
 from synod.replica import Ready, ReplicaOptions, SnapshotAsk, SnapshotRead, SnapshotWrite
-from synod.replica._loans import LOADING_MAX, Loans
+from synod.replica._loans import LOADING_MAX, LOAN_MAX, Loans
 from synod.replica._snapshots import BUSY_PACES, REPLACE_PAUSE
 from synod.replica._transfer import HOPELESS_AFTER
 from synod.tree import Tree
@@ -239,6 +239,29 @@ def test_the_log_stays_while_a_peer_loads_the_snapshot_and_reads_on() -> None:
         assert next_snapshot(driven).keep == (slot - 1,)
     driven.wait(2 * HOPELESS_AFTER)
     assert next_snapshot(driven).keep == (), "it has caught up, or is gone"
+
+
+def test_the_log_stays_for_a_peer_that_is_answered_from_memory() -> None:
+    """With small writes the memory reaches back several snapshots. The peer would start again, however often it asks."""
+    driven = Driven(options=ReplicaOptions(snapshot_log_bytes=LOG_BYTES, snapshot_pace=0, log_block_bytes=0))
+    driven.lead()
+    driven.connect(1, 60_000)
+    lent = next_snapshot(driven).slot
+    driven.take(3, SnapshotAsk(lent, 0))
+    next_snapshot(driven)
+    for _ in range(LOADING_MAX // SECOND + 1):
+        driven.say(1, frame(1, OP_SET_DATA, SetData("/", b"").encode()))
+        driven.take(3, Fetch(lent + 1))
+        driven.wait(SECOND)
+    assert next_snapshot(driven).keep == (lent,)
+
+
+def test_a_peer_that_comes_back_for_the_same_snapshot_has_the_whole_time() -> None:
+    """The hour of its earlier try is over, and the cell has taken no snapshot since."""
+    loans = Loans(1 << 17)
+    loans.serve(2, SnapshotAsk(0, 0), 7, 0, Ready())
+    loans.serve(2, SnapshotAsk(0, 0), 7, 2 * LOAN_MAX, Ready())
+    assert loans.slots(20, 2 * LOAN_MAX + SECOND) == (7,)
 
 
 def ended(driven: Driven) -> list[int]:

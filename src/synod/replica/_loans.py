@@ -121,7 +121,7 @@ class Loans:
             out.send(peer, SnapshotChunk(0, 0, 0, b""), bulk=True)
             return
         loan = self._by_peer.get(peer)
-        if loan is None or loan.slot != slot:
+        if loan is None or loan.slot != slot or not (ask.slot or loan.stands(now)):
             loan = self._by_peer[peer] = Loan(slot, now)
         loan.asked_at = now
         loan.loads = True
