@@ -202,6 +202,16 @@ def test_a_hello_that_another_connection_has_overtaken_is_no_sign_of_a_forgetful
         driven.replica.check_hello(encode_message(hello(2, boot=2)))
 
 
+def test_an_older_copy_is_refused_at_once_though_the_connection_of_its_last_process_is_open() -> None:
+    """The copy was made before the last start, so it counts as many starts. The machine went down without closing."""
+    older, judge = Driven(*entries(1), id_=2), Driven(*entries(1))
+    shown = older.replica.hello(1)
+    judge.meet(judge.replica.check_hello(shown))
+    judge.take(2, Accepted(HIGH, 40, 0, 0))
+    with pytest.raises(RolledBackDisk):
+        judge.replica.check_hello(shown)
+
+
 def test_a_learner_may_have_been_promoted_with_another_disk_than_it_had() -> None:
     """A replica that was away would refuse it permanently. The change that it will learn names the disk."""
     driven = Driven(

@@ -155,7 +155,7 @@ class Peers:
         Raises:
             Overtaken: another connection may have shown more since the hello was sent.
             RolledBackDisk: it has. A hello that comes while another main connection to the same process stands may have
-                been sent before that one showed more. The first few are no proof, and the peer calls again.
+                been sent before that one showed more. The first few of version 0.1.0 are no proof, and it calls again.
         """
         met = self.hellos.get(hello.id)
         member = self.configuration.member(hello.id)
@@ -167,6 +167,9 @@ class Peers:
             # yet: then a replica that was promoted with another disk does not vote.
             self.history.meets_anew(hello)
         known = hello.id in self.connected and met is not None and (met.boot, met.disk) == (hello.boot, hello.disk)
+        # A later version ignores the refusal of a late hello by itself, and is refused at once. An older copy can count
+        # as many starts as the process whose connection still seems to stand, and may vote before it has called again.
+        known = known and hello.founding == UNKNOWN
         boot = tree.origins.get(hello.id, (0, 0))[0]
         are_first = self.first.votes(self.me, self.incarnation, 0) and self.first.votes(hello.id, hello.incarnation, 0)
         if main and has_data and are_first and self.history.is_outranked(hello):
