@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 from replica_driven import FIRST, Driven, batch, entries, hello
 
-from synod.base import SECOND
-from synod.paxos import Accept, Accepted, Probe
+from synod.base import BALLOT_ZERO, SECOND
+from synod.paxos import Accept, Accepted, Probe, Slots
 from synod.server._peers import PeerConnection
 
 pytestmark = pytest.mark.requires("pure")  # compiled connections accept only a real host
@@ -122,4 +122,24 @@ async def test_an_older_disk_stops_though_it_has_learned_slots_and_said_hello_ag
     End(there, dialled=3).deliver(End(here))
     first.deliver(first_there)
     first_there.deliver(first)
+    assert "has forgotten what it had promised or accepted" in str(older.replica.stopped)
+
+
+async def test_a_copy_from_before_the_first_vote_stops_though_it_learns_a_slot_during_each_call() -> None:
+    """Replica 2 lacks the last slots that replica 3 has chosen with this disk, and would be elected with the copy."""
+    older, judge = Driven(), Driven(*entries(1), id_=3)
+    judge.meet(hello(1, last_slot=50))
+    older.meet(hello(2, BALLOT_ZERO), hello(3, BALLOT_ZERO))
+    for peer in (2, 3):
+        older.take(peer, Probe(0))
+    older.wait(2 * SECOND)
+    older.start()
+    assert older.replica.is_founder
+    older.meet(hello(2, last_slot=20))
+    here, there = host_of(older), host_of(judge)
+    for slot in (1, 2):
+        look, look_there = End(here, dialled=3, look=True), End(there)
+        older.take(2, Slots(slot, 20, snapshot=False, entries=entries(slot)))
+        look.deliver(look_there)
+        look_there.deliver(look)
     assert "has forgotten what it had promised or accepted" in str(older.replica.stopped)

@@ -254,13 +254,12 @@ def test_a_founder_that_has_run_the_first_release_is_none() -> None:
     assert not PeerHistory(kept).is_founder
 
 
-def test_a_replica_that_has_never_been_restarted_shows_a_new_peer_what_it_holds() -> None:
+def test_a_replica_that_has_never_been_restarted_shows_a_new_peer_a_promise() -> None:
     """At its start it held nothing. A peer that knows requests of it would always take that for an emptied disk."""
     driven = Driven()
     driven.lead()
     shown = decode_message(driven.replica.hello(4))
     assert shown.promised > Ballot(0, 0)
-    assert shown.last_slot >= 1
 
 
 def test_a_hello_for_another_member_is_no_sign_of_an_older_disk() -> None:

@@ -24,14 +24,11 @@ class OwnDisk:
     Args:
         me: this replica.
         recovered: what the log holds.
-        is_empty: whether it held nothing at the start, or only the backup that its cell began with.
         write_every: see `may_write_more`.
         now: the time.
     """
 
-    def __init__(
-        self, me: ReplicaId, recovered: Recovered, *, is_empty: bool, write_every: Micros, now: Micros
-    ) -> None:
+    def __init__(self, me: ReplicaId, recovered: Recovered, *, write_every: Micros, now: Micros) -> None:
         self._me = me
         self._write_every = write_every
         self.promised = recovered.promised
@@ -48,7 +45,6 @@ class OwnDisk:
         self.mark = recovered.chosen_mark
         """Up to here it knows what is chosen."""
         self._at_start = (self.promised, self.slot)
-        self._is_empty = is_empty
         self._raised = BALLOT_ZERO  # the highest ballot that this process has raised and made durable
         self.greeted: set[ReplicaId] = set()
         """Peers that accepted this process, or saw more than its start: later hellos to them must not show less."""
@@ -99,7 +95,7 @@ class OwnDisk:
 
     def shows(self, to: ReplicaId) -> tuple[Ballot, Slot]:
         """What the hello to a peer says: the ballot that was promised, and the last slot; see `Replica.hello`."""
-        if self._is_empty or not to or to in self.greeted:
+        if not to or to in self.greeted:
             return self.promised, self.slot
         # A peer that this process has not met may know a ballot of it from others.
         return max(self._at_start[0], self._raised), self._at_start[1]

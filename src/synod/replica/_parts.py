@@ -151,7 +151,7 @@ class Parts:
         is_empty = not (recovered.promised > BALLOT_ZERO or recovered.entries or has_begun)
         history = PeerHistory(recovered.peers)
         self.peers = Peers(id, incarnation, configuration, self.paxos.configuration, history, now)
-        self.disk = OwnDisk(id, recovered, is_empty=is_empty, write_every=options.paxos.heartbeat, now=now)
+        self.disk = OwnDisk(id, recovered, write_every=options.paxos.heartbeat, now=now)
         self.voting = Voting(
             self.peers,
             self.paxos,
@@ -211,7 +211,7 @@ class Parts:
     def hello(self, to: ReplicaId = 0) -> bytes:
         """The first message on every peer connection.
 
-        To a peer that has not accepted this process yet it says what the disk held at the start, if it held anything.
+        To a peer that has not accepted this process yet it says what the disk held at the start, even if that is nothing.
         Slots that were learned since then would hide those that a rolled-back disk has lost. All hellos until then say
         the same: a hello that another one overtakes would otherwise look like that of a rolled-back disk.
 
