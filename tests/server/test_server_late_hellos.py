@@ -21,6 +21,9 @@ pytestmark = pytest.mark.requires("pure")  # constants of compiled modules canno
 WRITES = 50
 """Number of writes. The bug stopped the replica after a dozen."""
 
+CALLS_MAX = 5
+"""Maximum number of calls during these writes: one may be under way, and a busy machine may lose a connection."""
+
 
 async def pipe(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
     with contextlib.suppress(OSError):
@@ -116,10 +119,12 @@ async def test_late_hellos_do_not_make_a_disk_look_rolled_back(tmp_path: Path, m
             network.mains[-1].transport.abort()
             await comes(lambda: not follower.quorum_connected)
             await comes(lambda: follower.quorum_connected)
+            calls_before = len(network.mains)
             for _ in range(WRITES):
                 late = network.held.copy()
                 writing = asyncio.create_task(cell.set("/a", b""))
                 await asyncio.wait((writing, stopped), return_when=asyncio.FIRST_COMPLETED)
                 assert not stopped.done(), stopped.result()
                 network.deliver(late)
+            assert len(network.mains) - calls_before <= CALLS_MAX
         stopped.cancel()
