@@ -9,7 +9,7 @@ import pytest
 from replica_driven import FIRST, Driven, batch, entries, hello
 
 from synod.base import BALLOT_ZERO, SECOND
-from synod.paxos import Accept, Accepted, Probe, Slots
+from synod.paxos import Accept, Accepted, Heartbeat, Probe, Slots
 from synod.server._peers import PeerConnection
 
 pytestmark = pytest.mark.requires("pure")  # compiled connections accept only a real host
@@ -32,8 +32,6 @@ def host_of(driven: Driven) -> Any:
     return SimpleNamespace(
         replica=replica,
         inputs=replica,
-        greeted_on={},
-        connection=lambda peer, bulk: mains.get(peer),
         peer_met=peer_met,
         peer_lost=peer_lost,
         peer_refused=lambda connection, reason: None,
@@ -125,8 +123,11 @@ async def test_an_older_disk_stops_though_it_has_learned_slots_and_said_hello_ag
     assert "has forgotten what it had promised or accepted" in str(older.replica.stopped)
 
 
-async def test_a_copy_from_before_the_first_vote_stops_though_it_learns_a_slot_during_each_call() -> None:
-    """Replica 2 lacks the last slots that replica 3 has chosen with this disk, and would be elected with the copy."""
+def copy_from_before_the_first_vote() -> tuple[Driven, Driven]:
+    """The copy, and replica 3, which has seen more of its disk.
+
+    Replica 2 lacks the last slots that replica 3 has chosen with this disk, and would be elected with the copy.
+    """
     older, judge = Driven(), Driven(*entries(1), id_=3)
     judge.meet(hello(1, last_slot=50))
     older.meet(hello(2, BALLOT_ZERO), hello(3, BALLOT_ZERO))
@@ -136,6 +137,21 @@ async def test_a_copy_from_before_the_first_vote_stops_though_it_learns_a_slot_d
     older.start()
     assert older.replica.is_founder
     older.meet(hello(2, last_slot=20))
+    return older, judge
+
+
+async def test_a_copy_from_before_the_first_vote_stops_though_it_makes_a_promise_during_the_call() -> None:
+    older, judge = copy_from_before_the_first_vote()
+    look, look_there = End(host_of(older), dialled=3, look=True), End(host_of(judge))
+    older.take(2, Heartbeat(FIRST, 0, 1, quorum_connected=True, read_only=False))
+    assert older.replica.disk.promised == FIRST
+    look.deliver(look_there)
+    look_there.deliver(look)
+    assert "has forgotten what it had promised or accepted" in str(older.replica.stopped)
+
+
+async def test_a_copy_from_before_the_first_vote_stops_though_it_learns_a_slot_during_each_call() -> None:
+    older, judge = copy_from_before_the_first_vote()
     here, there = host_of(older), host_of(judge)
     for slot in (1, 2):
         look, look_there = End(here, dialled=3, look=True), End(there)

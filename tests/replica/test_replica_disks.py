@@ -302,16 +302,27 @@ def test_a_replica_does_not_take_the_requests_of_its_earlier_life_for_its_own() 
     assert not driven.output
 
 
-def test_a_peer_that_has_accepted_this_process_is_not_believed_at_once() -> None:
-    """It may judge a hello that came late, and a sound replica would stop permanently."""
+REFUSAL = (
+    "replica 1 has forgotten what it had promised or accepted (it shows ballot 0.0 and slot 0, and had shown {} and {}): "
+    "its disk was wiped or rolled back, and it must not vote until it is re-admitted"
+)
+"""As version 0.1.0 words it."""
+
+
+@pytest.mark.parametrize(
+    ("reason", "counts"),
+    [
+        (REFUSAL.format("1.2", 1), False),
+        (REFUSAL.format("1.1", 0), False),
+        (REFUSAL.format("1.2", 2), True),
+        (REFUSAL.format("1.3", 1), True),
+        (REFUSAL.format("10.1", 0), True),
+        ("replica 1 has another disk than it had", True),
+    ],
+)
+def test_a_refusal_counts_unless_the_peer_would_accept_the_next_hello(reason: str, *, counts: bool) -> None:
+    """The peer may have judged a hello that came late, and a sound replica would stop permanently."""
     driven = Driven(*entries(1))
-    driven.replica.forgotten(3, "it has forgotten", driven.now)
-    assert driven.replica.stopped, "a peer that it has not met in this life is right"
-    driven = Driven(*entries(1))
-    driven.meet(hello(2))
-    driven.take(2, Heartbeat(HIGH, 1, 1, quorum_connected=True, read_only=False))
-    for _ in range(2):
-        driven.replica.forgotten(2, "it has forgotten", driven.now)
-        assert not driven.replica.stopped
-    driven.replica.forgotten(2, "it has forgotten", driven.now)
-    assert driven.replica.stopped
+    assert (driven.replica.disk.promised, driven.replica.disk.slot) == (Ballot(1, 2), 1)
+    assert driven.replica.forgotten(3, reason, driven.now) == counts
+    assert bool(driven.replica.stopped) == counts

@@ -7,6 +7,7 @@ import dataclasses
 import pytest
 
 from synod.base import BALLOT_ZERO, DataDirError
+from synod.replica._admission import Admission
 from synod.server._status import why_not_ready
 from synod.sim import Plan, World
 from synod.sim._machine import Machine  # a test of the simulator may open its machines
@@ -148,6 +149,28 @@ def test_disks_may_be_formatted_again_until_the_first_vote(replicas: int, again:
         machine.start()
     world.run(world.now + 5_000_000)
     assert all(m.replica.admitted and m.replica.tree.slot > 0 for m in machines)
+
+
+def test_a_late_hello_of_an_earlier_disk_does_not_keep_a_new_cell_from_beginning() -> None:
+    """It arrives when the replica was formatted again, and is connected with its new disk."""
+    world = World(3, Plan.calm(replicas=3, clients=1))
+    one, two, three = world.machines.values()
+    for machine in (one, two):
+        machine.start()
+    late = two.replica.hello(1)
+    two.wipe()
+    two.start()
+    world.run(world.now + 1_000_000)
+    assert 2 in one.replica.peers.connected
+    world.network.looks.on_look(1, 2, 0, late, 0)
+    three.start()
+    world.run(world.now + 5_000_000)
+    assert all(m.replica.is_founder for m in (one, two, three))
+    assert one.replica.peers.history.disk_of(2) == two.disk
+
+
+def test_a_replica_that_has_just_met_the_last_first_voter_can_say_what_it_waits_for() -> None:
+    assert "it waits for a moment" in Admission((), fresh=True, patience=0).why()
 
 
 def test_a_first_voter_that_has_gone_is_not_counted_on() -> None:

@@ -7,7 +7,7 @@ import struct
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
-from typing import ClassVar, cast
+from typing import cast
 
 import pytest
 from bench.peers import format_replica
@@ -68,31 +68,6 @@ async def test_a_started_replica_has_its_disk_checked(tmp_path: Path) -> None:
         assert await kinds.get() == _peers.LOOK
         while server.host.replica.awaited:  # noqa: ASYNC110 -- there is no event to wait for
             await asyncio.sleep(0.01)
-
-
-@pytest.mark.parametrize("learned", [False, True])
-async def test_a_refusal_of_a_late_hello_is_ignored(*, learned: bool) -> None:
-    """If a hello arrives late, the peer may already know a newer state of this disk, and its refusal is ignored."""
-    shown, judged = [(Ballot(1, 2), 2)], []
-
-    class Replica:
-        has_met = staticmethod(lambda peer: False)
-        hello = staticmethod(lambda to: b"hello")
-        shows = staticmethod(lambda to: shown[-1])
-
-    class Host:
-        replica = Replica()
-        greeted_on: ClassVar = {}
-        forgotten = staticmethod(lambda peer, reason: judged.append((peer, reason)))
-        peer_refused = staticmethod(lambda connection, reason: None)
-
-    connection = _peers.PeerConnection(cast("Host", Host()), dialled=3, look=True)
-    connection._greet(3)
-    if learned:
-        shown.append((Ballot(1, 2), 5))
-    told = _peers.FORGOTTEN + b"it shows less"
-    connection.data_received(struct.pack(">I", len(told)) + told)
-    assert judged == ([] if learned else [(3, "it shows less")])
 
 
 async def test_messages_behind_the_hello_of_a_disk_check_are_ignored() -> None:

@@ -28,7 +28,6 @@ class Plain:
     def __init__(self, address: str = "127.0.0.1:1") -> None:
         self.names = Names()
         self.unreached = Unreached()
-        self.greeted_on: dict[int, _peers.PeerConnection] = {}
         self._address = address
 
     def addresses(self) -> dict[int, str]:
@@ -88,7 +87,6 @@ async def test_a_connection_without_a_hello_is_closed_and_dialled_again(monkeypa
 
     class Replica:
         hello = staticmethod(lambda to: b"hello")
-        shows = staticmethod(lambda to: None)
 
     class Host(Plain):
         replica = Replica
@@ -139,13 +137,10 @@ signal.alarm(90)
 class Replica:
     id = 1
     hello = staticmethod(lambda to: b"hello")
-    shows = staticmethod(lambda to: None)
     check_hello = classmethod(lambda cls, data, main: cls)
 
 class Host:
     replica = inputs = Replica
-    greeted_on = {}
-    connection = staticmethod(lambda peer, bulk: None)
     peer_met = staticmethod(lambda connection: print("met", flush=True))
     peer_lost = staticmethod(lambda connection: print("lost", flush=True))
 

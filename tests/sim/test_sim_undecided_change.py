@@ -121,7 +121,7 @@ def test_a_copy_that_misses_a_promotion_waits_after_a_broken_connection_too() ->
     world.run(world.now + 50 * MILLISECOND)
     other = 3 - old.id
     assert old.replica is not None
-    assert old.replica.has_met(other)
+    assert other in old.replica.peers.heard
     cut(world, old.id, other)
     world.run(world.now + 100 * MILLISECOND)
     del world.network.cut[old.id, other], world.network.cut[other, old.id]

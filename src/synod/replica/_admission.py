@@ -29,7 +29,7 @@ beside the one that has everything.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import Final
 
 from synod.base import MILLISECOND, Micros, ReplicaId
@@ -173,13 +173,13 @@ class Admission:
             else None
         )
 
-    def why(self, strangers: Iterable[ReplicaId] = ()) -> str:
+    def why(self, strangers: Sequence[ReplicaId] = ()) -> str:
         """What a fresh disk waits for, as a sentence; `strangers` have not met all others, or not said so."""
         if self._refusals:
             return "; ".join(f"replica {peer} refuses it: {reason}" for peer, reason in self._refusals.items())
         if self._members_changed:
             return "the members of the cell have changed since it was formatted, so that it must be replaced"
-        if not self._waits_for and not self.all_have_met:
+        if not self._waits_for and strangers:
             return f"it waits for {listed(strangers)} to be there and to have met all others"
         if not self._waits_for:
             return "it waits for a moment, in case its cell has grown and another member calls"

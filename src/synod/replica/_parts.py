@@ -30,7 +30,6 @@ from typing import Final
 from synod.base import (
     BALLOT_ZERO,
     MILLISECOND,
-    Ballot,
     Change,
     Configuration,
     Micros,
@@ -204,10 +203,6 @@ class Parts:
         """Note an event of the members for the operator."""
         self._out.note("members", text)
 
-    def shows(self, to: ReplicaId = 0) -> tuple[Ballot, Slot]:
-        """The ballot and the slot that the hello to a peer shows: the promise, and the last slot on this disk."""
-        return self.disk.shows(to)
-
     def hello(self, to: ReplicaId = 0) -> bytes:
         """The first message on every peer connection.
 
@@ -218,7 +213,7 @@ class Parts:
         Args:
             to: the peer, if it is known.
         """
-        promised, last_slot = self.shows(to)
+        promised, last_slot = self.disk.shows(to)
         return encode_message(
             Hello(
                 oldest=PEER_PROTOCOL_OLDEST,
@@ -252,10 +247,6 @@ class Parts:
     def awaited(self) -> tuple[ReplicaId, ...]:
         """The voters that must look at this disk before this replica votes."""
         return self.voting.awaited
-
-    def has_met(self, peer: ReplicaId) -> bool:
-        """Whether a peer has accepted this process."""
-        return self.voting.has_met(peer)
 
     def change_status(self, change: Change) -> ChangeStatus:
         """Whether a change that this replica was asked to propose has been applied."""

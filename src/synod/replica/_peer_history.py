@@ -24,6 +24,7 @@ Ref: Chandra et al. 2007 s5.1 (a replica with a lost disk must not take part as 
 
 from __future__ import annotations
 
+import re
 import struct
 from typing import Final
 
@@ -48,6 +49,9 @@ _NO_PEER: Final = 0xFFFF_FFFF
 _NO_FOUNDER: Final = 1 << 63
 """The slot of that last record. A version that does not know it takes it for a founder's number of disks, which it never
 equals."""
+
+_HAD_SHOWN: Final = re.compile(r"and had shown ([0-9]{1,20})\.([0-9]{1,3}) and ([0-9]{1,20})\)")
+"""The part of a refusal that says what the peer remembers. These words belong to the peer protocol: every version sends them."""
 
 
 class RolledBackDisk(RemoteProtocolError):
@@ -193,6 +197,11 @@ class PeerHistory:
             return True
         return shown.incarnation == hello.incarnation and (shown.disk == hello.disk or not (shown.disk and hello.disk))
 
+    def has_other_disk(self, hello: Hello) -> bool:
+        """Whether the history of a peer is that of the incarnation in this hello, but of another disk."""
+        shown = self._seen.get(hello.id)
+        return shown is not None and shown.incarnation == hello.incarnation and not self.is_about(hello)
+
     def observe(self, peer: ReplicaId, promised: Ballot, slot: Slot) -> None:
         """A peer's Promise or Accepted says that its disk holds this much."""
         shown = self._seen.get(peer)
@@ -258,7 +267,7 @@ class PeerHistory:
         if not main:
             known = self._seen.get(hello.id)
             admitted = 0 if known is None else known.incarnation
-            return _outdated(hello, admitted) if hello.incarnation < admitted else None
+            return _superseded(hello, admitted) if hello.incarnation < admitted else None
         shown = self._seen.setdefault(hello.id, HighWaterMark(hello.incarnation, BALLOT_ZERO, 0))
         ballot, slot = shown.ballot, shown.slot
         if hello.incarnation > shown.incarnation:
@@ -266,7 +275,7 @@ class PeerHistory:
             self.changed = True
             return None
         if hello.incarnation < shown.incarnation:
-            return _outdated(hello, shown.incarnation)
+            return _superseded(hello, shown.incarnation)
         if hello.disk != shown.disk and hello.disk:
             if shown.disk and (begun or ballot > BALLOT_ZERO):
                 raise RolledBackDisk(
@@ -302,5 +311,15 @@ class PeerHistory:
         return None
 
 
-def _outdated(hello: Hello, admitted: int) -> str:
+def is_outdated(reason: str, promised: Ballot, slot: Slot) -> bool:
+    """Whether the peer that has refused a hello for this reason would accept one that shows this ballot and slot.
+
+    A sound disk always holds what its peers remember, however late a hello arrives. Other reasons, such as the number of the
+    disk, hold for all hellos of a process.
+    """
+    found = _HAD_SHOWN.search(reason)
+    return found is not None and promised >= Ballot(int(found[1]), int(found[2])) and slot >= int(found[3])
+
+
+def _superseded(hello: Hello, admitted: int) -> str:
     return f"replica {hello.id} comes as incarnation {hello.incarnation}, but {admitted} was admitted"

@@ -244,6 +244,10 @@ class Peers:
         if hello is None or self.history.is_about(hello):
             self.history.observe(peer, promised, slot)
 
+    def is_displaced(self, peer: ReplicaId) -> bool:
+        """Whether a peer is connected with one disk, and the history of its incarnation is that of another by now."""
+        return peer in self.connected and self.history.has_other_disk(self.hellos[peer])
+
     def counts(self, peer: ReplicaId) -> bool:
         """Whether a connected peer is the incarnation that is a member: only then its votes count."""
         counts = self._counts.get(peer)

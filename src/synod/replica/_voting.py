@@ -15,7 +15,7 @@ from ._admission import Admission, Countdown, listed
 from ._founding import UNKNOWN, Founding, vouches
 from ._messages import Hello, Met
 from ._options import ReplicaOptions
-from ._peers import LATE_HELLOS_MAX, Peers
+from ._peers import Peers
 from ._ready import Ready
 
 LATER_MEMBERS_TIMEOUTS: Final = 3
@@ -78,10 +78,8 @@ class Voting:
             first_peers = (voter for voter in first.voters if voter != me)
             self.founding = Founding(first_peers, peers.history, has_voted=not is_empty)
         self._founded_by = 0  # the first write after which the disk holds a vote, and says that it is a founder's
-        self._looked: set[ReplicaId] = set()  # peers that have accepted this disk on a connection that does not stay
         self._greeted_with: dict[ReplicaId, int] = {}  # `founding` of each peer's last hello, on any connection
         self._last_hellos: dict[ReplicaId, Hello] = {}  # on any connection
-        self._doubts: dict[ReplicaId, int] = {}  # how often a peer has refused this process since it accepted it last
         self._changes_told = 0  # the most changes of the members that any peer has told this process of
         self._later_members = self._wait_for_later_members()
         if fresh:
@@ -147,7 +145,6 @@ class Voting:
 
     def connected(self, peer: ReplicaId, out: Ready) -> None:
         """The main connection to a peer stands."""
-        self._doubts.pop(peer, None)
         if self.admission.pending:
             out.messages.append(
                 (peer, encode_paxos(Probe(0)), False)
@@ -162,7 +159,6 @@ class Voting:
 
     def looked(self, peer: ReplicaId, changes: int, now: Micros, out: Ready) -> None:
         """A peer has accepted this disk on a connection that does not stay; it knows this many changes of members."""
-        self._looked.add(peer)
         self._told_of(changes)
         self._accepted(peer, vouches(self._greeted_with.get(peer, 0)), now, out)
 
@@ -201,16 +197,8 @@ class Voting:
             self.founding.says(peer, self._peers.hellos[peer].disk, flags)
             self.accepted_by(peer, now, out)
 
-    def has_met(self, peer: ReplicaId) -> bool:
-        """Whether a peer has accepted this process."""
-        return peer in self._peers.heard or peer in self._looked
-
     def refused(self, peer: ReplicaId, reason: str, out: Ready) -> str | None:
         """A peer says that this disk was rolled back; returns why this replica must stop. See `Replica.forgotten`."""
-        if self.has_met(peer) and self._doubts.get(peer, 0) < LATE_HELLOS_MAX:
-            # That peer has accepted this very process: the hello that it judges was overtaken.
-            self._doubts[peer] = self._doubts.get(peer, 0) + 1
-            return None
         text = f"replica {peer} refuses it: {reason}; `synod member replace {self._peers.me}` does that"
         if not self.admission.fresh:
             return text

@@ -150,8 +150,6 @@ class Host:
         self._had_directory = has_directory(config)  # a cell in memory has none
         self.unread = 0
         """Bytes buffered for clients that are slow to read."""
-        self.greeted_on: dict[int, PeerConnection] = {}
-        """For each peer, the connection with the latest hello by which it judges this disk. It may be closed."""
         self._mains: dict[int, PeerConnection] = {}
         self._bulks: dict[int, PeerConnection] = {}
         self._garbage = Garbage(self._loop) if owns_process else None
@@ -569,11 +567,13 @@ class Host:
         self.measures.refusals["peer"] += 1
         self.warn_limited(f"peer {connection.peer}: {reason}", f"a peer connection is refused: {reason}")
 
-    def forgotten(self, peer: int, reason: str) -> None:
-        """Tell the core that a peer reports this disk as rolled back: it has lost writes that the peer has seen."""
-        if not self._stopped:
-            self.inputs.forgotten(peer, reason, monotonic())
-            self.poke()
+    def forgotten(self, peer: int, reason: str) -> bool:
+        """Tell the core that a peer reports this disk as rolled back. False if the peer has only judged a late hello."""
+        if self._stopped:
+            return True
+        counts: bool = self.inputs.forgotten(peer, reason, monotonic())
+        self.poke()
+        return counts
 
     def connection(self, peer: int, *, bulk: bool) -> PeerConnection | None:
         """The open main or bulk connection to a peer, or None."""

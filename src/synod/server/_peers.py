@@ -16,7 +16,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, cast
 
-from synod.base import Ballot, RemoteProtocolError, Slot
+from synod.base import RemoteProtocolError
 from synod.base import printable as without_controls
 from synod.replica import KIND_FIRST, CallAgain, Departed, Hello, RolledBackDisk, decode_message
 
@@ -102,8 +102,6 @@ class PeerConnection:
         self._dialled = dialled
         self.bulk = bulk
         self._look = look
-        self._shown: tuple[Ballot, Slot] | None = None  # the state of this disk according to the hello that was sent
-        self._is_second = False  # whether the peer's own call got through while this one was being dialled
         self.certified: frozenset[int] | None = None
         """The replicas that the peer's certificate names; None in plain text."""
         self.peer: int | None = None
@@ -129,11 +127,6 @@ class PeerConnection:
 
     def _greet(self, peer: int) -> None:
         kind = LOOK if self._look else BULK if self.bulk else MAIN
-        self._shown = self._host.replica.shows(peer)
-        if kind == MAIN or (kind == LOOK and self._dialled is not None):  # the peer judges this disk by such a hello
-            self._host.greeted_on[peer] = self
-        if kind == MAIN and self._dialled is not None:
-            self._is_second = self._host.connection(peer, bulk=False) is not None
         self.send(kind + self._host.replica.hello(peer))
         self.flush()
 
@@ -217,13 +210,8 @@ class PeerConnection:
         peer = self.peer or self._dialled
         if peer is None:
             raise RemoteProtocolError("a peer did not begin with a hello")
-        replica = self._host.replica
-        shows_more = self._shown != replica.shows(peer)
-        is_overtaken = shows_more and (self._is_second or self._host.greeted_on.get(peer, self) is not self)
-        if is_overtaken or (self._look and (replica.has_met(peer) or shows_more)):
-            # Another connection has shown this peer a newer state since. The peer judged a hello that arrived late.
+        if not self._host.forgotten(peer, printable(message[1:])):
             raise RemoteProtocolError(f"replica {peer} refuses a hello that arrived late")
-        self._host.forgotten(peer, printable(message[1:]))
         raise RemoteProtocolError(f"replica {peer} refuses this one because its disk was rolled back")
 
     def _meet(self, message: bytes) -> None:
