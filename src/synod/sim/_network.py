@@ -17,6 +17,8 @@ from typing import TYPE_CHECKING, Final
 from synod.base import MILLISECOND, Micros, RemoteProtocolError
 from synod.replica import CallAgain, Departed, Hello, RolledBackDisk, SnapshotAsk, SnapshotChunk, encode_message
 
+from ._looks import Looks
+
 if TYPE_CHECKING:
     from ._machine import Machine
     from ._world import World
@@ -53,6 +55,7 @@ class Network:
         self._world = world
         self._rng = world.stream("network")
         self._late = world.stream("late hellos")
+        self.looks = Looks(world)
         self._delay_min = world.plan.delay // 2
         self._span = 2 * world.plan.delay - self._delay_min
         self._span_bits = self._span.bit_length()
@@ -100,6 +103,8 @@ class Network:
         if pair in self.open or one.replica is None or two.replica is None or not (one.running and two.running):
             return False
         if (a, b) in self.cut or (b, a) in self.cut:
+            return False
+        if self.looks.exchange(one, two):
             return False
         first = self._greets(two, one)
         second = self._greets(one, two) if one.replica is not None else None

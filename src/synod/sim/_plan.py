@@ -35,6 +35,7 @@ FAULTS: Final[dict[str, tuple[str, ...]]] = {
     "late_starts": ("late start", "formatted again"),
     "long_cuts": ("long cut",),
     "long_logs": ("long log",),
+    "looks": ("look", "refusal of a late hello"),
     "loss": ("packet lost",),
     "members": ("member added", "member promoted", "member removed", "member replaced"),
     "misdirected": ("write misdirected",),
@@ -94,7 +95,7 @@ STRIKES: Final = (
 )
 """The classes that strike in the middle of something."""
 
-DRAWN_LAST: Final = ("apart", "crowded_disks", "forged_values", "restores", "throttled", "unwritten")
+DRAWN_LAST: Final = ("apart", "crowded_disks", "forged_values", "looks", "restores", "throttled", "unwritten")
 """The classes that are drawn after the rest of a plan."""
 
 DISK_SHARES: Final = (0.005, 0.02, 0.1)
@@ -144,6 +145,7 @@ class Plan:
         late_starts: some of the first members start late, or are formatted once more at once.
         emptied: in the end a majority of the disks is emptied; they must not begin a new cell.
         restores: the cell begins with the backup of an earlier one. An emptied first member is restored from it again.
+        looks: hellos by which a disk is judged travel beside the main connection, and they and their answers come late.
         one_sided: nearly all clients connect to one replica.
         stories: whole histories of several steps, see `_stories`.
         turns: the maximum pause of a core that has more to do, in which messages may arrive.
@@ -222,6 +224,7 @@ class Plan:
     throttled: int = 0
     unwritten: int = 0
     restores: bool = False
+    looks: bool = False
 
     @classmethod
     def draw(cls, rng: random.Random) -> Plan:
@@ -312,6 +315,8 @@ class Plan:
             plan = replace(plan, unwritten=rng.choice((1_000, 4_000)))
         if on(0.15):
             plan = replace(plan, restores=True)
+        if on(0.3):
+            plan = replace(plan, looks=True)
         return plan
 
     def _for_stories(self, rng: random.Random) -> Plan:

@@ -178,6 +178,9 @@ class World(Schedule):
             "connect": self._on_connect,
             "late_hello": network.hear_late,
             "left": network.leave,
+            "look": network.looks.on_look,
+            "look_answered": network.looks.on_answered,
+            "look_refused": network.looks.on_refused,
             "message": network.deliver,
             "second": network.deliver_second,
             # Between clients and machines.
