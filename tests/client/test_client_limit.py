@@ -220,6 +220,16 @@ async def test_a_limit_with_another_rate_or_a_foreign_path_is_reported(local_hos
     assert (await one.get(f"{root}-other"))[0] == b"settings"
 
 
+async def test_the_task_of_a_limit_ends_quietly_when_its_znode_is_overwritten(local_hosts, client, root):
+    one, other = await client(local_hosts), await client(local_hosts)
+    limit = one.limit(root, rate=50)
+    assert await limit.take()
+    keeper = limit._keeper
+    await other.set(root, b"settings")
+    await keeper
+    assert (await other.get(root))[0] == b"settings"
+
+
 async def test_a_closed_client_takes_nothing(local_hosts, root):
     """Neither a call that waits, nor a later one."""
     cell = await synod.connect(local_hosts)

@@ -418,7 +418,7 @@ class Limit:
         if self._cell.state != "connected" or self._cell_clock is None:  # without the clock it never had a share
             self._share.forget()
             return
-        with contextlib.suppress(SynodError, TimeoutError):
+        with contextlib.suppress(SynodError, TimeoutError, ValueError):  # the znode may hold no limit any more
             async with asyncio.timeout(LEAVE_S):
                 while True:
                     data, stat = await self._cell.get(self.path)
