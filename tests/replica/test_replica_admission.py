@@ -317,6 +317,17 @@ def test_a_replica_that_learns_that_it_is_a_voter_lets_its_disk_be_looked_at() -
     assert votes(driven)
 
 
+def test_an_observer_stands_still_before_a_change_of_the_members_that_it_cannot_read() -> None:
+    """It goes on serving clients that only read, as at a command that it does not know."""
+
+    class Observed(Driven):
+        cell = replace(CELL, members=(replace(CELL.members[0], role="observer"), *CELL.members[1:]))
+
+    replica = Observed(*entries(1), Entry(2, FIRST, b"\xfe\x63 of a later version"), mark=2).replica
+    assert (replica.stopped, replica.tree.slot) == (None, 1)
+    assert "upgrade this replica" in str(replica.outdated)
+
+
 def test_a_replica_that_learns_that_it_is_the_only_voter_waits_for_later_members() -> None:
     """Its disk may be an older one, and the removed peer that tells it knows nothing of the members since."""
 
