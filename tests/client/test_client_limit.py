@@ -243,6 +243,27 @@ async def test_a_closed_client_takes_nothing(local_hosts, root):
             await call
 
 
+@pytest.mark.parametrize("pause", [0, 3_600])
+def test_a_call_that_comes_while_its_client_closes_ends(pause):
+    """Every wait ends, in whichever turn of the event loop the call comes after `close` has begun."""
+
+    async def main(hosts, _):
+        for turns in range(1, 10):
+            cell = await synod.connect(hosts)
+            limit = cell.limit(f"/limit-{turns}", rate=1)
+            if pause:
+                limit.pause(pause)
+            closing = asyncio.create_task(cell.close())
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            with pytest.raises(Unavailable, match="client was closed"):
+                async with asyncio.timeout(30):
+                    await limit.take()
+            await closing
+
+    in_calm_world(main)
+
+
 @pytest.mark.parametrize(("without_cell", "taken"), [("share", True), ("refuse", None), ("allow", True)])
 async def test_without_the_cell(relay, client, root, monkeypatch, without_cell, taken):
     """After its share has run out, a copy goes on with it, is refused, or has no limit."""

@@ -237,6 +237,17 @@ class Limit:
         self._more.set()
         if self._keeper is None:
             self._keeper = self._cell.run_in_background(self._keep())
+            self._keeper.add_done_callback(self._keeper_ended)
+
+    def _keeper_ended(self, keeper: asyncio.Task[None]) -> None:
+        """End the calls that a closing client has left waiting.
+
+        It may cancel `_keep` before its first step, and calls may come while `_keep` tells a pause.
+        """
+        if keeper.cancelled():
+            if self._keeper is keeper:
+                self._keeper = None
+            self._answer_all(self._closed())
 
     def _answer_all(self, error: SynodError | None) -> None:
         """End the wait of all calls, with an error or without a limit."""
