@@ -8,20 +8,27 @@ from __future__ import annotations
 import struct
 from typing import TYPE_CHECKING, Final
 
+from synod.base import is_compiled
+
 if TYPE_CHECKING:
     # Compiled, an `i64` is a machine integer: adding or shifting it is one instruction and no call. To the interpreter
     # it is an ordinary integer, and this name is never imported.
     from mypy_extensions import i64
 
 INT: Final = struct.Struct(">i")
+_IS_INTERPRETED: Final = not is_compiled()
+_UNPACK_INT: Final = INT.unpack_from
 
 
 def int32_at(data: bytes, at: i64) -> i64:
     """Read the signed 32-bit integer at `data[at:at + 4]`; the caller has checked the length.
 
     Reading byte by byte takes a tenth of the time of a call of struct when it is compiled, and every request needs
-    several. Interpreted, it takes longer than that call.
+    several. Interpreted, that call is faster.
     """
+    if _IS_INTERPRETED:
+        unpacked: i64 = _UNPACK_INT(data, at)[0]
+        return unpacked
     a: i64 = data[at]
     b: i64 = data[at + 1]
     c: i64 = data[at + 2]
