@@ -8,7 +8,7 @@ still keeps all other clients out. Whether that is right depends on what the pro
 | releases | is deleted, as always |
 | has not asked whether it still holds | stays: the program may still work, and will release at its end |
 | has been told of the loss, or has asked for the event `lost` | is deleted one session timeout later, as if the session had expired |
-| has dropped the object | is deleted at once |
+| drops the object after the loss | is deleted at once |
 
 Read `Leftover.noticed`.
 """
