@@ -13,7 +13,7 @@ from synod import wire
 from synod.tree import Tree
 from synod.tree._acl import OPEN_WIRE
 from synod.tree._paths import is_valid_path
-from synod.tree._scan import int32_at, int64_at, uint32_at
+from synod.tree._scan import int32_at, int64_at, three_int32_at, uint32_at
 from synod.tree._tree import PlainTree
 
 ME = wire.ACL(31, "auth", "")
@@ -110,6 +110,7 @@ def test_integers_are_read_as_struct_reads_them(before: bytes, data: bytes) -> N
     assert int32_at(before + data, at) == struct.unpack(">i", data[:4])[0]
     assert uint32_at(before + data, at) == struct.unpack(">I", data[:4])[0]
     assert int64_at(before + data, at) == struct.unpack(">q", data)[0]
+    assert three_int32_at(before + data + data, at) == struct.unpack_from(">iii", data + data)
 
 
 def test_events_speak_the_codecs_language() -> None:

@@ -51,6 +51,45 @@ class Parts:
     Invariant: a leader proposes past everything that it knows to be chosen.
     """
 
+    # Interpreted, an object with more than 30 attributes in its dict has slower calls and reads.
+    __slots__ = (
+        "_abstained_at",
+        "_acceptor",
+        "_asks",
+        "_ballot_times",
+        "_ballots_promised",
+        "_candidacy",
+        "_catch_up",
+        "_changes",
+        "_changes_of",
+        "_chunks_asked",
+        "_connected",
+        "_disk",
+        "_election",
+        "_gate",
+        "_incarnation",
+        "_learner",
+        "_lost_upto",
+        "_marks_probed",
+        "_now",
+        "_only_learns",
+        "_out",
+        "_promised_before",
+        "_reign",
+        "_remembers",
+        "_undecidable",
+        "_unproven",
+        "_votes",
+        "_woken_late",
+        "abstaining",
+        "is_saturated",
+        "lags",
+        "looks_first",
+        "me",
+        "options",
+        "voters",
+    )
+
     def __init__(
         self,
         *,

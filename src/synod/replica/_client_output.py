@@ -37,6 +37,22 @@ HELD_PARTS_MAX: Final = 100_000
 class ClientOutput:
     """The connections of one replica's clients, and what waits to be sent to them."""
 
+    # Interpreted, an object with more than 30 attributes in its dict has slower calls and reads.
+    __slots__ = (
+        "_ahead",
+        "_by_session",
+        "_closing",
+        "_dirty",
+        "_handed",
+        "_moved",
+        "_pauses",
+        "_turn_bytes",
+        "connections",
+        "events",
+        "later",
+        "refused_frames",
+    )
+
     def __init__(self) -> None:
         self.connections: dict[int, Connection] = {}
         self._by_session: dict[int, Connection] = {}

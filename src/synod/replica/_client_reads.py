@@ -68,6 +68,24 @@ class ClientReads(ClientOutput):
         age: of the state.
     """
 
+    __slots__ = (
+        "_confirmed",
+        "_look_at",
+        "_look_every",
+        "_overdue_every",
+        "_round_waits",
+        "_sequential",
+        "_soon",
+        "_wait_min",
+        "age",
+        "now",
+        "read_only",
+        "reading",
+        "reads_gathered",
+        "touches",
+        "tree",
+    )
+
     def __init__(self, tree: Tree, options: ReplicaOptions, boot: int, age: StateAge) -> None:
         super().__init__()
         self.age = age
@@ -171,7 +189,7 @@ class ClientReads(ClientOutput):
             and not c.held
             and c.answer_bytes < ANSWER_BYTES_MAX
             and self._turn_bytes < TURN_BYTES_MAX
-            and not self._is_being_told(c)
+            and (self.tree.watches.audience is None or not self._is_being_told(c))
         )
 
     def _is_being_told(self, c: Connection) -> bool:

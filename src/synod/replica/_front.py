@@ -16,7 +16,7 @@ from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
 from synod.base import Micros, ReplicaId
-from synod.tree import Tree, encode_slice_of, int32_at
+from synod.tree import Tree, encode_slice_of, int32_at, three_int32_at
 from synod.wire import (
     ERR_SESSION_CLOSED_REQUIRES_SASL_AUTH,
     FRAME_BYTES_MAX,
@@ -146,7 +146,7 @@ class Front(ClientSessions):
         room = room_before = self._options.outstanding_requests_max - c.outstanding
         share = self._share
         while size - at >= 12 and at < share and room > 0 and c.read_bytes <= BUFFER_BYTES_MAX:
-            length, xid, op = int32_at(data, at), int32_at(data, at + 4), int32_at(data, at + 8)
+            length, xid, op = three_int32_at(data, at)
             if length < 8 or length > FRAME_BYTES_MAX:
                 self._refuse(c, f"a frame of {length} bytes")
                 return

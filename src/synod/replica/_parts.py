@@ -94,6 +94,43 @@ class Parts:
         wall_ms: milliseconds since 1970.
     """
 
+    # Interpreted, an object with more than 30 attributes in its dict has slower calls and reads.
+    __slots__ = (
+        "_disk_number",
+        "_lag_patience",
+        "_now",
+        "_out",
+        "_served_at",
+        "_ticked_at",
+        "_unapplied",
+        "_wall_offset_ms",
+        "age",
+        "boot",
+        "clock",
+        "digest_board",
+        "digests",
+        "disk",
+        "first",
+        "forwarder",
+        "front",
+        "granted_ask",
+        "id",
+        "incarnation",
+        "leadership",
+        "member_change",
+        "observer",
+        "options",
+        "outdated",
+        "paxos",
+        "peers",
+        "reconfigs",
+        "snapshots",
+        "stopped",
+        "transfer",
+        "tree",
+        "voting",
+    )
+
     def __init__(
         self,
         *,

@@ -20,7 +20,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from synod.base import MILLISECOND, SECOND, Micros, RemoteProtocolError
-from synod.tree import IDENTITIES_MAX, NO_ZXID, SUPER, X509, X509_LEVEL, int32_at
+from synod.tree import IDENTITIES_MAX, NO_ZXID, SUPER, X509, X509_LEVEL, three_int32_at
 from synod.wire import (
     ERR_AUTH_FAILED,
     ERR_SESSION_CLOSED_REQUIRES_SASL_AUTH,
@@ -215,7 +215,7 @@ class ReadOnlySessions(ClientReads):
             if c.outstanding >= self._options.outstanding_requests_max or c.read_bytes > BUFFER_BYTES_MAX:
                 self._pause(c)
                 break
-            length, xid, op = int32_at(data, at), int32_at(data, at + 4), int32_at(data, at + 8)
+            length, xid, op = three_int32_at(data, at)
             if not 8 <= length <= FRAME_BYTES_MAX:
                 self._refuse(c, f"a frame of {length} bytes")
                 return

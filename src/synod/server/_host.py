@@ -110,6 +110,46 @@ class Host:
         wall: the cell's clock, in milliseconds since 1970; None uses the system's.
     """
 
+    # Interpreted, an object with more than 30 attributes in its dict has slower calls and reads.
+    __slots__ = (
+        "_bulks",
+        "_clients",
+        "_due",
+        "_flush_due",
+        "_fs",
+        "_garbage",
+        "_had_directory",
+        "_led_at",
+        "_loop",
+        "_mains",
+        "_members",
+        "_on_members",
+        "_on_stop",
+        "_recorder",
+        "_ring",
+        "_started_at",
+        "_stopped",
+        "_store",
+        "_timed",
+        "_timed_at",
+        "_timer",
+        "_timer_at",
+        "_wall",
+        "_wall_offset_ms",
+        "_warned_at",
+        "config",
+        "disk",
+        "has_room",
+        "inputs",
+        "latency",
+        "measures",
+        "names",
+        "replica",
+        "security",
+        "unreached",
+        "unread",
+    )
+
     def __init__(
         self,
         config: Config,
@@ -467,7 +507,7 @@ class Host:
         is_ping = data == PING and not is_local  # this replica answers those of its read-only sessions by itself
         if not self._timed and not is_ping:
             self._timed, self._timed_at = conn, now
-        others_wait = self._timer is not None and bool(self.replica.front.touches.heard)
+        others_wait = is_ping and self._timer is not None and bool(self.replica.front.touches.heard)
         if is_local:
             self._notice_sleep(now)
         try:

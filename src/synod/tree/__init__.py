@@ -41,7 +41,7 @@ from ._limits import ACL_ENTRIES_MAX, IDENTITIES_MAX, ZOOKEEPER_LEVEL
 from ._losses import Loss
 from ._members import Addresses
 from ._read import READ_BYTES
-from ._scan import int32_at
+from ._scan import int32_at, three_int32_at
 from ._session import Session
 from ._snapshot import Summary, summarize
 from ._tree import Sink
@@ -89,6 +89,7 @@ __all__ = [
     "permits_read",
     "slice_owner",
     "summarize",
+    "three_int32_at",
     "ttl_of",
     "void_attach",
 ]

@@ -32,7 +32,7 @@ from ._limits import SEQUENCE_MAX
 from ._multi import set_all
 from ._paths import ROOT
 from ._read import SHARED_BYTES
-from ._scan import Scanner, int32_at, int32_bytes
+from ._scan import Scanner, int32_at, int32_bytes, three_int32_at
 from ._session import Session
 from ._state import SPECIAL
 from ._tree import PACK_REPLY, PlainTree, Sink
@@ -270,7 +270,7 @@ class Tree(PlainTree):
         """See `PlainTree.read`: getData, exists and getChildren of a znode that is open to the world are answered here."""
         size: i64 = len(frame)
         if size >= 18:
-            xid, op, path_bytes = int32_at(frame, 4), int32_at(frame, 8), int32_at(frame, 12)
+            xid, op, path_bytes = three_int32_at(frame, 4)
             path_end = 16 + path_bytes
             if path_bytes > 0 and path_end + 1 == size:
                 node = self.nodes.get(frame[16:path_end])

@@ -18,6 +18,7 @@ if TYPE_CHECKING:
 INT: Final = struct.Struct(">i")
 _IS_INTERPRETED: Final = not is_compiled()
 _UNPACK_INT: Final = INT.unpack_from
+_UNPACK_THREE: Final = struct.Struct(">iii").unpack_from
 
 
 def int32_at(data: bytes, at: i64) -> i64:
@@ -34,6 +35,14 @@ def int32_at(data: bytes, at: i64) -> i64:
     c: i64 = data[at + 2]
     value = a << 24 | b << 16 | c << 8 | data[at + 3]
     return value if a < 0x80 else value - 0x1_0000_0000
+
+
+def three_int32_at(data: bytes, at: i64) -> tuple[i64, i64, i64]:
+    """Read three integers in a row, as `int32_at` does. Interpreted, that takes no longer than one."""
+    if _IS_INTERPRETED:
+        unpacked: tuple[i64, i64, i64] = _UNPACK_THREE(data, at)
+        return unpacked
+    return int32_at(data, at), int32_at(data, at + 4), int32_at(data, at + 8)
 
 
 def uint32_at(data: bytes, at: i64) -> i64:

@@ -81,7 +81,7 @@ from ._paths import parent_path
 from ._quotas import ROOM, described_by
 from ._read import Reader, reply
 from ._reaper import due
-from ._scan import Scanner, int32_at
+from ._scan import Scanner, int32_at, three_int32_at
 from ._session import Session
 from ._state import CONFIG, FEATURES, WHOLE, ZXID_MAX, State
 from ._watches import Outputs, Watches
@@ -566,7 +566,7 @@ class PlainTree(State):
         """
         if at + 12 > end:
             return end
-        length, xid, op = int32_at(data, at), int32_at(data, at + 4), int32_at(data, at + 8)
+        length, xid, op = three_int32_at(data, at)
         frame_end = at + 4 + length
         if length < 8 or frame_end > end:
             return end
