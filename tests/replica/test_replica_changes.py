@@ -8,7 +8,7 @@ from test_replica_taken_over import LAST, OLD, SNAPSHOT, fetching, state
 
 from synod.base import BALLOT_ZERO, Ballot, Change, ConfigError, Configuration, Entry
 from synod.paxos import Accept, Accepted, Heartbeat, PaxosMessage, Prepare, Promise, Slots
-from synod.replica import encode_message
+from synod.replica import Lagging, encode_message
 from synod.replica._member_change import CHANGES_REMEMBERED
 
 GROWN = CELL.added(4, "127.0.0.1:4")
@@ -59,6 +59,15 @@ def proposing(change: Change) -> tuple[Driven, Accept]:
     driven.peer_hangs = True
     driven.replica.change_members(change, driven.now)
     return driven, next(message for _, message in driven.drain() if isinstance(message, Accept))
+
+
+def test_a_leader_that_does_not_serve_yet_says_that_a_change_may_be_asked_again() -> None:
+    """The server then waits, and does not send the operator on to the same replica."""
+    driven, accept = proposing(step(CELL, GROWN, 1))
+    driven.take(2, Accepted(accept.ballot, accept.slot, 0, accept.seq))
+    assert driven.replica.paxos.leader == driven.id
+    with pytest.raises(Lagging, match="does not serve yet"):
+        driven.replica.change_members(step(GROWN, GROWN.removed(4), 2), driven.now)
 
 
 @pytest.mark.parametrize("turns", [0, 1])

@@ -27,6 +27,7 @@ NO_LEADER = (
     "or there is none;",
     "serves; nothing was changed",
     "does not lead; ask replica",
+    "does not serve yet",
     "would have no quorum that is connected",  # it has just been elected, and not heard the others yet
 )
 """Parts of the errors of a command that met an election and changed nothing."""

@@ -65,6 +65,8 @@ class MemberChange:
             Lagging: it can be done when a replica has caught up.
             ConfigError: it cannot be done now.
         """
+        if mark is None and self._paxos.leader == self._peers.me:
+            raise Lagging(f"replica {self._peers.me} has just been elected, and does not serve yet: try again")
         if mark is None:
             raise ConfigError(f"replica {self._peers.me} does not lead; ask replica {self._paxos.leader}")
         reason = self._why_not(change, level)
