@@ -5,11 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, Literal
 
-from synod.base import MOVE_LEVEL, Change, ConfigError, Configuration, Micros, Slot
+from synod.base import MOVE_LEVEL, Change, ConfigError, Configuration, Member, Micros, Slot
 from synod.paxos import Paxos, Probe, is_quorum
 from synod.paxos import encode as encode_paxos
 
 from ._admission import listed
+from ._founding import UNKNOWN
 from ._peers import Peers
 from ._ready import Ready
 
@@ -194,13 +195,25 @@ class MemberChange:
                     f"replica {member.id} is there and takes part: only one that is stopped or has lost its disk "
                     f"can be replaced; stop it first"
                 )
-            if member.role != "voter" or member.id in peers.configuration.voters:
-                continue
-            if member.id not in peers.connected or paxos.lag(member.id) is None:
-                return f"replica {member.id} is not connected: start it, and promote it when it has caught up"
-            if not peers.counts(member.id) or peers.hellos[member.id].disk != member.disk:
-                return f"replica {member.id} does not run on the disk that this promotion names"
+            is_promoted = member.role == "voter" and member.id not in peers.configuration.voters
+            if is_promoted and (reason := self._why_not_promoted(member)) is not None:
+                return reason
         return self.no_quorum(new)
+
+    def _why_not_promoted(self, member: Member) -> str | None:
+        """Why a learner may not become this voter, however far it has caught up."""
+        peers = self._peers
+        if member.id not in peers.connected or self._paxos.lag(member.id) is None:
+            return f"replica {member.id} is not connected: start it, and promote it when it has caught up"
+        hello = peers.hellos[member.id]
+        if not peers.counts(member.id) or hello.disk != member.disk:
+            return f"replica {member.id} does not run on the disk that this promotion names"
+        if hello.founding == UNKNOWN:
+            return (
+                f"replica {member.id} runs version 0.1.0, whose learners do not tell whether their disk works: "
+                f"upgrade it, and then promote it"
+            )
+        return None
 
     def _too_early(self, new: Configuration, upto: Slot) -> str | None:
         """Why the voters may not be changed yet: the slots up to this one would be on too few of their disks.
