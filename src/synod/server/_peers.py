@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import os
 import socket
 import struct
 import time
@@ -419,11 +420,26 @@ async def _call_over(
 
 async def _speak(made: Callable[[], Any], line: socket.socket) -> None:
     """Hand a connected socket to its protocol."""
+    opened = os.fstat(line.fileno())
     try:
-        await asyncio.get_running_loop().create_connection(made, sock=line)
+        try:
+            await asyncio.get_running_loop().create_connection(made, sock=line)
+        finally:
+            _detach_if_closed(line, opened)
     except BaseException:
         line.close()
         raise
+
+
+def _detach_if_closed(line: socket.socket, opened: os.stat_result) -> None:
+    """Keep a socket from closing its descriptor a second time, when another connection or a file may have that number.
+
+    If a connection ends before `create_connection` returns, uvloop closes the descriptor and does not tell the socket.
+    """
+    with contextlib.suppress(OSError):
+        if os.path.samestat(os.fstat(line.fileno()), opened):
+            return
+    line.detach()
 
 
 async def _reach(addresses: Sequence[str], port: int) -> tuple[str, socket.socket]:
