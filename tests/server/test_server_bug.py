@@ -21,13 +21,17 @@ FIRST = Ballot(1, 1)
 
 
 @pytest.fixture
-async def host(tmp_path) -> AsyncIterator[Host]:
+async def stopped() -> asyncio.Future[str]:
+    """Gets the reason for which the host stops."""
+    return asyncio.get_running_loop().create_future()
+
+
+@pytest.fixture
+async def host(tmp_path, stopped) -> AsyncIterator[Host]:
     """The host of a cell of one, without its sockets."""
     config = parse_config(config_document(tmp_path), str(tmp_path / "replica.toml"))
     format_directory(RealFileSystem(), config.data_dir, Identity(1, 1, config.configuration, 1))
-    stopped = asyncio.get_running_loop().create_future()
     made = Host(config, on_stop=stopped.set_result)
-    made.stopped = stopped
     made.start()
     yield made
     made.close()
@@ -38,7 +42,7 @@ def broken(*_: object) -> None:
 
 
 @pytest.mark.parametrize("where", ["ready", "step", "client_data", "persisted"])
-async def test_a_bug_stops_the_replica_at_once(host, monkeypatch, where) -> None:
+async def test_a_bug_stops_the_replica_at_once(host, stopped, monkeypatch, where) -> None:
     """An exception stops the replica. An incomplete turn may have lost chunks of a snapshot or messages to peers."""
     monkeypatch.setattr(host.replica, where, broken)
     match where:
@@ -50,7 +54,7 @@ async def test_a_bug_stops_the_replica_at_once(host, monkeypatch, where) -> None
             host.client_data(1, b"x")
         case "persisted":
             host._from_disk(host.persisted, 1, 0.001, 1)
-    reason = await asyncio.wait_for(host.stopped, 30)
+    reason = await asyncio.wait_for(stopped, 30)
     assert "a bug in synod: InvariantViolation('two and two are five'); nothing durable is lost" in reason
 
 
@@ -64,11 +68,11 @@ def test_a_bug_does_not_end_the_process_like_a_removal(tmp_path, monkeypatch) ->
     assert serve(parse_config(config_document(tmp_path), str(tmp_path / "replica.toml"))) == 3
 
 
-async def test_an_invalid_message_of_a_peer_does_not_stop_the_replica(host) -> None:
+async def test_an_invalid_message_of_a_peer_does_not_stop_the_replica(host, stopped) -> None:
     """An invalid message ends the peer's connection, but does not stop the replica."""
     with pytest.raises(RemoteProtocolError):
         host.peer_message(2, b"\xff\xff")
-    assert not host.stopped.done()
+    assert not stopped.done()
 
 
 async def test_an_incomplete_snapshot_is_skipped_for_the_one_before_it(tmp_path) -> None:
