@@ -70,6 +70,25 @@ async def test_a_started_replica_has_its_disk_checked(tmp_path: Path) -> None:
             await asyncio.sleep(0.01)
 
 
+async def test_a_peer_is_dialled_again_after_an_unexpected_error(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    errors, call = [RuntimeError("unexpected")], _peers._call
+
+    async def fails_once(host, peer, *, bulk=False, look=False):
+        if errors and not (bulk or look):
+            raise errors.pop()
+        return await call(host, peer, bulk=bulk, look=look)
+
+    monkeypatch.setattr(_peers, "_call", fails_once)
+    for name in ("AWAY_S", "AWAY_LOOK_S", "AFTER_BUG_S"):
+        monkeypatch.setattr(_peers, name, 0.01)
+    async with beside(tmp_path) as (_, kinds):
+        while await kinds.get() != _peers.MAIN:
+            pass
+    assert "RuntimeError: unexpected" in caplog.text
+
+
 async def test_messages_behind_the_hello_of_a_disk_check_are_ignored() -> None:
     """Version 0.1.0 sends its messages on such a connection too. They were read as a hello, and logged as a refusal."""
     shown = encode_message(Hello(1, 1, bytes(16), bytes(16), 3, 1, 1, 1, 1, Ballot(1, 3), 0))

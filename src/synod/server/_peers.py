@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
+import logging
 import socket
 import struct
 import time
 from collections import deque
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from synod.base import RemoteProtocolError
@@ -26,6 +26,8 @@ from ._tls import HANDSHAKE
 
 if TYPE_CHECKING:
     from ._host import Host
+
+logger = logging.getLogger("synod.server")
 
 MAIN: Final = b"M"
 BULK: Final = b"B"
@@ -40,6 +42,8 @@ FORGOTTEN: Final = b"\xff"
 follows. No other message begins with this byte."""
 
 USE_TLS: Final = "add `tls` to its config, or set `accept_plain` during a change"
+
+MAY_BE_LATE: Final = ". If that replica stays ready, only its hello was late, and nothing is to be done"
 
 REASON_BYTES_MAX: Final = 900
 
@@ -83,6 +87,7 @@ has just started votes after an election timeout at the latest, and wants its di
 
 REDIAL_FIRST_S: Final = 0.02
 REDIAL_MAX_S: Final = 0.5
+AFTER_BUG_S: Final = 1.0
 _LENGTH: Final = struct.Struct(">I")
 
 
@@ -190,7 +195,7 @@ class PeerConnection:
             self.close()  # no fault
             return
         except RemoteProtocolError as fault:
-            self._host.peer_refused(self, str(fault))
+            self._host.peer_refused(self, f"{fault}{MAY_BE_LATE if isinstance(fault, RolledBackDisk) else ''}")
             self._refuse(fault)
             return
         if at < size:
@@ -289,6 +294,16 @@ class PeerConnection:
 def printable(reason: bytes) -> str:
     """A reason sent by a peer, without characters that do not belong into a log."""
     return without_controls(reason.decode(errors="replace"))
+
+
+async def despite_bugs(call: Callable[[], Awaitable[None]], peer: int) -> None:
+    """Run a task that dials a peer, and run it again after an unexpected error: else the peer is never called again."""
+    while True:
+        try:
+            return await call()
+        except Exception:
+            logger.exception("a bug in synod: calling replica %d has failed, and is tried again", peer)
+        await asyncio.sleep(AFTER_BUG_S)
 
 
 async def request_disk_check(host: Host, peer: int) -> None:
@@ -419,27 +434,16 @@ async def _call_over(
 
 
 async def _speak(made: Callable[[], Any], line: socket.socket) -> None:
-    """Hand a connected socket to its protocol."""
-    opened = os.fstat(line.fileno())
+    """Hand a connected socket to its protocol.
+
+    Not by `create_connection`: if the connection ends before that returns, uvloop closes the descriptor and does not tell the
+    socket. The socket later closes that number again, when another connection or a file has it.
+    """
     try:
-        try:
-            await asyncio.get_running_loop().create_connection(made, sock=line)
-        finally:
-            _detach_if_closed(line, opened)
+        await asyncio.get_running_loop().connect_accepted_socket(made, line)
     except BaseException:
         line.close()
         raise
-
-
-def _detach_if_closed(line: socket.socket, opened: os.stat_result) -> None:
-    """Keep a socket from closing its descriptor a second time, when another connection or a file may have that number.
-
-    If a connection ends before `create_connection` returns, uvloop closes the descriptor and does not tell the socket.
-    """
-    with contextlib.suppress(OSError):
-        if os.path.samestat(os.fstat(line.fileno()), opened):
-            return
-    line.detach()
 
 
 async def _reach(addresses: Sequence[str], port: int) -> tuple[str, socket.socket]:

@@ -11,6 +11,7 @@ import signal
 import socket
 import sys
 from collections.abc import Callable, Coroutine
+from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
@@ -23,7 +24,7 @@ from ._config import Address, Config
 from ._dangers import has_directory, remind
 from ._descriptors import raise_limit
 from ._host import Host
-from ._peers import PeerConnection, dial, dial_if_away, request_disk_check
+from ._peers import PeerConnection, despite_bugs, dial, dial_if_away, request_disk_check
 from ._renewal import Renewal, first_certificate
 from ._security import FirstByte
 
@@ -165,10 +166,10 @@ class Server:
                 task.cancel()
         for id_, calls in wanted.items():
             if id_ in self.host.replica.awaited and not calls:
-                self._spawn(request_disk_check(self.host, id_))
+                self._spawn(despite_bugs(partial(request_disk_check, self.host, id_), id_))
             for bulk in (False, True):
                 if (id_, bulk) not in self._dials:
-                    work = (dial if calls else dial_if_away)(self.host, id_, bulk=bulk)
+                    work = despite_bugs(partial(dial if calls else dial_if_away, self.host, id_, bulk=bulk), id_)
                     self._dials[id_, bulk] = (calls, asyncio.get_running_loop().create_task(work))
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:
