@@ -62,11 +62,12 @@ async def beside(directory: Path) -> AsyncIterator[tuple[Server, Kinds]]:
             await asyncio.gather(*filter(None, answering))
 
 
-async def test_a_started_replica_has_its_disk_checked(tmp_path: Path) -> None:
+async def test_a_started_replica_has_its_disk_checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A replica that has just started asks its peers to check its disk: with an older copy of it, it must not vote."""
+    monkeypatch.setattr(_peers, "AWAY_LOOK_S", 1e9)  # these calls come too seldom for that
     async with beside(tmp_path) as (server, kinds):
         assert await kinds.get() == _peers.LOOK
-        while server.host.replica.awaited:  # noqa: ASYNC110 -- there is no event to wait for
+        while server.host.replica.voting.admission.waits_for:  # noqa: ASYNC110 -- there is no event to wait for
             await asyncio.sleep(0.01)
 
 

@@ -43,7 +43,7 @@ follows. No other message begins with this byte."""
 
 USE_TLS: Final = "add `tls` to its config, or set `accept_plain` during a change"
 
-MAY_BE_LATE: Final = ". If that replica stays ready, only its hello was late, and nothing is to be done"
+MAY_BE_LATE: Final = ". If that replica stays ready, only its hello was late: do nothing"
 
 REASON_BYTES_MAX: Final = 900
 
