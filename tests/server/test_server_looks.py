@@ -128,3 +128,15 @@ async def test_a_peer_that_does_not_dial_for_long_is_dialled(tmp_path: Path, mon
     async with beside(tmp_path) as (_, kinds):
         while await kinds.get() != _peers.MAIN:
             pass
+
+
+async def test_a_removed_replica_dials_the_present_addresses(tmp_path: Path) -> None:
+    """It ends when the members refuse it, and its config names the address that a member had before it moved."""
+    async with beside(tmp_path) as (server, _):
+        host = server.host
+        before = host.replica.configuration
+        moved = before.moved(2, "127.0.0.1:2")
+        host.replica.peers.configuration = moved.removed(1)
+        addresses = host.addresses()
+        host.replica.peers.configuration = before
+    assert addresses == {2: "127.0.0.1:2"}

@@ -225,10 +225,13 @@ class Host:
         self.inputs.take_super_users(config.super_users, monotonic())
 
     def addresses(self) -> dict[int, str]:
-        """The known addresses of the other members, by replica id."""
+        """The known addresses of the other members, by replica id.
+
+        The config has the later addresses only until this replica has learned that it joined.
+        """
         replica = self.replica
         known = {member.id: member.address for member in replica.configuration.members}
-        if not replica.configuration.holds(replica.id, replica.incarnation):
+        if not (replica.configuration.holds(replica.id, replica.incarnation) or replica.has_left):
             known |= {member.id: member.address for member in self.config.known_members}
         known.pop(replica.id, None)
         return known
