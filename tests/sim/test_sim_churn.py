@@ -46,6 +46,13 @@ def cut(world: World, leader: Machine) -> None:
             world.network.cut[leader.id, other] = None
 
 
+def deafen(world: World, leader: Machine) -> None:
+    """Cut the way from all others to it: they still hear it."""
+    for other in world.machines:
+        if other != leader.id:
+            world.network.cut[other, leader.id] = None
+
+
 def cut_while_it_proposes(world: World, leader: Machine) -> None:
     """Cut it off when the others have accepted a batch, and do not know yet that it is chosen."""
     patience = world.now + SECOND
@@ -147,6 +154,35 @@ def test_leaders_that_change_under_load_free_it_in_time_as_well() -> None:
     churn.change()
     path = churn.holder_dies()
     churn.freed_after(path, 16 * SECOND + GRACE)
+
+
+@pytest.mark.parametrize("way", [cut, deafen])
+def test_a_leader_that_got_the_last_batch_late_loses_only_that_time(way: Way) -> None:
+    """A cut moves from leader to leader, so that the former leader is back just in time for the election.
+
+    If it wins, it knows the age of the last batch only from when it got it. Any other winner loses no time.
+    """
+    churn = Churn(36_000, 3 * ELECTION, way, clients=1)
+    world = churn.world
+    path = churn.holder_dies()
+    world.quiet = True
+    until = world.now + 36 * SECOND + GRACE
+    away = last = None
+    went_at = world.now
+    late = 0
+    while sum(path in m.replica.tree.nodes for m in world.machines.values() if m.replica) > 1:
+        assert world.now < until, f"after {late} leaders that were cut off before"
+        world.run(world.now + SECOND // 50)
+        if (leader := churn.leader()) is None:
+            continue
+        if leader is away:
+            late += 1
+            until += ELECTION + world.now - went_at
+        world.run(world.now + churn.reign)
+        world.network.heal()
+        way(world, leader)
+        away, last, went_at = last, leader, world.now
+    assert late >= 3
 
 
 @pytest.mark.parametrize(
