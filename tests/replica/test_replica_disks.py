@@ -225,6 +225,15 @@ def test_a_learner_may_have_been_promoted_with_another_disk_than_it_had() -> Non
         driven.replica.check_hello(encode_message(hello(4, disk=44, changes=1)))
 
 
+def test_a_joining_replica_accepts_the_true_disk_of_a_replaced_voter() -> None:
+    """It still took the earlier incarnation for the voter, and had met an emptied disk. The true one stopped permanently."""
+    driven = Driven(*entries(1), id_=4)
+    emptied = hello(2, Ballot(0, 0), incarnation=2, disk=6)
+    driven.meet(emptied)
+    assert not refuses(driven, hello(2, HIGH, 90, incarnation=2, disk=5, changes=2))
+    assert refuses(driven, emptied)
+
+
 def test_the_disk_that_was_promoted_takes_the_place_of_one_that_was_formatted_again() -> None:
     """A replica that was away in between knows the earlier disk, and learns of the promotion first."""
     promoted = LEARNER.promoted(4, 45)

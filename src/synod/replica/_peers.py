@@ -161,7 +161,8 @@ class Peers:
         member = self.configuration.member(hello.id)
         is_promoted = member is not None and member.disk == hello.disk != 0 and member.incarnation == hello.incarnation
         is_older = is_promoted and self.history.disk_of(hello.id) not in (0, None, hello.disk)
-        may_be_promoted = hello.changes > self.configuration.generation and (member is None or member.role != "voter")
+        is_voter = member is not None and member.role == "voter" and member.incarnation >= hello.incarnation
+        may_be_promoted = hello.changes > self.configuration.generation and not is_voter
         if main and (is_older or may_be_promoted):
             # The history is of a disk that was formatted again before the promotion. Or the promotion is not known here
             # yet: then a replica that was promoted with another disk does not vote.
