@@ -13,6 +13,7 @@ from synod.paxos import Probe, encode
 from synod.replica import DiskWrite, Hello, Replica, ReplicaOptions, encode_message
 from synod.server._status import why_not_ready
 from synod.storage import Identity, MemoryFileSystem, Store, format_directory
+from synod.storage._boot import Boot, write_boot
 from synod.wire import OP_CREATE, OPEN_ACL, Create, FrameSplitter, frame
 
 ONE = Configuration("c" * 32, (Member(1, "127.0.0.1:1"),))
@@ -96,6 +97,28 @@ def formatted(configuration: Configuration = ONE) -> MemoryFileSystem:
     fs = MemoryFileSystem()
     format_directory(fs, "/data", Identity(1, 1, configuration))
     return fs
+
+
+def test_a_cell_of_one_falls_back_to_its_older_snapshot_after_a_start_of_the_first_release() -> None:
+    """That release removes the floor from `boot.json`, even if it refuses to start. No snapshot here came from a peer."""
+    one = One(formatted())
+    one.run(2 * SECOND)
+    one.replica.client_opened(1, one.now)
+    one.replica.client_data(1, CONNECT, one.now)
+    slots = []
+    for xid in (1, 2):
+        one.replica.client_data(1, frame(xid, OP_CREATE, Create(f"/{xid}", b"", OPEN_ACL).encode()), one.now)
+        one.run(SECOND)
+        slots.append(one.replica.tree.slot)
+        one.store.snapshot_begin(slots[-1])
+        one.store.snapshot_write(b"state")
+        one.store.snapshot_commit()
+    fs = one.fs.copy()
+    write_boot(fs, "/data", Boot(starts=2, floor=None))
+    fs.rot(f"/data/snapshot-{slots[1]:016x}.snap", 48)
+    recovered = Store.open(fs, "/data", cell_id=ONE.cell_id, replica_id=1).recovered
+    assert (recovered.snapshot_slot, recovered.lost_upto) == (slots[0], 0)
+    assert [entry.slot for entry in recovered.entries] == list(range(slots[0] + 1, slots[1] + 1))
 
 
 def test_an_empty_disk_that_was_alone_first_waits_for_a_call() -> None:

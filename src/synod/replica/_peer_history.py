@@ -141,7 +141,8 @@ class PeerHistory:
                 parts.append(_SEEN.pack(peer, shown.incarnation, round_, replica, shown.slot))
                 if shown.disk:
                     parts.append(_SEEN.pack(_DISK_OF, peer, shown.disk, 0, 0))
-            if self.is_founder:
+            # The storage takes any record for the sign of a peer. A replica that is alone founds its cell again at a start.
+            if self.is_founder and self._seen:
                 disks = sum(1 for shown in self._seen.values() if shown.disk)
                 parts.append(_SEEN.pack(_DISK_OF, 0, 1, 0, disks))
             parts += [_SEEN.pack(_DISK_OF, peer, self.disk_of(peer) or 0, _REFUSES, 0) for peer in self.refused_by]
