@@ -9,7 +9,7 @@ import pytest
 from replica_alone import new_replica, started
 
 from synod.base import MILLISECOND, SECOND, Ballot, Configuration, Member, Micros
-from synod.paxos import Probe, encode
+from synod.paxos import PaxosOptions, Probe, encode
 from synod.replica import DiskWrite, Hello, Replica, ReplicaOptions, encode_message
 from synod.server._status import why_not_ready
 from synod.storage import Identity, MemoryFileSystem, Store, format_directory
@@ -24,12 +24,19 @@ WRITES = 4
 class One:
     """The only replica of a cell, started from a disk; each operation of its disk is a step."""
 
-    def __init__(self, fs: MemoryFileSystem, first_wait: Micros = 0, configuration: Configuration = ONE) -> None:
+    def __init__(
+        self,
+        fs: MemoryFileSystem,
+        first_wait: Micros = 0,
+        configuration: Configuration = ONE,
+        paxos: PaxosOptions | None = None,
+    ) -> None:
         self.fs = fs
         self.now = SECOND
         self.store: Store
         self.replica: Replica
-        self.store, self.replica = started(fs, configuration, self.now, ReplicaOptions(first_wait=first_wait))
+        options = ReplicaOptions(paxos=paxos or PaxosOptions(), first_wait=first_wait)
+        self.store, self.replica = started(fs, configuration, self.now, options)
         self.appended: list[DiskWrite] = []
         self.told: list[int] = []
         self._splitter = FrameSplitter(1 << 20)
@@ -175,6 +182,17 @@ def test_an_only_voter_waits_as_long_beside_a_learner() -> None:
     begun.run(2 * SECOND)
     again = One(begun.fs.copy(), first_wait=2 * SECOND, configuration=learner)
     again.run(SECOND)
+    assert not again.replica.paxos.serving
+    again.run(2 * SECOND)
+    assert again.replica.paxos.serving
+
+
+def test_an_only_voter_leaves_later_members_a_whole_election_timeout() -> None:
+    """An older copy is safe if the voters reach it within an election timeout, however long that is set."""
+    begun = One(formatted())
+    begun.run(2 * SECOND)
+    again = One(begun.fs.copy(), first_wait=2 * SECOND, paxos=PaxosOptions(election_timeout=8 * SECOND))
+    again.run(7 * SECOND)
     assert not again.replica.paxos.serving
     again.run(2 * SECOND)
     assert again.replica.paxos.serving

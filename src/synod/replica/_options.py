@@ -43,7 +43,7 @@ class ReplicaOptions:
             processes of the machine.
         stale_max: maximum age of a state that is read without a leader: permissions may have changed since.
         first_wait: how long a first voter whose disk holds nothing waits for a call of later members, which its cell
-            may have.
+            may have. Unless it is 0, an only voter with data waits as long, and at least an election timeout.
         login_required: whether the requests of a client without a certificate or a user's token are refused.
         reconfig: whether clients may change the members, as ZooKeeper's do by `reconfig`.
         client_address: `host:port` where it serves clients, for the commands that ask its peers for all members.

@@ -95,8 +95,9 @@ class Voting:
         return self._options.first_wait > 0 and len(self._peers.configuration.voters) == 1
 
     def _patience(self, *, is_alone: bool) -> Micros:
-        """How long a disk with data waits: for the other voters, or for later members if it may be alone."""
-        return self._options.first_wait if is_alone else self._options.paxos.election_timeout
+        """How long a disk with data waits: for the other voters, and no less for later members if it may be alone."""
+        timeout = self._options.paxos.election_timeout
+        return max(self._options.first_wait, timeout) if is_alone else timeout
 
     def _wait_for_later_members(self) -> Countdown:
         return Countdown(max(self._options.first_wait, LATER_MEMBERS_TIMEOUTS * self._options.paxos.election_timeout))
