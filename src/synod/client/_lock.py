@@ -64,6 +64,7 @@ class _Body:
             context in which it began still has it.
         cancelling: number of requests to cancel the task when the body began.
         cancelling_before: number of requests before the lock's own; None while the lock has sent none.
+        is_cancelled_twice: whether another request had not reached the task yet when the lock sent its own.
         loss: of the acquisition for whose loss the lock has cancelled the body, or that was released after a loss of
             which the program knew nothing.
     """
@@ -73,6 +74,7 @@ class _Body:
         "cancelling",
         "cancelling_before",
         "has_ended",
+        "is_cancelled_twice",
         "lease",
         "lock",
         "loss",
@@ -88,6 +90,7 @@ class _Body:
         self.released_by: asyncio.Task[object] | None = None
         self.cancelling = task.cancelling()
         self.cancelling_before: int | None = None
+        self.is_cancelled_twice = False
         self.loss: LockLost | None = None
 
     def hold(self, lease: Lease, acquired_by: asyncio.Task[object]) -> None:
@@ -105,8 +108,21 @@ class _Body:
         if self.cancelling_before is not None:
             self.task.uncancel()  # of an earlier acquisition in the same body: its end takes back one request
         self.cancelling_before = self.task.cancelling()
+        self.is_cancelled_twice = _has_cancellation_pending(self.task)
         self.loss = self.lease.error()
         self.task.cancel(self.lock.loss)
+
+
+def _has_cancellation_pending(task: asyncio.Future[object]) -> bool:
+    """Whether a request to cancel the task is on its way to it, or to a task or future that it awaits.
+
+    A second request merges with such a one into one CancelledError, and may replace its message. asyncio has no public
+    way to ask this; anyio reads `_must_cancel` and `_fut_waiter` as well.
+    """
+    if task.cancelled() or getattr(task, "_must_cancel", False) or getattr(task, "_cancel_requested", False):
+        return True
+    waiter = getattr(task, "_fut_waiter", None)
+    return waiter is not None and _has_cancellation_pending(waiter)
 
 
 _bodies: ContextVar[tuple[_Body, ...]] = ContextVar("synod_locks", default=())
@@ -610,7 +626,8 @@ class Lock:
                     others = cancelled
             if body.task.uncancel() <= body.cancelling_before:
                 others = None
-                ours = body.cancelling_before <= body.cancelling or self._is_ours_alone(error)
+                is_alone = not body.is_cancelled_twice and self._is_ours_alone(error)
+                ours = body.cancelling_before <= body.cancelling or is_alone
         if lease is not None:
             with contextlib.suppress(LockLost):
                 lease.check()  # the event loop has not noticed the end of the lease if the body never let it run

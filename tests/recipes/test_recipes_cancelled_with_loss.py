@@ -1,0 +1,64 @@
+"""A lost lock does not swallow a cancellation that was requested in the same turn of the event loop."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+
+import pytest
+
+import synod
+from recipes.recipes_world import in_calm_world
+from synod.recipes import Semaphore
+
+
+def test_an_inner_lock_passes_on_the_cancellation_of_an_outer_one():
+    """A body that handles the LockLost of an inner lock must not go on without its own lock."""
+
+    async def main(hosts, world):
+        went_on = False
+
+        async def work(cell):
+            nonlocal went_on
+            async with Semaphore(cell, "/permits", 2):
+                with contextlib.suppress(synod.LockLost):
+                    async with Semaphore(cell, "/permits", 2):
+                        next(iter(world.processes.values())).cut(15)
+                        await asyncio.sleep(30)
+                went_on = True
+
+        async with synod.connect(hosts) as cell:
+            with pytest.raises(synod.LockLost):
+                await work(cell)
+            assert not went_on
+
+    in_calm_world(main)
+
+
+async def spin():
+    for _ in range(1_000):
+        await asyncio.sleep(0)
+
+
+@pytest.mark.parametrize("wrap", [lambda work: work, asyncio.ensure_future, asyncio.gather])
+def test_a_cancellation_just_before_the_loss_ends_the_task(wrap):
+    """A task that is ready to run keeps only the message of the last request to cancel it."""
+
+    async def main(hosts, _):
+        held = asyncio.Event()
+
+        async def work(lock):
+            async with lock:
+                held.set()
+                await wrap(spin())
+
+        async with synod.connect(hosts) as cell:
+            lock = cell.lock("/lock")
+            task = asyncio.create_task(work(lock))
+            await held.wait()
+            task.cancel()
+            lock.acquisition.lose("the cell did not answer in time")
+            await asyncio.wait([task])
+            assert task.cancelled()
+
+    in_calm_world(main)
