@@ -62,3 +62,30 @@ def test_a_cancellation_just_before_the_loss_ends_the_task(wrap):
             assert task.cancelled()
 
     in_calm_world(main)
+
+
+def test_a_lock_tells_its_cancellation_from_that_of_another_holder_at_its_path():
+    """The inner one is lost while its body cleans up after the loss of the outer one. Both messages have the same words."""
+
+    async def main(hosts, _):
+        went_on = False
+
+        async def work(outer, inner):
+            nonlocal went_on
+            async with outer:
+                with contextlib.suppress(synod.LockLost):
+                    async with inner:
+                        try:
+                            outer.acquisition.lose("the cell did not answer in time")
+                            await asyncio.sleep(30)
+                        finally:
+                            inner.acquisition.lose("the cell did not answer in time")
+                            await asyncio.sleep(30)
+                went_on = True
+
+        async with synod.connect(hosts) as cell:
+            with pytest.raises(synod.LockLost):
+                await work(Semaphore(cell, "/permits", 2), Semaphore(cell, "/permits", 2))
+            assert not went_on
+
+    in_calm_world(main)

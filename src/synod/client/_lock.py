@@ -67,6 +67,7 @@ class _Body:
         is_cancelled_twice: whether another request had not reached the task yet when the lock sent its own.
         loss: of the acquisition for whose loss the lock has cancelled the body, or that was released after a loss of
             which the program knew nothing.
+        message: with which the lock has cancelled the body.
     """
 
     __slots__ = (
@@ -78,6 +79,7 @@ class _Body:
         "lease",
         "lock",
         "loss",
+        "message",
         "released_by",
         "task",
     )
@@ -91,6 +93,7 @@ class _Body:
         self.cancelling = task.cancelling()
         self.cancelling_before: int | None = None
         self.is_cancelled_twice = False
+        self.message = ""
         self.loss: LockLost | None = None
 
     def hold(self, lease: Lease, acquired_by: asyncio.Task[object]) -> None:
@@ -110,7 +113,27 @@ class _Body:
         self.cancelling_before = self.task.cancelling()
         self.is_cancelled_twice = _has_cancellation_pending(self.task)
         self.loss = self.lease.error()
-        self.task.cancel(self.lock.loss)
+        self.message = self.message or self.lock.loss
+        self.task.cancel(self.message)
+
+    def is_cancelled_only_by_loss(self, error: BaseException | None) -> bool:
+        """Whether only the lock has cancelled the body, and nothing else did so before.
+
+        The task's count of cancellation requests is not reliable: before Python 3.13 a TaskGroup that has failed may
+        leave it one too high. But a body that was cancelled before still handles that CancelledError when the lock's
+        own is raised. So the earlier one is in the chain of exceptions.
+        """
+        if self.is_cancelled_twice or error is None or not self._has_message(error):
+            return False
+        while error is not None:
+            if isinstance(error, asyncio.CancelledError) and not self._has_message(error):
+                return False
+            error = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
+        return True
+
+    def _has_message(self, error: BaseException) -> bool:
+        """Compare by identity: the message of another holder at the same path has the same words."""
+        return bool(error.args) and error.args[0] is self.message
 
 
 def _has_cancellation_pending(task: asyncio.Future[object]) -> bool:
@@ -626,8 +649,7 @@ class Lock:
                     others = cancelled
             if body.task.uncancel() <= body.cancelling_before:
                 others = None
-                is_alone = not body.is_cancelled_twice and self._is_ours_alone(error)
-                ours = body.cancelling_before <= body.cancelling or is_alone
+                ours = body.cancelling_before <= body.cancelling or body.is_cancelled_only_by_loss(error)
         if lease is not None:
             with contextlib.suppress(LockLost):
                 lease.check()  # the event loop has not noticed the end of the lease if the body never let it run
@@ -641,21 +663,6 @@ class Lock:
             is_untold = kind is None and body.cancelling_before is None
             if is_untold or (ours and kind is asyncio.CancelledError):
                 raise body.loss from error
-
-    def _is_ours_alone(self, error: BaseException | None) -> bool:
-        """Whether only the lock has cancelled the body, and nothing else did so before.
-
-        The task's count of cancellation requests is not reliable: before Python 3.13 a TaskGroup that has failed may
-        leave it one too high. But a body that was cancelled before still handles that CancelledError when the lock's
-        own is raised. So the earlier one is in the chain of exceptions.
-        """
-        if error is None or error.args[:1] != (self.loss,):
-            return False
-        while error is not None:
-            if isinstance(error, asyncio.CancelledError) and error.args[:1] != (self.loss,):
-                return False
-            error = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
-        return True
 
     @property
     def loss(self) -> str:
