@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Iterator
 
 import pytest
 
 from _cells import config_document
-from synod.base import Ballot, Entry, InvariantViolation, RemoteProtocolError
+from synod.base import Ballot, Corruption, Entry, InvariantViolation, RemoteProtocolError, StorageError
 from synod.cli._backup import verify
 from synod.server import _run, parse_config, serve
 from synod.server._host import Host
@@ -73,6 +73,35 @@ async def test_an_invalid_message_of_a_peer_does_not_stop_the_replica(host, stop
     with pytest.raises(RemoteProtocolError):
         host.peer_message(2, b"\xff\xff")
     assert not stopped.done()
+
+
+@pytest.mark.parametrize("recorder_bytes", [0, 8_000_000])
+@pytest.mark.parametrize("error", [Corruption, StorageError])
+async def test_a_fetched_snapshot_that_cannot_be_read_is_no_bug(tmp_path, recorder_bytes, error) -> None:
+    """A damaged file is given up, and a failed disk stops the replica, with the recorder as without it."""
+    document = {**config_document(tmp_path), "recorder": {"bytes": recorder_bytes}}
+    config = parse_config(document, str(tmp_path / "replica.toml"))
+    format_directory(RealFileSystem(), config.data_dir, Identity(1, 1, config.configuration, 1))
+    reasons: list[str] = []
+
+    def chunks() -> Iterator[bytes]:
+        yield from ()
+        raise error("injected")
+
+    host = Host(config, on_stop=reasons.append)
+    try:
+        transfer = host.replica.transfer
+        transfer.installing = 7
+        host.transfer_read(7, chunks())
+        if not reasons:
+            stop = host.inputs.ready().stop
+            reasons += [stop] if stop else []
+        if error is Corruption:
+            assert (reasons, transfer.installing) == ([], None)
+        else:
+            assert reasons == ["it cannot read the snapshot that it has fetched: injected"]
+    finally:
+        host.close()
 
 
 async def test_an_incomplete_snapshot_is_skipped_for_the_one_before_it(tmp_path) -> None:

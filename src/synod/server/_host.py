@@ -21,6 +21,7 @@ from synod import __version__
 from synod.base import (
     MILLISECOND,
     Change,
+    Corruption,
     DataDirError,
     Micros,
     RemoteProtocolError,
@@ -709,11 +710,19 @@ class Host:
 
     def transfer_read(self, slot: Slot, chunks: Iterator[bytes]) -> None:
         """See `DiskEvents`."""
-        if not self._stopped:
+        if self._stopped:
+            return
+        try:
             # The recorder writes every input down, so it needs the chunks as a list.
             given = chunks if self._recorder is None else list(chunks)
-            self.inputs.transfer_read(slot, given, monotonic())
-            self.poke()
+        except Corruption as damage:
+            logger.warning("a peer's snapshot is refused: %s", damage)
+            given = []  # no valid state: the core deletes the file, and fetches another one
+        except StorageError as failure:
+            self.failed(f"it cannot read the snapshot that it has fetched: {failure}")
+            return
+        self.inputs.transfer_read(slot, given, monotonic())
+        self.poke()
 
     def snapshot_installed(self, slot: Slot) -> None:
         """See `DiskEvents`."""
