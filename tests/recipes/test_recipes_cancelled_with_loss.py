@@ -89,3 +89,54 @@ def test_a_lock_tells_its_cancellation_from_that_of_another_holder_at_its_path()
             assert not went_on
 
     in_calm_world(main)
+
+
+@pytest.mark.parametrize("error", [None, synod.LockLost, ValueError])
+def test_a_body_that_raises_after_its_loss_keeps_another_cancellation(error):
+    """The end of the block receives the lock's own cancellation, and with it that of a timeout or a shutdown."""
+
+    async def main(hosts, _):
+        async def work(lock):
+            with contextlib.suppress(synod.LockLost, ValueError):
+                async with lock:
+                    asyncio.get_running_loop().call_soon(task.cancel)
+                    lock.acquisition.lose("the cell did not answer in time")
+                    if error is not None:
+                        raise error("the body has failed")
+            await asyncio.sleep(30)
+
+        async with synod.connect(hosts) as cell:
+            task = asyncio.create_task(work(cell.lock("/lock")))
+            await asyncio.wait([task])
+            assert task.cancelled()
+
+    in_calm_world(main)
+
+
+@pytest.mark.parametrize("is_outer_first", [False, True])
+def test_the_check_of_an_inner_lock_keeps_the_cancellation_of_an_outer_one(is_outer_first):
+    """A body has blocked the event loop past both leases. It must not go on after the LockLost of the inner lock."""
+
+    async def main(hosts, _):
+        went_on = False
+
+        async def work(outer, inner):
+            nonlocal went_on
+            async with outer:
+                with contextlib.suppress(synod.LockLost):
+                    async with inner:
+                        if is_outer_first:
+                            outer.acquisition.lose("the cell did not answer in time")
+                        else:
+                            asyncio.get_running_loop().call_soon(outer.acquisition.lose, "the lease has ended")
+                        inner.acquisition.lose("the cell did not answer in time")
+                        inner.check()
+                await asyncio.sleep(30)
+                went_on = True
+
+        async with synod.connect(hosts) as cell:
+            with pytest.raises(synod.LockLost):
+                await work(cell.lock("/outer"), cell.lock("/inner"))
+            assert not went_on
+
+    in_calm_world(main)

@@ -647,15 +647,17 @@ class Lock:
                     await asyncio.sleep(0)  # receive the cancellation here, as the body has ended before it came
                 except asyncio.CancelledError as cancelled:
                     others = cancelled
-            if body.task.uncancel() <= body.cancelling_before:
-                others = None
-                ours = body.cancelling_before <= body.cancelling or body.is_cancelled_only_by_loss(error)
+            requests = body.task.uncancel()  # a lock inside may have taken back its own request, too
+            if requests <= body.cancelling_before:
+                if not body.is_cancelled_twice:
+                    others = None
+                ours = requests <= body.cancelling or body.is_cancelled_only_by_loss(error)
         if lease is not None:
             with contextlib.suppress(LockLost):
                 lease.check()  # the event loop has not noticed the end of the lease if the body never let it run
         if lease is not None:
             await self._withdraw()
-        if others is not None and kind is None:
+        if others is not None and (kind is None or issubclass(kind, Exception)):
             raise others  # another request to cancel the task came together with the lock's own
         if lease is not None and lease.lost.is_set() and (kind is None or (ours and kind is asyncio.CancelledError)):
             raise lease.error() from error
