@@ -140,3 +140,55 @@ def test_the_check_of_an_inner_lock_keeps_the_cancellation_of_an_outer_one(is_ou
             assert not went_on
 
     in_calm_world(main)
+
+
+@pytest.mark.parametrize("turns", range(6))
+def test_a_task_group_that_fails_together_with_the_loss_does_not_end_the_task_as_cancelled(turns):
+    """From Python 3.13 on, a group that has failed takes back its own request, and repeats that of the lock."""
+
+    async def main(hosts, _):
+        async def fail():
+            await asyncio.sleep(0)
+            raise ValueError("the child has failed")
+
+        async def lose(lease):
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            lease.lose("the cell did not answer in time")
+
+        async def work(lock):
+            async with lock, asyncio.TaskGroup() as group:
+                group.create_task(fail())
+                losing = asyncio.create_task(lose(lock.acquisition))
+                await asyncio.shield(losing)
+                await asyncio.sleep(30)
+
+        async with synod.connect(hosts) as cell:
+            task = asyncio.create_task(work(cell.lock("/lock")))
+            await asyncio.wait([task])
+            assert not task.cancelled()
+            assert isinstance(task.exception(), ExceptionGroup)
+
+    in_calm_world(main)
+
+
+@pytest.mark.parametrize("error", [None, ValueError])
+def test_a_request_that_was_taken_back_does_not_end_the_task_as_cancelled(error):
+    """The body does what such a TaskGroup does, so that earlier versions of Python show it too."""
+
+    async def main(hosts, _):
+        async def work(lock):
+            async with lock:
+                task.cancel()
+                lock.acquisition.lose("the cell did not answer in time")
+                task.uncancel()
+                if error is not None:
+                    raise error("the body has failed")
+
+        async with synod.connect(hosts) as cell:
+            task = asyncio.create_task(work(cell.lock("/lock")))
+            await asyncio.wait([task])
+            assert not task.cancelled()
+            assert isinstance(task.exception(), error or synod.LockLost)
+
+    in_calm_world(main)

@@ -649,7 +649,7 @@ class Lock:
                     others = cancelled
             requests = body.task.uncancel()  # a lock inside may have taken back its own request, too
             if requests <= body.cancelling_before:
-                if not body.is_cancelled_twice:
+                if requests <= body.cancelling or not body.is_cancelled_twice:
                     others = None
                 ours = requests <= body.cancelling or body.is_cancelled_only_by_loss(error)
         if lease is not None:
