@@ -203,6 +203,8 @@ async def _in_task(run: JobRun, result: Awaitable[object]) -> None:
     assert task is not None
     cancelled_before = task.cancelling()
     work = asyncio.create_task(_wait(result))
+    if inspect.iscoroutine(result):
+        work.add_done_callback(lambda _: result.close())  # it has never begun if the task is cancelled at once
     try:
         await work
     except asyncio.CancelledError:
