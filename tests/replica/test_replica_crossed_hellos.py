@@ -126,10 +126,10 @@ async def test_an_older_disk_stops_though_it_has_learned_slots_and_said_hello_ag
 def copy_from_before_the_first_vote() -> tuple[Driven, Driven]:
     """The copy, and replica 3, which has seen more of its disk.
 
-    Replica 2 lacks the last slots that replica 3 has chosen with this disk, and would be elected with the copy.
+    Replica 3 remembers no more than the copy learns from replica 2 during the call, so that this must stay hidden.
     """
     older, judge = Driven(), Driven(*entries(1), id_=3)
-    judge.meet(hello(1, last_slot=50))
+    judge.meet(hello(1, last_slot=1))
     older.meet(hello(2, BALLOT_ZERO), hello(3, BALLOT_ZERO))
     for peer in (2, 3):
         older.take(peer, Probe(0))
