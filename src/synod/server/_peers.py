@@ -301,7 +301,7 @@ async def despite_bugs(call: Callable[[], Awaitable[None]], peer: int) -> None:
     while True:
         try:
             return await call()
-        except Exception:
+        except Exception:  # to stop the replica instead could stop all of them, for one cause
             logger.exception("a bug in synod: calling replica %d has failed, and is tried again", peer)
         await asyncio.sleep(AFTER_BUG_S)
 
