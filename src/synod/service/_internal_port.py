@@ -18,8 +18,10 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import errno
 import hmac
 import ipaddress
+import os
 import secrets
 import socket
 import ssl
@@ -37,6 +39,7 @@ from synod.certs import Pair, Pem, Request, add_certificate, issue
 from ._end import with_true_end
 from ._exchange import SECRET_HEADER, WRONG_SECRET, Peer
 from ._forward import CALLER_HEADER, restore_caller
+from ._member_options import ports_text
 from ._response import FAREWELL, HEAD_BYTES_MAX
 from ._upload import Message, Receive
 
@@ -68,7 +71,7 @@ class InternalPort:
         app: the application.
         secret: requests without it get 403; at least 16 characters. By default, the port makes its own.
         host: the address at which other instances reach this one. It must be a single address of this machine.
-        port: 0 for any free one.
+        port: 0 for any free one, or a range, of which the first free port is taken.
         state: the `state` of the lifespan's scope, which each request gets a copy of.
         encrypt: whether to speak TLS; by default, on every address but loopback ones.
 
@@ -82,7 +85,7 @@ class InternalPort:
         *,
         secret: str | None = None,
         host: str = "127.0.0.1",
-        port: int = 0,
+        port: int | range = 0,
         state: dict[str, Any] | None = None,
         encrypt: bool | None = None,
     ) -> None:
@@ -93,7 +96,7 @@ class InternalPort:
             )
         self._secret = secret
         self._host = host
-        self._port = port
+        self._ports = port if isinstance(port, range) else range(port, port + 1)
         self._encrypt = encrypt
         self._state = {} if state is None else state
         self._config = Config(
@@ -121,21 +124,25 @@ class InternalPort:
             UserError: the port cannot listen at this address.
             CertError: the certificate cannot be made.
         """
-        where = f"{self._host} port {self._port}"
+        where = f"{self._host} port {ports_text(self._ports)}" if self._ports[0] else self._host
         loop = asyncio.get_running_loop()
         try:
-            found = await loop.getaddrinfo(self._host, self._port, type=socket.SOCK_STREAM)
+            found = await loop.getaddrinfo(self._host, 0, type=socket.SOCK_STREAM)
             host = str(found[0][4][0])
             if ipaddress.ip_address(host).is_unspecified:
                 raise UserError(f"{where} is no address that other instances can call: name one of this machine")
             pair = await asyncio.to_thread(_new_certificate) if needs_tls(host, self._encrypt) else None
             if not self._config.loaded:
                 self._config.load()
-            # The event loop makes the socket: `socket.create_server` makes one on which asyncio does not set TCP_NODELAY,
-            # and each answer would take 40 ms.
-            self._server = await loop.create_server(
-                self._connected, host, self._port, ssl=_presenting(pair) if pair else None, backlog=_BACKLOG
-            )
+            context = _presenting(pair) if pair else None
+            listener = _listen(found[0][0], found[0][4], self._ports)
+            if listener is None:
+                raise UserError(
+                    f"the internal port cannot listen at {where}: every port is in use; nothing was started: widen the "
+                    "range (--internal-ports, SYNOD_INTERNAL_PORTS or internal_ports=). Each instance on this machine needs "
+                    "one port, and a rolling restart needs more, because old instances keep their ports while they drain"
+                )
+            self._server = await loop.create_server(self._connected, sock=listener, ssl=context, backlog=_BACKLOG)
         except OSError as failure:
             raise UserError(f"the internal port cannot listen at {where}: {failure}; nothing was started") from failure
         port = self._server.sockets[0].getsockname()[1]
@@ -173,6 +180,29 @@ class InternalPort:
 
     def _connected(self) -> _Connection:
         return _Connection(self._config, self._serving, self._state)
+
+
+def _listen(family: int, address: tuple[Any, ...], ports: range) -> socket.socket | None:
+    """Return a socket that listens at the first free port; None if all ports are in use.
+
+    Raises:
+        OSError: the address does not belong to this machine, or the port needs privileges.
+    """
+    for port in ports:
+        # asyncio sets TCP_NODELAY only on sockets that name their protocol. Without it each response would take 40 ms.
+        listener = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+        try:
+            if os.name == "posix":  # on Windows this option would let two processes share a port
+                listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            listener.bind((address[0], port, *address[2:]))
+            listener.listen(_BACKLOG)  # of two processes that bind at the same moment, one fails only here
+        except OSError as failure:
+            listener.close()
+            if failure.errno != errno.EADDRINUSE or port == 0:
+                raise
+        else:
+            return listener
+    return None
 
 
 class _Guard:

@@ -24,13 +24,14 @@ from ._asgi import App
 from ._default import DefaultCell, default_cell, release_default_cell
 from ._exchange import Exchange
 from ._internal_port import InternalPort
+from ._member_options import internal_ports_of, session_timeout_of
 from ._question import ask
 from ._supervised import supervisor
 
 _log = logging.getLogger(__name__)
 
 SESSION_MS: Final = 4_000
-"""Session timeout of an instance: after this time, others take over the keys of one that has died unseen."""
+"""Default session timeout of an instance: after this time, others take over the keys of one that has died unseen."""
 
 READY_S: Final = 10.0
 """Maximum time that the start waits for the first shards. After it, the instance starts nevertheless."""
@@ -56,6 +57,11 @@ class Member:
         host: the address of this machine for other instances; None finds it.
         fenced: whether the store checks the token of every write.
         weight: the share of the keys, relative to other instances.
+        session_timeout_ms: None uses `SYNOD_SESSION_TIMEOUT_MS`, else `SESSION_MS`.
+        internal_ports: a range such as "7200-7210"; None uses `SYNOD_INTERNAL_PORTS`, else any free port.
+
+    Raises:
+        UserError: the session timeout or the range of ports is not valid.
     """
 
     def __init__(
@@ -68,6 +74,8 @@ class Member:
         host: str | None,
         fenced: bool,
         weight: float,
+        session_timeout_ms: int | None = None,
+        internal_ports: str | int | range | None = None,
     ) -> None:
         self.name = f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}"
         self.exchange = Exchange()
@@ -78,6 +86,8 @@ class Member:
         self._host = host
         self._fenced = fenced
         self._weight = weight
+        self._session_timeout_ms = session_timeout_of(session_timeout_ms)
+        self._internal_ports = internal_ports_of(internal_ports)
         self._cell: Cell | None = None
         self._port: InternalPort | None = None
         self._ownership: Ownership | None = None
@@ -119,7 +129,7 @@ class Member:
             host = self._host or os.environ.get(HOST, "")
             if not host:
                 host = await asyncio.to_thread(_own_address, (*parse_hosts(cell.session.address), *cell.hosts))
-            self._port = InternalPort(self._app, host=host, state=state)
+            self._port = InternalPort(self._app, host=host, port=self._internal_ports or 0, state=state)
             await self._port.open()
             peer = self._port.peer
             await ownership.start(
@@ -154,9 +164,10 @@ class Member:
 
     def _client(self, session: SessionInfo | None = None) -> Cell:
         hosts: Any = self._hosts
+        timeout_ms = self._session_timeout_ms or SESSION_MS
         if isinstance(hosts, DefaultCell):
-            return connect(hosts, session_timeout_ms=SESSION_MS, session=session, tls=False)
-        return connect(hosts, session_timeout_ms=SESSION_MS, session=session)
+            return connect(hosts, session_timeout_ms=timeout_ms, session=session, tls=False)
+        return connect(hosts, session_timeout_ms=timeout_ms, session=session)
 
     @property
     def is_stranded(self) -> bool:
