@@ -29,7 +29,8 @@ from starlette.routing import Mount, Route
 import synod
 from _cells import FEW_SHARDS, PAUSE_S, SYNOD, clean_environment, free_ports, wait_for
 from _forks import started
-from synod.cli._instance import Instance, load, other_services, with_lifespan
+from synod.cli._application import load, other_services
+from synod.cli._instance import Instance, with_lifespan
 from synod.cli._instances import Process
 from synod.service import SUPERVISOR_PIPE, with_true_end
 from synod.service import supervisor as instances_supervisor
@@ -352,15 +353,6 @@ def test_an_application_that_cannot_be_loaded_is_named(tmp_path):
     assert b"Could not import module" in said
 
 
-def test_the_drain_time_reaches_the_service(tmp_path, monkeypatch):
-    """The service itself waits for the runs that came through `Transport` or from other instances; uvicorn never sees them."""
-    (tmp_path / "drained.py").write_text(
-        APP + "import synod\nservice = synod.Service('shop', app, key='/items/{sku}')\n"
-    )
-    monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
-    assert load("drained:service", None, (), drain_s=900.0)[1].drain_s == 900.0
-
-
 def test_a_service_inside_of_middleware_is_found(tmp_path, monkeypatch):
     """A second one around it would hold the key for which it waits."""
     (tmp_path / "wrapped.py").write_text(
@@ -368,10 +360,10 @@ def test_a_service_inside_of_middleware_is_found(tmp_path, monkeypatch):
         "outer = CORSMiddleware(synod.Service('wrapped', app, key='/items/{sku}'))\n"
     )
     monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
-    outer, service = load("wrapped:outer", "wrapped", (), drain_s=900.0)
-    assert (outer.app, service.drain_s) == (service, 900.0)
-    with pytest.raises(synod.UserError, match="leave --key away"):
-        load("wrapped:outer", "wrapped", ("/items/{sku}",), drain_s=900.0)
+    outer, service = load("wrapped:outer", "wrapped", ())
+    assert outer.app is service
+    with pytest.raises(synod.UserError, match="omit --key"):
+        load("wrapped:outer", "wrapped", ("/items/{sku}",))
 
 
 @pytest.mark.parametrize("name", [None, "around"])
@@ -383,7 +375,7 @@ def test_an_application_inside_of_a_service_does_not_run_without_it(tmp_path, mo
     )
     monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
     with pytest.raises(synod.UserError, match="name the variable that has the service"):
-        load("around:app", name, (), drain_s=900.0)
+        load("around:app", name, ())
 
 
 async def test_a_mounted_service_hears_of_the_lifespan():

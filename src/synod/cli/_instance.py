@@ -15,20 +15,18 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import gc
 import os
 import signal
 import socket
-import sys
 from collections.abc import Iterable, Iterator
 from types import FrameType
 from typing import Any, Final
 
 import uvicorn
-from uvicorn.importer import ImportFromStringError, import_from_string
 
-from synod.base import UserError
 from synod.service import Service, supervisor, with_true_end
+
+from ._application import load, other_services
 
 SETTLE_S: Final = 0.25
 """Time for the first request on a connection that was just accepted."""
@@ -36,62 +34,6 @@ SETTLE_S: Final = 0.25
 KEPT_S: Final = 100
 """Time after which an idle connection is closed: more than callers keep theirs, since one may send a request just then. httpx
 keeps them for 5 s, load balancers mostly for 60 s, and Go for 90 s."""
-
-
-def load(target: str, name: str | None, keys: tuple[str, ...], *, drain_s: float) -> tuple[Any, Service]:
-    """Import an application; put it into a `Service` if it is none, and has none.
-
-    Middleware may be around a service, and an application may have mounted it. A second service of the same name around them
-    would hold the key of each write, for which the inner one then waits.
-
-    Args:
-        target: `module:attribute`.
-        name: of the service.
-        keys: templates of the keys.
-        drain_s: maximum seconds at the end for the runs under way, also for those that came from other instances.
-
-    Returns:
-        What the server runs, and its service.
-
-    Raises:
-        UserError: there is no such application, or its service is not described.
-    """
-    sys.path.insert(0, "")
-    try:
-        app: Any = import_from_string(target)
-    except ImportFromStringError as error:
-        raise UserError(f"{error}; nothing was started") from error
-    if isinstance(app, Service):
-        if name not in (None, app.name) or keys:
-            raise UserError(
-                f"{target} is the synod.Service {app.name!r} already; nothing was started: leave --name and --key away"
-            )
-        app.drain_s = drain_s
-        return app, app
-    services = [each for each in gc.get_objects() if issubclass(type(each), Service) and name in (None, each.name)]
-    for service in services:
-        if service.is_around(app):
-            raise UserError(
-                f"{target} is the application inside of the synod.Service {service.name!r}, and its writes would run beside each "
-                "other; nothing was started: name the variable that has the service"
-            )
-    if name is None:
-        raise UserError(
-            f"{target} is no synod.Service; nothing was started: give --name, and --key if no route has a mark. If it has a "
-            "service inside, give the name of that"
-        )
-    if not services:
-        service = Service(name, app, key=keys, drain_s=drain_s)
-        return service, service
-    if keys:
-        raise UserError(f"{target} has the synod.Service {name!r} inside; nothing was started: leave --key away")
-    services[0].drain_s = drain_s
-    return app, services[0]
-
-
-def other_services(service: Service) -> list[Service]:
-    """Return the services of this process beside that of the command: an application may have mounted several."""
-    return [each for each in gc.get_objects() if issubclass(type(each), Service) and each is not service]
 
 
 def with_lifespan(app: Any, service: Service, others: Iterable[Service] = ()) -> Any:  # noqa: ANN401 -- ASGI applications
@@ -272,10 +214,10 @@ def run_instance(
     listening = socket.socket(fileno=socket_fd)
     listening.set_inheritable(False)  # a subprocess that goes on would keep the port
     os.register_at_fork(after_in_child=listening.close)
-    app, service = load(target, name, keys, drain_s=drain_s)
+    app, service = load(target, name, keys)
     others = other_services(service)
-    for other in others:
-        other.drain_s = drain_s
+    for each in (service, *others):
+        each.drain_s = drain_s
     config = config_for(with_true_end(with_lifespan(app, service, others)), drain_s=drain_s)
     instance = Instance(service, config, listening, linger_s=linger_s, others=others)
     instance.run(sockets=[listening])
