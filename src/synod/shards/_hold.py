@@ -159,14 +159,16 @@ class Hold:
         if self._waked is not None and not self._waked.done():
             self._waked.set_result(None)
 
-    def cancel(self, why: str) -> None:
-        """Cancel the body."""
+    def cancel(self, why: str, *, is_lost: bool = False) -> None:
+        """Cancel the body. `is_lost` says that another instance may own the key."""
+        if is_lost and self._run is not None:
+            self._run.lose(why)
         if self._why or self._is_over:
             return
         self._why = why
         if self._run is None:
             return  # its turn has just come: see `_take`
-        self._run.lose(why)
+        self._run.cancel(why)
         self._ending = Ending(self._run, self.turn.what, why, task=self._task, ask_to_end=self.ask_to_end)
 
     def _time_out(self) -> None:
@@ -298,7 +300,7 @@ class Hold:
         self.turn.changed = self.turn.cancel = _nothing  # else only the garbage collector could free the two
 
 
-def _nothing(_why: str = "") -> None:
+def _nothing(_why: str = "", /, *, is_lost: bool = False) -> None:
     """Stand for the functions of a turn that is over."""
 
 

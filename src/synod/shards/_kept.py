@@ -67,14 +67,14 @@ class KeptRun:
 
     def _lost(self) -> None:
         if not self._fenced:
-            self._turn.cancel("its instance has lost the cell")
+            self._turn.cancel("its instance has lost the cell", is_lost=True)
 
     async def _listen(self) -> None:
         """Cancel the run when the new owner asks for it, with a change of the entry, or when the entry is gone."""
         with contextlib.suppress(SynodError):  # the client is closed
             async for change in self._cell.watch(self._entry.path):
                 if change.stat is None:
-                    self._turn.cancel("another instance may have its key")
+                    self._turn.cancel("another instance may have its key", is_lost=True)
                     return
                 if change.stat.version:
                     self._turn.cancel("a newer request has replaced it")

@@ -25,7 +25,7 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Iterator
 from enum import Enum
-from typing import Final, Literal, NamedTuple
+from typing import Final, Literal, NamedTuple, Protocol
 
 Busy = Literal["wait", "refuse", "replace", "share"]
 
@@ -54,6 +54,12 @@ class Holder(NamedTuple):
     """The name of the other instance that has kept the run, if it is known."""
 
 
+class Cancel(Protocol):
+    """Cancels a run. `is_lost` says that another instance may own the key, so that the run must not write any more."""
+
+    def __call__(self, why: str, /, *, is_lost: bool = False) -> object: ...
+
+
 class Turn:
     """One request's place in the queue of its key.
 
@@ -76,7 +82,7 @@ class Turn:
         what: str,
         since: float,
         changed: Callable[[], object],
-        cancel: Callable[[str], object],
+        cancel: Cancel,
         idempotency_key: str | None = None,
     ) -> None:
         self.key = key
@@ -238,10 +244,17 @@ class ShardQueue:
         return any(key.run is not None or key.shared for key in self._keys.values())
 
     def cancel_all(self, why: str) -> None:
+        """Cancel every run. Each holds its key until it has ended."""
+        for turn in self._running():
+            turn.cancel(why)
+
+    def lose_all(self, why: str) -> None:
         """Cancel every run, because another instance may own the shard soon."""
-        for key in list(self._keys.values()):
-            for turn in [*key.shared, *([key.run] if key.run else [])]:
-                turn.cancel(why)
+        for turn in self._running():
+            turn.cancel(why, is_lost=True)
+
+    def _running(self) -> list[Turn]:
+        return [turn for key in self._keys.values() for turn in (*key.shared, key.run) if turn is not None]
 
     def block(self, name: str, entry: str, holder: Holder, cancel: Callable[[], object]) -> None:
         """Note that another instance has kept a run of this key.

@@ -35,7 +35,9 @@ class Run:
     __slots__ = (
         "_lease_left",
         "_lost",
+        "_released",
         "answered",
+        "blocks",
         "chain",
         "fingerprint",
         "has_written",
@@ -72,6 +74,8 @@ class Run:
         """Why `synod.fenced` has refused this run. Some frameworks answer for the error, and do not pass it on."""
         self.has_written = False
         """Whether a block of `synod.fenced` was committed, or may have been: the connection broke during the commit."""
+        self.blocks = 0
+        """The number of `synod.fenced` blocks that the request has entered."""
         self.answered: list[str] = []
         """The idempotency keys that blocks of `synod.fenced` have answered. The request's threads and tasks share this list."""
         self.works: set[Future[Any]] = set()
@@ -80,6 +84,7 @@ class Run:
         """The generators of its streamed answer, which the service closes before the run ends; None after that."""
         self._lease_left = lease_left
         self._lost = ""
+        self._released = ""
 
     @property
     def left(self) -> float:
@@ -109,9 +114,29 @@ class Run:
                 "it matters"
             )
 
+    def check_may_write(self) -> None:
+        """Raise an error if a `synod.fenced` block of this run must be refused, whatever its fencing token.
+
+        A run that was cancelled by a newer request, a timeout or a shutdown holds its key until its cleanup has finished,
+        so the cleanup may write. An expired lease is no reason to refuse either: the store's token check decides then.
+
+        Raises:
+            LockLost: the key was lost, or the request has ended. The next run of the key may have the same token.
+        """
+        if self._released:
+            raise LockLost(
+                f"this request has lost {self.key}: {self._released}; this block has written nothing, and earlier blocks "
+                "of the request may have written: stop"
+            )
+
+    def cancel(self, reason: str) -> None:
+        """Record that the run must stop, although it still holds its key. The first reason is kept."""
+        self._lost = self._lost or reason
+
     def lose(self, reason: str) -> None:
         """Note that the key is lost, or that the request has ended while its threads go on. The first reason stays."""
-        self._lost = self._lost or reason or "its request has ended"
+        self._released = self._released or reason or "its request has ended"
+        self.cancel(self._released)
 
     def as_current(self) -> _Current:
         """Make this the current run of the body of a `with`, and of the tasks and threads that the body starts."""

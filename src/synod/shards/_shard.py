@@ -245,7 +245,7 @@ class Shard:
         """Cancel the runs, since another instance may get the lock soon."""
         if not self._fenced:
             self.queue.pause()
-            self.queue.cancel_all("its instance has lost the cell")
+            self.queue.lose_all("its instance has lost the cell")
 
     async def _serve(self, lock: Lock) -> None:
         """Let requests run until the shard is not wanted, or the lock is lost."""
@@ -293,7 +293,7 @@ class Shard:
                 await self._wait_after(error)
         if not runs.isdisjoint(self.queue.runs()) and not await self._is_holder():
             for turn in runs:
-                turn.cancel("another instance may have its key")
+                turn.cancel("another instance may have its key", is_lost=True)
         self._lock = None
         if self._lease is not None:
             self._lease.let_go()
