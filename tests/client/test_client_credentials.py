@@ -65,13 +65,12 @@ def test_arguments_override_variables_and_variables_override_the_file(
 
 
 def test_the_variable_can_ask_for_a_cell_inside_the_process(login: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Objects that can start one do so then, and never use the cell of the file. A plain client cannot."""
+    """Clients use the in-process cell then, and never the cell or the TLS settings of the file."""
     monkeypatch.setenv("SYNOD_CELL", "local")
     assert find_credentials().hosts is None
     with DistributedSystem([lambda request: request.key]) as system:
         assert system.process_request(Request("write", "sku-17")).value == "sku-17"
-    with pytest.raises(ConfigError, match=r"no other client can reach: name one of `synod up`, or use synod.local\(\)"):
-        synod.connect()
+    assert synod.connect().is_in_process
 
 
 def test_the_file_is_found_in_the_users_configuration(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -90,15 +90,15 @@ def test_a_blocking_system(local_hosts, unique):
 def test_systems_without_a_cell(local_hosts, unique):
     """The cell in the process belongs to the parent, so a child starts its own."""
     script = """
-        from synod.service import _default
-        system = DistributedSystem([len])
+        from synod.client import _in_process
+        system = DistributedSystem([len], "local")
 
         def child():
-            with DistributedSystem([len]) as own:
+            with DistributedSystem([len], "local") as own:
                 assert own.get_lock("k", timeout=60)
                 assert own._twin._cell.hosts != system._twin._cell.hosts
 
-        with _default._mutex:
+        with _in_process._mutex:
             in_child(child)
         assert system.get_lock("k", timeout=60)
         system.close()

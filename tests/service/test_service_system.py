@@ -47,7 +47,7 @@ from synod.service import (
     fencing_token,
     lock_path,
 )
-from synod.service._default import default_cell, release_default_cell
+from synod.service._system import _warn_unshared
 
 
 def one(request):
@@ -103,38 +103,6 @@ def test_a_request_of_a_signal_handler_never_deadlocks(own_system):
     assert interrupted(read, handler) > 10
     read()
     assert "a signal handler sent a request" in told[0]
-
-
-def test_a_signal_handler_may_open_a_system_while_another_is_opened(monkeypatch):
-    """Both share one cell, which the last one stops."""
-    running = []
-
-    class Cell:
-        def __init__(self):
-            running.append(self)
-            self.hosts = f"cell {id(self)}"
-
-        def close(self):
-            running.remove(self)
-
-    monkeypatch.setattr("synod.embedded.local", Cell)
-    monkeypatch.setattr("synod.service._default._cells", {})
-    monkeypatch.setattr("synod.service._default._users", 0)
-    found = []
-
-    def use():
-        found.append(default_cell())
-
-    lines = interrupted(use, lambda: None)
-    release_default_cell()
-    assert lines > 10
-    for line in range(1, lines + 1):
-        found.clear()
-        interrupted(use, use, at=line)
-        assert [cell.hosts for cell in running] == [found[0]] == [found[1]]
-        release_default_cell()
-        release_default_cell()
-        assert not running
 
 
 def test_get_and_release(system, unique):
@@ -630,7 +598,8 @@ def test_a_system_that_the_thread_of_its_cell_collects_is_closed():
     """The thread of the default cell must answer meanwhile, so it does not wait. Later systems can be started."""
     code = """if True:
         import asyncio, faulthandler, gc, threading
-        from synod.service import DistributedSystem, _default
+        from synod.client import _in_process
+        from synod.service import DistributedSystem
         faulthandler.dump_traceback_later(60, exit=True)
         gc.disable()
         class App:
@@ -639,12 +608,12 @@ def test_a_system_that_the_thread_of_its_cell_collects_is_closed():
         App()
         async def collect():
             gc.collect()
-        loop = _default._cells["shared"]._runner.loop
+        loop = _in_process._shared.replica._runner.loop
         asyncio.run_coroutine_threadsafe(collect(), loop).result()
         for thread in threading.enumerate():
             if thread.name == "synod-system-end":
                 thread.join()
-        print("cells:", len(_default._cells))
+        print("cells:", int(_in_process.is_running()))
         with DistributedSystem([lambda request: 1]) as system:
             print("locked:", system.get_lock("k") is not None)
     """
@@ -706,8 +675,8 @@ def test_an_unreachable_cell_is_reported_in_bounded_time(monkeypatch):
     """This is a common first error: the address is wrong, or the cell does not run."""
     from synod.service import _system
 
-    connect = _system.connect
-    monkeypatch.setattr(_system, "connect", lambda hosts: connect(hosts, timeout=0.3))
+    connect = _system.connect_or_local
+    monkeypatch.setattr(_system, "connect_or_local", lambda hosts: connect(hosts, timeout=0.3))
     threads = set(threading.enumerate())
     with pytest.raises(SynodError, match=r"127\.0\.0\.1:1"):
         DistributedSystem([one], cell="127.0.0.1:1")
@@ -1072,13 +1041,25 @@ async def test_a_local_cell_is_a_client():
             await AsyncDistributedSystem([one], cell=[cell.hosts]).start()
 
 
-@pytest.mark.parametrize(("node", "warned"), [(lambda request: None, False), ("http://127.0.0.1:1", True)])
-async def test_a_system_without_a_cell_but_with_remote_nodes_warns(node, warned, caplog, monkeypatch):
+@pytest.mark.parametrize(("cell", "warnings"), [(None, 1), ("local", 0)])
+async def test_the_first_lock_without_a_named_cell_warns(cell, warnings, caplog, monkeypatch):
     """Without a common cell, two processes could hold the lock at once, and no error would show it."""
     monkeypatch.delenv("SYNOD_CELL", raising=False)
-    async with AsyncDistributedSystem([node]) as system:
-        assert await system.get_lock("a")
-    assert ("no cell is named" in caplog.text) == warned
+    _warn_unshared.cache_clear()
+    for _ in range(2):
+        async with AsyncDistributedSystem([one], cell=cell) as system:
+            assert await system.process_request(Request("write", "a"))
+            assert await system.get_lock("a")
+    assert caplog.text.count("set SYNOD_CELL") == warnings
+
+
+async def test_a_system_that_takes_no_lock_needs_no_cell(caplog, monkeypatch):
+    """Balancing reads is correct in any number of processes, so there is no warning."""
+    monkeypatch.delenv("SYNOD_CELL", raising=False)
+    _warn_unshared.cache_clear()
+    async with AsyncDistributedSystem([one]) as system:
+        assert await system.process_request(Request("read", "a"))
+    assert "SYNOD_CELL" not in caplog.text
 
 
 async def test_two_tasks_of_one_thread_are_two_callers_of_the_blocking_system(hosts):

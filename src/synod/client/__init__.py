@@ -42,7 +42,7 @@ from . import _threads as threads
 from . import _waiting as waiting
 from ._blocking import BlockingCell, BlockingElection, BlockingLock
 from ._blocking_claim import BlockingClaim
-from ._cell import Cell, InnerCell, Listener, SessionInfo, connect
+from ._cell import Cell, InnerCell, Listener, SessionInfo, connect, connect_or_local, is_cell_named
 from ._claim import Claim
 from ._clock import SystemClock, advance_wall, boot_clock, clock_here, is_simulated, rng_here, set_when_clock_moves
 from ._contender import Contender
@@ -50,7 +50,8 @@ from ._credentials import Credentials, credentials_file, credentials_in, find_cr
 from ._driver import Connect, not_connected
 from ._errors import Unavailable
 from ._given import GivenCell
-from ._hosts import PORT_DEFAULT, Address, Hosts, parse_hosts
+from ._hosts import PORT_DEFAULT, Address, Hosts, is_local, parse_hosts, split_chroot
+from ._in_process import forget_in_process_cell
 from ._job_path import job_path
 from ._lease import Lease
 from ._leftover import Leftover
@@ -137,10 +138,14 @@ __all__ = [
     "clock_here",
     "close_process_cell",
     "connect",
+    "connect_or_local",
     "credentials_file",
     "credentials_in",
     "directories",
     "find_credentials",
+    "forget_in_process_cell",
+    "is_cell_named",
+    "is_local",
     "is_simulated",
     "job_path",
     "not_connected",
@@ -148,6 +153,7 @@ __all__ = [
     "process_cell",
     "rng_here",
     "set_when_clock_moves",
+    "split_chroot",
     "threads",
     "validate_path",
     "waiting",

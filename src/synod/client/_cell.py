@@ -36,7 +36,7 @@ from synod.wire import (
     take_stat,
 )
 
-from . import _fork
+from . import _fork, _in_process
 from ._arguments import credential_pairs, demand_writer, milliseconds, seconds, seconds_or_none
 from ._callbacks import Callbacks
 from ._claim import Claim, claim, tick_of
@@ -45,7 +45,7 @@ from ._credentials import Credentials, find_credentials
 from ._directory import Leavings
 from ._driver import CLOSED, Connect, Context, Driver
 from ._errors import Unavailable
-from ._hosts import parse_hosts
+from ._hosts import LOCAL, is_local, parse_hosts, split_chroot
 from ._lease import Lease
 from ._limit import Limit, WithoutCell, limit_of
 from ._lock import Election, Lock
@@ -92,8 +92,10 @@ class Cell(Operations):
     A closed client cannot be started again: create a new one.
 
     Args:
-        hosts: `host:port,host:port`. A host name may resolve to several replicas. None uses the cell that `SYNOD_CELL`
-            or the user's `client.toml` names.
+        hosts: `host:port,host:port`. A host name may resolve to several replicas. A path after the last address, as
+            in `a:2181,b:2181/team`, is a chroot: the client sees that znode as `/`, and creates it if it is missing.
+            `local` is a cell inside this process, for development. None uses the cell that `SYNOD_CELL` or the user's
+            `client.toml` names.
         timeout: seconds that a request waits for its answer, unless the call gives another timeout.
         session_timeout_ms: how long the cell keeps the session when it receives nothing from this client. The cell may
             grant another value.
@@ -103,6 +105,10 @@ class Cell(Operations):
         session: a `SessionInfo`: resume this session instead of opening a new one.
         read_only: only read, from the replica that the client reaches, and go on while that is cut off from its cell.
             The cell does not know such a client. What it reads may be old: see `age`.
+
+    Attributes:
+        hosts: the addresses of the replicas.
+        is_in_process: whether the cell is `local`, which no other process shares.
 
     `start` raises AuthFailed when the credentials are refused, and SessionExpired when the session to resume has
     expired.
@@ -127,26 +133,26 @@ class Cell(Operations):
         self._tls: Context = tls or None
         if tls is not False and not is_simulated():
             self._login = login = find_credentials(hosts)
-            hosts = login.hosts
+            hosts = login.named
             if tls is None and login.has_tls:
                 self._tls = login.tls
             if not self._auth:
                 self._auth = credential_pairs(login.auth(has_tls=self._tls is not None))
                 self._has_token = bool(self._auth)
-        if hosts is None and self._login is not None and self._login.is_local:
-            raise ConfigError(
-                "SYNOD_CELL=local is a cell inside an object such as Jobs or Service, which no other client can reach: name one of "
-                "`synod up`, or use synod.local()"
-            )
         if hosts is None:
             raise ConfigError(
-                "no cell is named: give its addresses, as in connect('127.0.0.1:2181'), or set SYNOD_CELL or SYNOD_CONFIG"
+                "no cell is named: give its addresses, as in connect('127.0.0.1:2181'), or set SYNOD_CELL or SYNOD_CONFIG; "
+                "for development in one process, set SYNOD_CELL=local"
             )
+        self.is_in_process = is_local(hosts)
+        if self.is_in_process:
+            self._login, self._tls = None, None
         if read_only and session is not None:
             raise UserError(
                 "a client that only reads cannot resume a session; nothing was sent: leave one of the two out"
             )
         self.hosts = parse_hosts(hosts)
+        _, chroot = split_chroot(hosts)
         timeout = seconds(timeout)
         clock = clock or clock_here()
         self._rng = rng or rng_here()
@@ -159,6 +165,7 @@ class Cell(Operations):
                     ),
                     last_zxid_seen=session.last_zxid if session else 0,
                     read_only=read_only,
+                    chroot=chroot,
                     start_timeout=int(max(0, min(timeout * SECOND, _SESSION_TIMEOUT_MS_MAX * MILLISECOND))),
                 ),
                 rng=self._rng,
@@ -177,6 +184,8 @@ class Cell(Operations):
         self._connect: Connect | None = None
         self._resumes = session.id if session else 0
         self._ending: asyncio.Task[None] | None = None
+        self._user: _in_process.User | None = None
+        self._keeps_in_process_cell = True
 
     # -- opening and closing --------------------------------------------------------------------------
 
@@ -187,6 +196,7 @@ class Cell(Operations):
             Unavailable: no replica did within the client's timeout, or the client was closed; nothing was done.
             AuthFailed: the credentials were refused.
             SessionExpired: the session to resume has expired.
+            ConfigError: the chroot znode is missing, and this client cannot create it.
         """
         if (self._ending is not None or self.is_closed) and not self._is_foreign:
             raise self._closed()
@@ -196,7 +206,10 @@ class Cell(Operations):
             return
         if not is_simulated():
             find_telemetry()
-        self._loop = self._callbacks.loop = loop = asyncio.get_running_loop()
+        loop = asyncio.get_running_loop()
+        if self.is_in_process:
+            self._join_in_process_cell(loop)
+        self._loop = self._callbacks.loop = loop
         self._driver = Driver(
             self._session, self._clock, self._tls, self._heard, on_dial=self._renew_login, connect=self._connect
         )
@@ -209,6 +222,7 @@ class Cell(Operations):
                 proofs[-1].add_done_callback(_hear)  # nothing waits for it when the connection fails
                 self._session.add_auth(scheme, credentials, sink=proofs[-1])
             await self._wait_served(proofs)
+            await self._ensure_chroot(None)
         except BaseException:
             if self._resumes and self.session_id == self._resumes:
                 self._abandon()  # another client may still resume it, with its locks and ephemerals
@@ -216,6 +230,17 @@ class Cell(Operations):
                 await self.close()
             raise
         self._learn_server()
+
+    def _join_in_process_cell(self, loop: asyncio.AbstractEventLoop) -> None:
+        session = self._session
+        self._user = _in_process.User(
+            session_id=lambda: session.session_id,
+            is_abandoned=lambda: loop.is_closed() or session.state == "closed",
+            end_lease=session.end_lease,
+            grace_s=session.options.session_timeout_ms / 1_000,
+        )
+        self.hosts = parse_hosts(_in_process.join(self._user, keep=self._keeps_in_process_cell))
+        session.hosts.replace(self.hosts)
 
     async def _wait_served(self, proofs: Sequence[asyncio.Future[None]]) -> None:
         until = self._deadline(None)
@@ -251,9 +276,9 @@ class Cell(Operations):
     def _learn_server(self) -> None:
         """Find out in the background whether the server's answers to pings renew the lease."""
         with contextlib.suppress(SynodError):  # the client was closed
-            self.submit(Exists(APACHE_LACKS), APACHE_LACKS, take_stat, forever=True, repeatable=True).add_done_callback(
-                self._server_learnt
-            )
+            self.submit(
+                Exists(APACHE_LACKS), APACHE_LACKS, take_stat, forever=True, repeatable=True, in_chroot=False
+            ).add_done_callback(self._server_learnt)
 
     def _server_learnt(self, found: asyncio.Future[Stat]) -> None:
         if not found.cancelled() and isinstance(found.exception(), NoNode):
@@ -307,6 +332,8 @@ class Cell(Operations):
             await future
         finally:
             driver.shut()
+            if self._user is not None:
+                _in_process.leave(self._user)
 
     async def detach(self) -> SessionInfo:
         """Close the client without ending the session, and return what another client needs to resume it.
@@ -376,6 +403,8 @@ class Cell(Operations):
     @property
     def session_timeout_ms(self) -> int:
         """The session timeout that the cell granted; the requested one until then."""
+        if self.is_in_process:  # it applies there only to a client that was abandoned
+            return self._session.options.session_timeout_ms
         return self._session.timeout // MILLISECOND
 
     @property
@@ -631,6 +660,36 @@ def connect(
         session=session,
         read_only=read_only,
     )
+
+
+def connect_or_local(hosts: str | None = None, **options: Any) -> Cell:  # noqa: ANN401 -- those of `connect`
+    """Create a client like `connect`, but use the in-process cell if no cell is named.
+
+    This is for objects with a lifespan, such as a service. Unlike with `connect`, the in-process cell stops when its
+    last client is closed.
+
+    Args:
+        hosts: as for `connect`.
+        options: as for `connect`.
+
+    Returns:
+        A client that is not started yet.
+
+    Raises:
+        ConfigError: `hosts` is malformed, or the user's login cannot be used.
+    """
+    cell = connect(hosts if is_cell_named(hosts) else LOCAL, **options)
+    cell._keeps_in_process_cell = False  # noqa: SLF001 -- made here
+    return cell
+
+
+def is_cell_named(hosts: str | None = None) -> bool:
+    """Return whether this argument, `SYNOD_CELL` or the user's `client.toml` names a cell; `local` counts as a name.
+
+    Raises:
+        ConfigError: the user's login cannot be used.
+    """
+    return hosts is not None or find_credentials().named is not None
 
 
 def _hear(future: asyncio.Future[None]) -> None:

@@ -23,15 +23,12 @@ from typing import TYPE_CHECKING, Final
 
 from synod.base import ConfigError, is_loopback, text_of
 
-from ._hosts import Address, parse_hosts
+from ._hosts import Address, is_local, parse_hosts
 
 if TYPE_CHECKING:
     from synod.certs import Pem
 
 CONFIG: Final = "SYNOD_CONFIG"
-LOCAL: Final = "local"
-"""As the value of `SYNOD_CELL`: no cell outside this process, for development. Objects that can do so start one of their own."""
-
 TOKEN_FILE: Final = "SYNOD_TOKEN_FILE"  # noqa: S105 -- the name of a variable
 _VARIABLES: Final = {
     "cell": "SYNOD_CELL",
@@ -74,7 +71,8 @@ class Credentials:
 
     Attributes:
         hosts: the cell's addresses; None if none are named.
-        is_local: whether `SYNOD_CELL` asks for a cell inside this process instead.
+        is_local: whether the cell is `local`, the cell inside this process. `hosts` is None then.
+        named: the cell as it was named, which may be `local`; None if none is named.
 
     Raises:
         ConfigError: something is missing or cannot be used.
@@ -86,10 +84,9 @@ class Credentials:
         self._settings = settings = read()
         self._names_hosts = hosts is None
         named = settings.get("cell")
-        self.is_local = (
-            hosts is None and named is not None and (named.value, named.source) == (LOCAL, _VARIABLES["cell"])
-        )
-        self.hosts = hosts if hosts is not None or named is None or self.is_local else named.value
+        self.named = hosts if hosts is not None or named is None else named.value
+        self.is_local = is_local(self.named)
+        self.hosts = None if self.is_local else self.named
         self._context: ssl.SSLContext | None = None
         self._read_from: object = None
         for one, other in (("cert", "key"), ("key", "cert"), ("cert", "ca"), ("user", "token"), ("token", "user")):
@@ -206,6 +203,9 @@ def find_credentials(hosts: str | None = None) -> Credentials:
     Raises:
         ConfigError: a value cannot be used; the message names its source.
     """
+    cell = os.environ.get(_VARIABLES["cell"]) if hosts is None else hosts
+    if is_local(cell):
+        return Credentials(cell, None, dict)
     path = credentials_file()
 
     def read() -> dict[str, _Setting]:
@@ -242,6 +242,8 @@ def credentials_file() -> Path | None:
 
 
 def _is_other_cell_here(hosts: str, own: str) -> bool:
+    if is_local(hosts) or is_local(own):
+        return hosts != own
     asked = parse_hosts(hosts)
     return all(is_loopback(at.host) for at in asked) and not {_usual(a) for a in asked} & {
         _usual(a) for a in parse_hosts(own)

@@ -8,9 +8,13 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
-from synod.base import MILLISECOND, SECOND, ConfigError, Micros, Rng
+from synod.base import MILLISECOND, SECOND, BadArguments, ConfigError, Micros, Rng
+from synod.wire import validate_path
 
 PORT_DEFAULT: Final = 2181
+
+LOCAL: Final = "local"
+"""In place of the addresses: the cell inside this process, for development."""
 
 _BACK_OFF_MIN: Final = 50 * MILLISECOND
 _BACK_OFF_MAX: Final = 2 * SECOND
@@ -28,15 +32,50 @@ class Address(NamedTuple):
         return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
+def split_chroot(hosts: str) -> tuple[str, str]:
+    """Split `a:2181,b:2181/team` into its addresses and its chroot.
+
+    Returns:
+        The addresses, and the path of the chroot znode; the path is empty if there is no chroot.
+
+    Raises:
+        ConfigError: the chroot is malformed.
+    """
+    if not isinstance(hosts, str):
+        raise ConfigError(f"the addresses of a cell are one str, 'host:port,host:port', and not {hosts!r}")
+    if "://" in hosts:
+        raise ConfigError(f"{hosts!r} is a URL: a cell's address is host:port, without a scheme")
+    addresses, slash, rest = hosts.strip().partition("/")
+    chroot = (slash + rest).removesuffix("/")
+    if "," in chroot:
+        raise ConfigError(f"{hosts!r}: write the chroot once, after the last address, as in a:2181,b:2181/team")
+    if chroot:
+        try:
+            validate_path(chroot)
+        except BadArguments as invalid:
+            raise ConfigError(f"{hosts!r} has an invalid chroot: {invalid}") from None
+        if chroot == "/" or chroot.split("/")[1] == "zookeeper" or any(map(str.isspace, chroot)):
+            raise ConfigError(
+                f"{hosts!r} has an invalid chroot: use a path such as /team/prod, without spaces and outside /zookeeper"
+            )
+    return addresses, chroot
+
+
+def is_local(hosts: str | None) -> bool:
+    """Whether these addresses are the word `local`, with or without a chroot."""
+    return isinstance(hosts, str) and hosts.partition("/")[0].strip() == LOCAL
+
+
 def parse_hosts(hosts: str) -> tuple[Address, ...]:
     """Parse `host:port,host:port`. The default port is 2181; an IPv6 address is written in brackets.
+
+    A chroot after the last address is checked and left out: see `split_chroot`.
 
     Raises:
         ConfigError: it is empty or malformed.
     """
-    if not isinstance(hosts, str):
-        raise ConfigError(f"the addresses of a cell are one str, 'host:port,host:port', and not {hosts!r}")
-    addresses = tuple(_parse_host(part.strip()) for part in hosts.split(",") if part.strip())
+    listed, _ = split_chroot(hosts)
+    addresses = tuple(_parse_host(part.strip()) for part in listed.split(",") if part.strip())
     if not addresses:
         raise ConfigError(f"no address of a cell in {hosts!r}: give host:port, several of them separated by commas")
     return addresses
@@ -45,10 +84,6 @@ def parse_hosts(hosts: str) -> tuple[Address, ...]:
 def _parse_host(text: str) -> Address:
     if any(character.isspace() or character == ";" for character in text):
         raise ConfigError(f"{text!r} is no address: several of them are separated by commas, as in host:port,host:port")
-    if "://" in text:
-        raise ConfigError(f"{text!r} is a URL: a cell's address is host:port, without a scheme")
-    if "/" in text:
-        raise ConfigError(f"{text!r} holds a path: a cell's address is host:port, without one")
     if text.startswith("["):
         host, bracket, tail = text[1:].partition("]")
         if not bracket or (tail and not tail.startswith(":")):

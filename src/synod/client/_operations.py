@@ -9,12 +9,14 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import logging
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from functools import partial
 from typing import Any, Final, TypeVar
 
 from synod.base import (
     BadArguments,
+    ConfigError,
     Micros,
     NoAuth,
     NodeExists,
@@ -70,11 +72,14 @@ from synod.wire import (
 
 from ._arguments import credentials_bytes, text
 from ._ephemerals import Doubt, delete_made, ephemerals_of, makes_ephemeral
+from ._errors import Unavailable
 from ._explain import refused
 from ._requests import Requests
 from ._transaction import Transaction
 from ._watch import Changes
 from ._watches import CHILD, Watcher
+
+_log = logging.getLogger(__name__)
 
 T = TypeVar("T")
 
@@ -264,6 +269,7 @@ class Operations(Requests):
         """Create the znode and its parents, where they are missing."""
         if path in ("", "/"):
             self._started()
+            await self._ensure_chroot(timeout)  # it may have been deleted since the start
             return
         validate_path(path)
         until = self._deadline(timeout)
@@ -280,6 +286,44 @@ class Operations(Requests):
         except NotApplied:  # this client may not create it, or not now: no matter if it exists
             if not await self._is_there(path, self._left(until)):
                 raise
+
+    async def _ensure_chroot(self, timeout: float | None) -> None:
+        """Create the chroot znode and its parents, where they are missing.
+
+        Raises:
+            ConfigError: the znode is missing, and this client cannot create it.
+            Unavailable: the cell did not respond in time.
+        """
+        if not self.chroot:
+            return
+        until = self._deadline(timeout)
+
+        def send(request: Exists | Create) -> Awaitable[None]:
+            # Creating twice does no harm, so it is retried after a lost connection, like a read.
+            return self.submit(request, request.path, None, timeout=self._left(until), repeatable=True, in_chroot=False)
+
+        missing: list[str] = []
+        path = self.chroot
+        with contextlib.suppress(NoAuth):  # the znode exists, and this client may not read it
+            while path:
+                with contextlib.suppress(NoNode):
+                    await send(Exists(path))
+                    break
+                missing.append(path)
+                path = path.rpartition("/")[0]
+        try:
+            for path in reversed(missing):
+                with contextlib.suppress(NodeExists):
+                    await send(Create(path))
+        except Unavailable:
+            raise
+        except NotApplied as refusal:
+            raise ConfigError(
+                f"the chroot {self.chroot} does not exist, and this client cannot create it: check its spelling, or ask "
+                f"an operator to create it ({refusal})"
+            ) from refusal
+        if missing:
+            _log.info("created the chroot %s", self.chroot)
 
     async def _is_there(self, path: str, timeout: float | None) -> bool:
         try:

@@ -103,6 +103,11 @@ class Requests:
         """The session's id; it changes after an expiry, and is 0 while there is no session."""
         return self._session.session_id
 
+    @property
+    def chroot(self) -> str:
+        """The path of the znode that this client sees as `/`; empty without a chroot."""
+        return self._session.options.chroot
+
     def now(self) -> Micros:
         """The session's clock in microseconds, which goes on while the machine is suspended."""
         return self._clock.monotonic()
@@ -119,6 +124,7 @@ class Requests:
         kind: int = DATA,
         repeatable: bool = False,
         max_age: float | None = None,
+        in_chroot: bool = True,
     ) -> asyncio.Future[T]:
         """Send a request of `synod.wire` now and return its future; requests go out in the order of these calls.
 
@@ -132,6 +138,7 @@ class Requests:
             kind: the kind of watch, DATA or CHILD.
             repeatable: whether the request is a read, which is sent again after a lost connection.
             max_age: in seconds: how old the state may be that a read is answered from; None if that does not matter.
+            in_chroot: False takes the paths as the cell has them, even if this client has a chroot. Not for watches.
 
         Raises:
             UserError: the client was not started, is closed, or belongs to another event loop or process.
@@ -154,6 +161,7 @@ class Requests:
             kind=kind,
             repeatable=repeatable,
             max_age=None if max_age is None else _micros(seconds(max_age, "a maximum age")),
+            in_chroot=in_chroot,
         )
         driver.touched()
         return future

@@ -86,6 +86,7 @@ from synod.wire import (
 )
 
 from ._alive import PING_SHARE, Alive
+from ._chroot import Chroot
 from ._errors import Unavailable
 from ._explain import describe, refused, too_large, too_old
 from ._hosts import Address, Hosts
@@ -139,6 +140,7 @@ class SessionOptions:
         read_only: ask for a read-only session, which one replica holds and the cell does not know. It ends with its
             connection, and the next one takes its place unnoticed.
         start_timeout: how long the caller waits for the first connection; None is no limit.
+        chroot: the znode that this session sees as `/`; empty for none.
     """
 
     session_timeout_ms: int = DEFAULT_SESSION_TIMEOUT_MS
@@ -147,6 +149,7 @@ class SessionOptions:
     last_zxid_seen: int = 0
     read_only: bool = False
     start_timeout: Micros | None = None
+    chroot: str = ""
 
 
 class Session:
@@ -175,6 +178,7 @@ class Session:
     ) -> None:
         self.options = options
         self.hosts = Hosts(addresses, rng)
+        self._chroot = Chroot(options.chroot) if options.chroot else None
         self.state: State = "connecting"
         self.session_id = session_id
         self.password = password
@@ -309,6 +313,7 @@ class Session:
         kind: int = DATA,
         repeatable: bool = False,
         max_age: Micros | None = None,
+        in_chroot: bool = True,
     ) -> Pending:
         """Send a request as soon as possible, after all earlier ones.
 
@@ -322,6 +327,7 @@ class Session:
             kind: DATA or CHILD: what the watcher watches.
             repeatable: whether the request is a read, which is sent again after a lost connection.
             max_age: how old the state may be that a read is answered from; None if that does not matter.
+            in_chroot: whether the paths are below the chroot, if there is one. A watch must be.
 
         Raises:
             UserError: the session is closed, or only reads; nothing was sent.
@@ -341,6 +347,8 @@ class Session:
                 f"{describe(op, path)}: {len(self.waiting)} requests wait already; nothing was sent: send fewer at once"
             )
         try:
+            if self._chroot is not None and in_chroot:
+                request, take = self._chroot.request(request), self._chroot.take(request, take)
             record = request.encode()
         except (TypeError, AttributeError) as wrong:
             raise TypeError(
@@ -424,11 +432,13 @@ class Session:
             return  # on the next connection they are not set again
         set_again = {(type_of(p.kind), p.path) for p in self.in_flight if p.sets_watch}
         for request in self.watches.take_abandoned(count, set_again):
-            removal = Pending(
-                OP_REMOVE_WATCHES, request.path, request.encode(), None, None, None, None, DATA, repeatable=True
-            )
+            record = self._in_cell(request).encode()
+            removal = Pending(OP_REMOVE_WATCHES, request.path, record, None, None, None, None, DATA, repeatable=True)
             removal.done = True
             self._send(removal)
+
+    def _in_cell(self, request: Request) -> Request:
+        return request if self._chroot is None else self._chroot.request(request)
 
     def set_writable(self, writable: bool) -> None:
         """Note whether the connection accepts more bytes at the moment."""
@@ -469,6 +479,10 @@ class Session:
     def left_to_parent(self) -> None:
         """Close this copy in a child process, without events: the session belongs to the parent."""
         self.state = "closed"
+        self._alive.lease_deadline = 0
+
+    def end_lease(self) -> None:
+        """End the lease without events, because the host has stopped and the cell is about to expire the session."""
         self._alive.lease_deadline = 0
 
     def tell_leaving(self) -> None:
@@ -630,8 +644,8 @@ class Session:
         if self._watching_since is None:
             self._watching_since = self.last_zxid
         self._watches_unanswered = 0
-        for watches in self.watches.set_again(self._watching_since):
-            self._out.append(encode_request(XID_SET_WATCHES, watches))
+        for watches in self.watches.set_again(self._watching_since, len(self.options.chroot)):
+            self._out.append(encode_request(XID_SET_WATCHES, self._in_cell(watches)))
             self._watches_unanswered += 1
         if not self._watches_unanswered:
             self._watching_since = None
@@ -647,7 +661,7 @@ class Session:
         if header.xid > 0:
             self._answered(header.xid, header.err, reader, now)
         elif header.xid == XID_NOTIFICATION:
-            event = take_event(reader)
+            event = take_event(reader) if self._chroot is None else self._chroot.event(take_event(reader))
             if self._watching_since is not None:
                 event = SummedUp(*event)
             watchers = self.watches.fire(event)

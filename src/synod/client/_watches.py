@@ -145,14 +145,14 @@ class Watches:
         self._abandoned.clear()
         return everything
 
-    def set_again(self, zxid: int) -> Iterator[SetWatches]:
-        """Return the requests that set all watches again on a new connection."""
+    def set_again(self, zxid: int, chroot_length: int = 0) -> Iterator[SetWatches]:
+        """Return the requests that set all watches again on a new connection; each leaves space for a chroot."""
         self._abandoned.clear()
         kinds: tuple[list[str], ...] = ([], [], [])
         size = 0
         for kind, table in enumerate(self._tables):
             for path in table:
-                more = 4 + 4 * len(path)  # a character takes at most four bytes
+                more = 4 + 4 * (chroot_length + len(path))  # a character takes at most four bytes
                 if size and size + more > _FRAME_BYTES:
                     yield SetWatches(zxid, *map(tuple, kinds))
                     kinds, size = ([], [], []), 0

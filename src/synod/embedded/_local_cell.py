@@ -32,6 +32,9 @@ MEMORY_SEGMENT_BYTES: Final = 256 * 1024
 MEMORY_LOG_BYTES: Final = 16 << 20
 """Growth of a log in memory after which a snapshot is taken. The process needs up to five times as much for the log."""
 
+_SESSION_TIMEOUT_MS_MAX: Final = 60_000
+"""Maximum session timeout in milliseconds, as in a default config, unless the minimum is higher."""
+
 _TURNS: Final = 10
 """Turns of the event loop after which the host has handled what the sockets had to tell."""
 
@@ -68,6 +71,7 @@ class LocalCell:
             http=None,
             peers=configuration.members,
             timeout_ms_min=session_timeout_ms_min,
+            timeout_ms_max=max(session_timeout_ms_min, _SESSION_TIMEOUT_MS_MAX),
             limits=Limits(snapshot_log_bytes=MEMORY_LOG_BYTES) if directory is None else Limits(),
         )
         self._pid = os.getpid()

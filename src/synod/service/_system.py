@@ -16,16 +16,15 @@ import weakref
 from collections.abc import Callable, Coroutine, Iterator
 from contextvars import ContextVar
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from types import FrameType, ModuleType, TracebackType
 from typing import Any, Final, Self
 
 from synod.balance import Lease, NoEndpoint, Outcome
 from synod.base import NotApplied, OutcomeUnknown, SynodError, UserError
-from synod.client import BlockingCell, Cell, arguments, connect, find_credentials, threads, waiting
+from synod.client import BlockingCell, Cell, arguments, connect_or_local, is_cell_named, threads, waiting
 from synod.shards import Run, run_if_any
 
-from ._default import DefaultCell, default_cell, release_default_cell
 from ._discovery import Discovery
 from ._fork import Home
 from ._http import ATTEMPTS_MAX, CONNECT_S, CONNECT_SOON_S, is_hurried
@@ -104,6 +103,15 @@ LOST_BEFORE: Final = "the lock was lost before a node was reached"
 LOST_MEANWHILE: Final = "the lock was lost while the node ran; what it wrote is fenced by its token"
 
 
+@cache  # once for each process
+def _warn_unshared() -> None:
+    _log.warning(
+        "no cell is named, so the locks of DistributedSystem exclude only callers in this process, and updates are lost if "
+        "the program runs in several processes: set SYNOD_CELL or the argument `cell` to a cell that they share, or to "
+        "`local` if there is only one process"
+    )
+
+
 class AsyncDistributedSystem:
     """The asyncio twin of `DistributedSystem`, with the same arguments and awaitable methods.
 
@@ -133,9 +141,9 @@ class AsyncDistributedSystem:
         self._given = cell
         self._namespace = namespace
         self._cell: Cell | None = None
+        self._is_unshared = False  # no cell is named, so the locks are those of this process alone
         self._locks: Locks | None = None
         self._discovery: Discovery | None = None
-        self._uses_default_cell = False
         self._home: Home | None = None
         self._started: asyncio.Event | None = None  # while `start` is under way
         self._closed: asyncio.Event | None = None  # while `close` is under way
@@ -178,15 +186,9 @@ class AsyncDistributedSystem:
         self._nodes.start()
         given = self._given
         if given is None or isinstance(given, str) or not hasattr(given, "submit"):
-            if given is None and find_credentials().hosts is None:
-                given = DefaultCell(await self._default_cell())
-            if isinstance(given, DefaultCell) and self._nodes.reach_out:
-                _log.warning(
-                    "no cell is named: the locks exclude only callers in this process, and not others that use the same "
-                    "nodes; set SYNOD_CELL or the argument `cell`"
-                )
             hosts: Any = given  # `connect` raises for a value that is not an address
-            cell = self._cell = connect(hosts, tls=False) if isinstance(given, DefaultCell) else connect(hosts)
+            cell = self._cell = connect_or_local(hosts)
+            self._is_unshared = not is_cell_named(hosts)
             await cell.start()
         else:  # a client, or the result of `synod.local()`
             cell = self._cell = given
@@ -198,17 +200,6 @@ class AsyncDistributedSystem:
                 cell, self._nodes.service, self._nodes.take_view, statistics=self._nodes.statistics
             )
             await self._discovery.start()
-
-    async def _default_cell(self) -> str:
-        self._uses_default_cell = True
-        starting = asyncio.ensure_future(asyncio.to_thread(default_cell))
-        try:
-            return await asyncio.shield(starting)
-        except BaseException:
-            self._uses_default_cell = False
-            if isinstance((await asyncio.gather(starting, return_exceptions=True))[0], str):
-                await asyncio.to_thread(release_default_cell)
-            raise
 
     async def close(self) -> None:
         """Release every lock, and disconnect from the cell. Does nothing the second time, or in a forked child."""
@@ -237,13 +228,8 @@ class AsyncDistributedSystem:
 
     async def _close_cell(self) -> None:
         cell, self._cell = self._cell, None
-        try:
-            if cell is not None and cell is not self._given:
-                await cell.close()
-        finally:
-            if self._uses_default_cell:
-                self._uses_default_cell = False
-                await asyncio.to_thread(release_default_cell)
+        if cell is not None and cell is not self._given:
+            await cell.close()
 
     @property
     def locks(self) -> Locks:
@@ -262,6 +248,8 @@ class AsyncDistributedSystem:
             self._home.check()
         if self._locks is None:
             raise NotApplied("this system is not started, or closed: use `async with`; nothing was done")
+        if self._is_unshared:
+            _warn_unshared()
         return self._locks
 
     def get_lock(
@@ -517,7 +505,8 @@ class DistributedSystem:
     Args:
         nodes: functions of one request (in this process), URLs of instances, or the name of a registered service.
         cell: `host:port,...` of a cell or of a ZooKeeper ensemble; None is the one that `SYNOD_CELL` or the user's
-            `client.toml` names, else a cell of one replica in this process, shared by all systems of the process.
+            `client.toml` names, else a cell of one replica in this process, which is logged as a warning at the first lock.
+            `local` asks for that in-process cell, without the warning.
         policy: the policy that picks a node: a name of `synod.balance.POLICY_NAMES`, or a function that makes a rule.
         lock_timeout: seconds that `get_lock` and a write wait for a lock.
         namespace: equal keys of different namespaces have different locks.
@@ -563,14 +552,9 @@ class DistributedSystem:
         )
         self.lock_timeout = self._twin.lock_timeout
         self._nodes = self._twin._nodes  # noqa: SLF001 - the twin
-        has_default_cell = cell is None and find_credentials().hosts is None
-        if has_default_cell:  # started and stopped in callers' threads, as a process that ends cannot start new ones
-            self._twin._given = DefaultCell(default_cell())  # noqa: SLF001 - the twin
         self._loop = LoopThread()
         # If `close` is not called, the system is closed by garbage collection or at the end of the process.
-        self._finalizer = weakref.finalize(
-            self, _shut_down, self._loop, self._twin, owner=weakref.ref(self), has_default_cell=has_default_cell
-        )
+        self._finalizer = weakref.finalize(self, _shut_down, self._loop, self._twin, owner=weakref.ref(self))
         threads.close_at_end(self, self._finalizer)
         try:
             self._loop.run(self._twin.start())
@@ -815,21 +799,16 @@ def _shut_down(
     twin: AsyncDistributedSystem,
     *,
     owner: weakref.ref[DistributedSystem],
-    has_default_cell: bool,
 ) -> None:
     """Close a system. Also called by garbage collection, in any thread, and at the end of the process."""
     if not loop.home.is_here:  # the system and its threads belong to the parent process
         return
     # Garbage collection may run in the thread that must end, or in that of the cell, whose answers `stop` needs.
     if loop.is_current or (owner() is None and threads.runs_event_loop()):
-        ending = partial(_shut_down, loop, twin, owner=owner, has_default_cell=has_default_cell)
+        ending = partial(_shut_down, loop, twin, owner=owner)
         threading.Thread(target=ending, name="synod-system-end").start()
         return
-    try:
-        loop.stop(twin.close())
-    finally:
-        if has_default_cell:
-            release_default_cell()
+    loop.stop(twin.close())
 
 
 @contextlib.contextmanager

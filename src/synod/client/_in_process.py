@@ -1,0 +1,179 @@
+"""The in-process cell: one replica in memory, shared by every client of this process that is given the address `local`.
+
+All clients share one cell, because two parts of a program that lock the same key must exclude each other. A forked
+child starts its own cell, because the parent may exit at any time.
+
+Its sessions do not time out. No other process waits for their locks, and a breakpoint in a debugger must not cost them.
+A session expires only after its client has become unable to continue it: see `_Shared.expire_abandoned`.
+
+The cell starts with its first client and stops with its last one, so that an application that is started again, as in
+the next test, finds an empty cell. A plain `connect()` is often short-lived and expects to find its data again, so it
+keeps the cell running until `forget_in_process_cell` or the end of the process.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import importlib
+import os
+import sys
+import threading
+import time
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Final, Protocol
+
+from synod.base import UserError
+
+SESSION_TIMEOUT_MS: Final = (1 << 31) - 1
+"""The session timeout that the cell grants: the maximum of the protocol, 24 days."""
+
+_CHECK_INTERVAL_S: Final = 0.5
+"""Seconds between two checks for abandoned sessions."""
+
+
+class _Replica(Protocol):
+    """What is used here of `synod.local()`."""
+
+    hosts: str
+
+    def expire(self, session_id: int) -> None: ...
+
+    def close(self) -> None: ...
+
+
+@dataclass(eq=False, slots=True, kw_only=True)
+class User:
+    """One client of the in-process cell. Its functions are called in another thread.
+
+    Args:
+        session_id: returns the id of the client's session, or 0.
+        is_abandoned: returns whether the client can no longer continue its session, as when its event loop is closed.
+        end_lease: called before an abandoned session is expired.
+        grace_s: how long an abandoned session lasts: the session timeout that the client asked for.
+    """
+
+    session_id: Callable[[], int]
+    is_abandoned: Callable[[], bool]
+    end_lease: Callable[[], None]
+    grace_s: float
+    abandoned_at: float | None = None
+
+
+class _Shared:
+    """The running cell and its users."""
+
+    def __init__(self) -> None:
+        gevent = sys.modules.get("gevent.monkey")
+        if gevent is not None and gevent.is_module_patched("threading"):
+            raise UserError(
+                "no cell can run in this process, because gevent has replaced Python's threads; nothing was started: "
+                "run `synod up`, and name its cell by SYNOD_CELL or the argument `cell`"
+            )
+        # Imported by name: a client depends on the server only if it asks for this cell.
+        embedded = importlib.import_module("synod.embedded")
+        self.replica: _Replica = embedded.local(session_timeout_ms_min=SESSION_TIMEOUT_MS)
+        self.users: set[User] = set()
+        self.is_kept = False
+        self._stopped = threading.Event()
+        self._checker = threading.Thread(target=self._check, name="synod-local-sessions", daemon=True)
+        self._checker.start()
+
+    def _check(self) -> None:
+        while not self._stopped.wait(_CHECK_INTERVAL_S):
+            with contextlib.suppress(UserError):  # the cell was stopped meanwhile
+                self.expire_abandoned(time.monotonic())
+
+    def expire_abandoned(self, now: float) -> None:
+        """Expire the sessions that were abandoned for their timeout, as any cell would, unless they were resumed."""
+        users = tuple(self.users)
+        abandoned = [user for user in users if user.is_abandoned()]
+        resumed = {user.session_id() for user in users if user not in abandoned}
+        for user in abandoned:
+            if user.abandoned_at is None:
+                user.abandoned_at = now
+            session_id = user.session_id()
+            if not session_id or session_id in resumed:
+                leave(user)
+            elif now >= user.abandoned_at + user.grace_s:
+                user.end_lease()
+                self.replica.expire(session_id)
+                leave(user)
+
+    def stop(self) -> None:
+        """Stop the cell and its threads."""
+        self._stopped.set()
+        self.replica.close()
+        if threading.current_thread() is not self._checker:
+            self._checker.join()
+
+
+_mutex = threading.RLock()  # never held while a cell starts or stops, as a signal handler may wait for another client
+_shared: _Shared | None = None
+_of_parents: Final[list[_Shared | None]] = []  # referenced, so that a child process never collects a parent's cell
+
+
+def join(user: User, *, keep: bool) -> str:
+    """Register a client, start the cell if it is not running, and return its address.
+
+    Args:
+        user: the client.
+        keep: whether the cell keeps running after its last client has left.
+
+    Raises:
+        UserError: no cell can run in this process.
+    """
+    global _shared
+    started: _Shared | None = None
+    while True:
+        with _mutex:
+            shared = _shared = _shared or started
+            if shared is not None:
+                shared.users.add(user)
+                shared.is_kept |= keep
+                break
+        started = _Shared()
+    if started is not None and started is not shared:  # another thread was faster
+        started.stop()
+    return shared.replica.hosts
+
+
+def leave(user: User | None) -> None:
+    """Unregister a client, if it is registered, and stop the cell if nothing needs it any more."""
+    global _shared
+    with _mutex:
+        shared = _shared
+        if shared is None:
+            return
+        shared.users -= {user}
+        if shared.users or shared.is_kept:
+            return
+        _shared = None
+    shared.stop()
+
+
+def is_running() -> bool:
+    """Whether the in-process cell is running."""
+    return _shared is not None
+
+
+def forget_in_process_cell() -> None:
+    """Stop the cell of `SYNOD_CELL=local` and discard its data, such as between two tests.
+
+    If a client is still open, the cell stops when its last client is closed. The next client starts an empty cell.
+    """
+    with _mutex:
+        if _shared is not None:
+            _shared.is_kept = False
+            _shared.users = {user for user in _shared.users if not user.is_abandoned()}
+    leave(None)
+
+
+def _after_fork() -> None:
+    global _mutex, _shared
+    _of_parents.append(_shared)
+    _mutex, _shared = threading.RLock(), None
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)
