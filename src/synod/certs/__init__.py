@@ -3,7 +3,8 @@
 `load` reads the three files of a replica and returns its TLS contexts. It refuses files that the other side of a
 connection would refuse, with an error that says what to do. `explain` turns a failed handshake into such an error text.
 
-Issuing needs the `openssl` command; using certificates needs only Python's `ssl`.
+Issuing the certificates of a cell needs the `openssl` command; using certificates needs only Python's `ssl`. `self_signed`
+makes the certificate of a service's instance inside the process.
 """
 
 from __future__ import annotations
@@ -15,6 +16,7 @@ from ._greet import CertError
 from ._identity import Files, Identity, demand_host, expires_soon, load, names_of, replica_uri
 from ._issue import Pair, Request, checked_host, checked_name, inherit, issue, write_file
 from ._login import client_context, validity_of_login
+from ._self_signed import self_signed
 from ._subject import subject_in, subject_of
 
 __all__ = [
@@ -46,6 +48,7 @@ __all__ = [
     "names_of",
     "read_pem",
     "replica_uri",
+    "self_signed",
     "subject_in",
     "subject_of",
     "unpacked",

@@ -26,7 +26,6 @@ import secrets
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, MutableMapping
-from datetime import UTC, datetime
 from typing import Any, Final
 
 from uvicorn import Config
@@ -34,7 +33,7 @@ from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 from uvicorn.server import ServerState
 
 from synod.base import UserError
-from synod.certs import Pair, Pem, Request, add_certificate, issue
+from synod.certs import Pair, Pem, add_certificate, self_signed
 
 from ._end import with_true_end
 from ._exchange import SECRET_HEADER, WRONG_SECRET, Peer
@@ -52,7 +51,6 @@ FAREWELL_S: Final = 1.0
 """Maximum time for a caller to close its side after a farewell. Until then, what it sends is read and thrown away."""
 SECRET_LENGTH_MIN: Final = 16  # characters
 
-_BEGINS: Final = datetime(2020, 1, 1, tzinfo=UTC)  # so that a machine whose clock is far behind accepts it
 _BACKLOG: Final = 2048  # as in uvicorn
 
 
@@ -118,7 +116,7 @@ class InternalPort:
         return self._peer
 
     async def open(self) -> None:
-        """Begin to listen. With TLS this makes a certificate first, which takes about 0.1 s in a thread.
+        """Begin to listen. With TLS this makes a certificate first, in a thread.
 
         Raises:
             UserError: the port cannot listen at this address.
@@ -348,7 +346,7 @@ class _Connection(HttpToolsProtocol):
 
 
 def _new_certificate() -> Pair:
-    return issue(Request("instance", "synod", "replica"), signer=None, begins=_BEGINS)
+    return self_signed("synod instance")
 
 
 def _presenting(pair: Pair) -> ssl.SSLContext:
