@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 from collections import Counter
 from typing import Any, Final
+
+from synod.base import read_json
 
 from ._callers import Reported, reported
 from ._drains import address_of, wishes
@@ -54,6 +57,7 @@ def _instance(name: str, entry: Document, weight: float, drained: Document | Non
         "drained": drained,
         "in_flight": None,
         "avoided_by": 0,
+        "unreachable_from": 0,
     }
 
 
@@ -75,16 +79,29 @@ def _add_shards(sight: Sight, name_of_service: bytes, service: Document, reports
     counted = Counter(str(names[owner]) for owner in owners if isinstance(owner, int) and 0 <= owner < len(names))
     entries = list(sight.documents(path + b"/instances"))
     known = {address_of(instance): instance for instance in service["instances"]}
+    suspected = _suspected(sight, path + b"/suspects")
     for name, one in entries:
         instance = known.get(_text(one, "address"))
         if instance is None:
             instance = _instance(name, one, 100 * _number(one.get("weight"), 1), None)
             service["instances"].append(instance)
         instance["shards"] = counted.get(name, 0)
+        instance["unreachable_from"] = suspected[name]
         instance["drained"] = instance["drained"] or drained.get(name)
         reports.add_to(instance, name)
     service["shards"] = len(owners)
     service["free"] = len(owners) - sum(counted.get(name, 0) for name, _ in entries)
+
+
+def _suspected(sight: Sight, directory: bytes) -> Counter[str]:
+    """Return for each instance how many others report that it does not respond at its internal port."""
+    counted: Counter[str] = Counter()
+    for watcher in sight.names(directory):
+        with contextlib.suppress(ValueError):
+            names = read_json(sight.value(directory + b"/" + watcher) or b"null")
+            if isinstance(names, list):
+                counted.update({name for name in names if isinstance(name, str)})
+    return counted
 
 
 async def jobs(sight: Sight, steps: Steps) -> list[Document]:

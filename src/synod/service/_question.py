@@ -25,6 +25,17 @@ def peer_of(instance: Instance) -> Peer:
     return Peer(instance.address, instance.certificate or None, instance.secret)
 
 
+def unreachable(owner: Instance, failure: Exception | None) -> str:
+    """Return which instance a write could not be forwarded to, and what to check, for the detail of a 503 response."""
+    cause = None if failure is None else failure.__cause__
+    if not isinstance(cause, OSError):  # the instance has responded: its keys are moving
+        return f"the last attempt went to {owner.address or owner.name}"
+    return (
+        f"{owner.address} accepts no connection ({str(cause) or 'timed out'}); if this lasts, open that port in the "
+        "firewall between the instances"
+    )
+
+
 async def ask(exchange: Exchange, instance: Instance) -> Reply:
     """Ask an instance; return after `SILENT_S` at the latest."""
     try:

@@ -6,6 +6,8 @@ these entries, and decide alike which instances count as lost (`_suspects`). The
 If the planner itself is lost, those that suspect it end its election. That is harmless if it lives: two planners cost time,
 not data.
 
+A suspect that keeps its session is alive, so the network must be at fault. That is logged with its address.
+
 Read `Watching._look`.
 """
 
@@ -14,6 +16,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
+import logging
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from typing import TYPE_CHECKING, Final
 
@@ -28,11 +31,16 @@ from ._suspects import TICK_S, Evidence, Reply, Verdict, ring_of, watched_by
 if TYPE_CHECKING:
     from synod.client import Cell
 
+_log = logging.getLogger(__name__)
+
 Ask = Callable[[Instance], Awaitable[Reply]]
 """Asks another instance whether it answers, for at most a second."""
 
 _LOCKS_AT_ONCE: Final = 256
 """Number of locks that are looked through at the same time: all of a usual service, since each takes two round trips."""
+
+EXPIRY_MARGIN_S: Final = 2.0
+"""How long after its timeout a dead instance's session may still exist: ZooKeeper expires sessions once per tick of 2 s."""
 
 
 class Watching:
@@ -59,6 +67,8 @@ class Watching:
         self._ring: tuple[str, ...] = ()
         self._entry: Presence | None = None
         self._ended: frozenset[str] = frozenset()  # the lost ones whose election this instance has ended
+        self._suspected_since: dict[str, float] = {}
+        self._unreachable: set[str] = set()  # the suspects that were logged
         self._questions: set[asyncio.Task[None]] = set()
         self._news = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
@@ -104,6 +114,7 @@ class Watching:
             question.add_done_callback(self._questions.discard)
         suspects = self._evidence.suspects
         self._publish(suspects)
+        self._log_unreachable(suspects, now)
         lost = self._verdict.lost(now)
         if lost != self.lost:
             self.lost = lost
@@ -111,6 +122,27 @@ class Watching:
         for name in (lost & suspects) - self._ended:
             self._cell.run_in_background(self._end_election(name))
         self._ended = lost & suspects
+
+    def _log_unreachable(self, suspects: frozenset[str], now: float) -> None:
+        """Log each suspect once that has outlasted its session timeout: a dead or hung instance would be gone by then."""
+        service, instances = self._directory.service, self._directory.instances
+        for name in sorted(self._unreachable - suspects):
+            self._unreachable.remove(name)
+            if name in watched_by(self._ring, self._name):
+                _log.info("%s: the instance at %s can be reached again", service, instances[name].address)
+        is_current = self._cell.state == "connected"  # otherwise the entry of a dead instance stays in view
+        self._suspected_since = {name: self._suspected_since.get(name, now) for name in suspects if is_current}
+        patience_s = self._cell.session_timeout_ms / 1_000 + EXPIRY_MARGIN_S
+        for name, since in self._suspected_since.items():
+            if now - since > patience_s and name not in self._unreachable:
+                self._unreachable.add(name)
+                _log.warning(
+                    "%s: the instance at %s is connected to the cell, but this instance cannot reach it, so writes to its "
+                    "keys may get 503; open that port in the firewall (--internal-ports or SYNOD_INTERNAL_PORTS selects "
+                    "the ports), or set SYNOD_HOST on its machine if the address is wrong",
+                    service,
+                    instances[name].address,
+                )
 
     async def _question(self, instance: Instance) -> None:
         reply = Reply.UNRELATED

@@ -188,7 +188,7 @@ const pages = {
     return d => keep(all, shown(d), s => s.name, s => h("section", {},
       h("h2", {}, s.name), h(".sheet", {}, columns("instance", "instance", "state", "weight", "shards", "in flight", ""),
         s.instances.map(i => h(".row.instance", {}, h("span.cut", {}, code(i.address || i.name), " ", h("span.quiet.small", {}, i.zone)),
-          h("span.small" + (i.weight ? ".quiet" : ".look"), {}, i.drained ? t("drained by {0}", i.drained.by || t("an operator")) : t(i.weight ? "serves" : "drains"), i.drained && i.drained.why && ": " + i.drained.why, i.avoided_by > 0 && h("p.look", {}, t("{0} of {1} callers avoid it", i.avoided_by, s.callers))),
+          h("span.small" + (i.weight && !i.unreachable_from ? ".quiet" : ".look"), {}, i.drained ? t("drained by {0}", i.drained.by || t("an operator")) : t(i.unreachable_from ? "unreachable" : i.weight ? "serves" : "drains"), i.drained && i.drained.why && ": " + i.drained.why, i.avoided_by > 0 && h("p.look", {}, t("{0} of {1} callers avoid it", i.avoided_by, s.callers))),
           h("span.right", {}, String(Math.round(i.weight))), h("span.right.quiet", {}, i.shards === null ? "–" : String(i.shards)), h("span.right.quiet", {}, i.in_flight === null ? "–" : String(i.in_flight)),
           h("span.right", {}, i.drained ? button("Take back…", () => drain(s, i, true), "drain " + i.name) : i.weight > 0 && button("Drain…", () => drain(s, i, false), "drain " + i.name)))),
         !s.instances.length && h("p.none", {}, t("No instance runs.")),
