@@ -24,7 +24,7 @@ from typing import Any, Final, ParamSpec, Self, TypeVar
 from urllib.parse import unquote
 
 from synod.base import UserError
-from synod.client import arguments
+from synod.client import Cell, arguments
 from synod.shards import RUN_S, WAIT_S, Busy, KeyRules, KeyTooLong, without_run
 
 from ._answer import with_farewell
@@ -38,6 +38,7 @@ from ._joining import Joining
 from ._lifespan import Lifespan
 from ._marks import OWN_KEYS, Keyed, marks_of, template_of
 from ._member import Member
+from ._member_options import internal_ports_of, session_timeout_of
 from ._passage import PASSAGE, Passage
 from ._problems import Problem, without_claim
 from ._question import READY_PATH
@@ -79,7 +80,10 @@ class Service:
         host: the address at which other instances reach this machine; None uses `SYNOD_HOST`, else the address that this
             machine has on the way to the cell.
         weight: the share of the keys, relative to the other instances.
-        drain_s: maximum seconds at the end for the runs under way.
+        drain_s: maximum seconds that shutdown waits for requests in flight; None is 30, or the longest `run_s` that you set.
+        session_timeout_ms: how long the cell waits for an unresponsive instance; None uses `SYNOD_SESSION_TIMEOUT_MS`, else 4,000.
+        internal_ports: the ports for traffic between instances, such as "7200-7210"; None uses `SYNOD_INTERNAL_PORTS`, else
+            any free port.
 
     Raises:
         UserError: the name or a template is not valid.
@@ -97,7 +101,9 @@ class Service:
         strict: bool = False,
         host: str | None = None,
         weight: float = 1.0,
-        drain_s: float = DRAIN_S,
+        drain_s: float | None = None,
+        session_timeout_ms: int | None = None,
+        internal_ports: str | int | range | None = None,
     ) -> None:
         service_path(name)  # checks it
         self.name = name
@@ -113,8 +119,17 @@ class Service:
         self._rules = KeyRules((), self._root)
         self._marks: dict[str, Keyed] = {}
         self._unprotected: set[str] = set()
-        self._member_arguments = {"hosts": cell, "host": host, "fenced": fenced, "weight": weight}
-        self._joining = Joining(name, self._make_member, drain_s=arguments.seconds(drain_s, "the end's timeout"))
+        self._new_member = partial(
+            Member,
+            hosts=cell,
+            host=host,
+            fenced=fenced,
+            weight=weight,
+            session_timeout_ms=session_timeout_of(session_timeout_ms),
+            internal_ports=internal_ports_of(internal_ports),
+        )
+        self._drain_s = arguments.seconds_or_none(drain_s, "drain_s")
+        self._joining = Joining(name, self._make_member, drain_s=DRAIN_S)
 
     def writes(
         self, *, key: str, busy: Busy = "wait", wait_s: float = WAIT_S, run_s: float = RUN_S
@@ -243,12 +258,33 @@ class Service:
 
     @property
     def drain_s(self) -> float:
-        """Maximum seconds at the end for the runs under way."""
-        return self._joining.drain_s
+        """Maximum seconds that shutdown waits for requests in flight."""
+        return max(DRAIN_S, self.longest_run_s or 0.0) if self._drain_s is None else self._drain_s
 
     @drain_s.setter
     def drain_s(self, seconds: float) -> None:
-        self._joining.drain_s = seconds
+        self._drain_s = self._joining.drain_s = seconds
+
+    @property
+    def longest_run_s(self) -> float | None:
+        """The largest `run_s` that the application sets explicitly; None if it sets none."""
+        marks = [*dict(marks_of(self._app)).values(), *self._given.values()]
+        marks += [function.keyed for function in self._functions.functions.values()]
+        return max((keyed.run_s for keyed in marks if keyed.run_s is not RUN_S), default=None)
+
+    @property
+    def cell(self) -> Cell:
+        """This instance's client of the cell, for locks, rate limits and `Transport`. Do not close it.
+
+        Raises:
+            UserError: the service has not started.
+        """
+        if self._member is None:
+            raise UserError(
+                f"the service {self.name} has not started, so it has no client yet: use `service.cell` in a request "
+                "handler, or inside `async with service`"
+            )
+        return self._member.cell
 
     @property
     def _member(self) -> Member | None:
@@ -257,7 +293,8 @@ class Service:
     def _make_member(self) -> Member:
         if not self._marks:
             self._find_keys()
-        return Member(self.name, self._rules, self._inside, **self._member_arguments)  # type: ignore[arg-type]
+        self._joining.drain_s = self.drain_s
+        return self._new_member(self.name, self._rules, self._inside)
 
     # -- requests -------------------------------------------------------------------------------------
 
