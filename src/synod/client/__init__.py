@@ -48,6 +48,7 @@ from ._clock import SystemClock, advance_wall, boot_clock, clock_here, is_simula
 from ._contender import Contender
 from ._credentials import Credentials, credentials_file, credentials_in, find_credentials
 from ._driver import Connect, not_connected
+from ._environment import WrongEnvironment, check_environment, current_environment
 from ._errors import Unavailable
 from ._given import GivenCell
 from ._hosts import PORT_DEFAULT, Address, Hosts, is_local, parse_hosts, split_chroot
@@ -131,9 +132,11 @@ __all__ = [
     "Watcher",
     "WatcherEvent",
     "WithBlock",
+    "WrongEnvironment",
     "advance_wall",
     "arguments",
     "boot_clock",
+    "check_environment",
     "claims",
     "clock_here",
     "close_process_cell",
@@ -141,6 +144,7 @@ __all__ = [
     "connect_or_local",
     "credentials_file",
     "credentials_in",
+    "current_environment",
     "directories",
     "find_credentials",
     "forget_in_process_cell",
