@@ -12,6 +12,9 @@ memory := $(shell test -w /dev/shm && ! grep -qs ' /dev/shm .*noexec' /proc/moun
   && df -Pk /dev/shm | awk 'NR == 2 && $$4 > 4000000 { print "/dev/shm" }')
 in_memory := TMPDIR=$(or $(TMPDIR),$(memory),/tmp)
 
+# The make of macOS is too old to keep the output of parallel jobs apart.
+in_order := $(if $(filter output-sync,$(.FEATURES)),--output-sync=target)
+
 bin := .venv/bin
 pip := $(bin)/python -m pip install --quiet --disable-pip-version-check --constraint constraints.txt
 pip_into = $(bin)/python -m pip --python $(1)/bin/python install --quiet --disable-pip-version-check --no-compile
@@ -21,7 +24,7 @@ packages := import sysconfig; print(sysconfig.get_path("purelib"))
 
 .DEFAULT_GOAL := help
 
-.PHONY: help demo wheel dist test check thorough lint types compiled machines test-compiled test-lowest test-newest sim torment mutants
+.PHONY: help demo wheel dist test check thorough lint types platforms compiled machines test-compiled test-lowest test-newest sim torment mutants
 .PHONY: engines bench bench-quick bench-smoke bench-growth bench-self clean .smoke-load .smoke-start .smoke-tls .smoke-killed
 .PHONY: .smoke-silent .test-compiled-core .test-compiled-server .test-newest .thorough-seeds .thorough-searches .thorough-cells .before-tests
 
@@ -31,6 +34,7 @@ help:
 	@echo 'make dist     the files of a release in dist/: sources, a pure wheel, and a compiled one for other Linux machines'
 	@echo 'make test     lint, types, layers and the test suite (about 5 minutes on 2 cores)'
 	@echo 'make check    the same without the slow tests (about 1 minute)'
+	@echo 'make platforms       type-check the source for macOS and Windows'
 	@echo 'make thorough        tests that compute for long: searches, many seeds (needs a C compiler; about 5 minutes)'
 	@echo 'make test-compiled   the tests of the hot rooms on a core compiled by mypyc (needs a C compiler)'
 	@echo 'make test-lowest     a quick test with the lowest versions of the dependencies that pyproject.toml allows'
@@ -74,10 +78,10 @@ check: .before-tests
 	$(in_memory) $(bin)/pytest --quiet $(parallel) -m 'not slow and not thorough'
 
 .before-tests: .venv/.tests
-	@$(MAKE) --no-print-directory --jobs=2 --output-sync=target types lint .venv/.collected
+	@$(MAKE) --no-print-directory --jobs=2 $(in_order) types lint .venv/.collected
 
 thorough: .venv/.tests .venv-compiled/.made
-	@$(MAKE) --no-print-directory --jobs=2 --output-sync=target .thorough-searches .thorough-cells .thorough-seeds
+	@$(MAKE) --no-print-directory --jobs=2 $(in_order) .thorough-searches .thorough-cells .thorough-seeds
 
 # Seeds and searches do not depend on the time that passes. At the lowest priority they take the CPU time in which others wait.
 searching := -m pytest --quiet --numprocesses 2 --dist worksteal --timeout 3600 -p no:cacheprovider -m thorough
@@ -102,6 +106,11 @@ lint: .venv/.tests
 types: .venv/.tests
 	$(bin)/mypy --no-error-summary
 
+# The type checker knows which names macOS and Windows lack. tests/platforms runs synod without these names.
+platforms: .venv/.tests
+	$(bin)/mypy --no-error-summary --platform darwin --cache-dir .mypy_cache/darwin
+	$(bin)/mypy --no-error-summary --config-file .ci/mypy-windows.ini --cache-dir .mypy_cache/windows
+
 # The core compiled by mypyc has an environment of its own. The other one is editable and pure.
 hot := $(wildcard src/synod/base/_change.py src/synod/base/_invariant.py src/synod/paxos/*.py src/synod/tree/*.py src/synod/replica/*.py src/synod/wire/*.py src/synod/storage/*.py src/synod/server/*.py)
 compiled: .venv-compiled/.made
@@ -109,7 +118,7 @@ compiled: .venv-compiled/.made
 # Without the tests of the simulator, which is not compiled. `make test` checks that both cores give the same traces.
 # The two parts run in parallel: one computes, the other mostly waits for processes and timers.
 test-compiled: .venv-compiled/.made
-	@$(MAKE) --no-print-directory --jobs=2 --output-sync=target .test-compiled-core .test-compiled-server
+	@$(MAKE) --no-print-directory --jobs=2 $(in_order) .test-compiled-core .test-compiled-server
 
 .test-compiled-core:
 	.venv-compiled/bin/python -m pytest --quiet --numprocesses 2 -m 'not slow and not thorough' tests/wire tests/tree tests/replica tests/storage
@@ -175,7 +184,7 @@ bench-quick: .venv/.runs
 
 # The parts run in parallel: each mostly waits for starts and elections, and the figures do not matter.
 bench-smoke: .venv/.runs
-	@$(MAKE) --no-print-directory --jobs=3 --output-sync=target .smoke-load .smoke-start .smoke-killed .smoke-tls .smoke-silent
+	@$(MAKE) --no-print-directory --jobs=3 $(in_order) .smoke-load .smoke-start .smoke-killed .smoke-tls .smoke-silent
 
 .smoke-load:
 	$(in_memory) $(bin)/python -m bench --smoke --rows ':|fan-out'

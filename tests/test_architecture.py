@@ -147,7 +147,7 @@ def test_importing_one_room_does_not_load_the_others() -> None:
     )
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     loaded = {name.split(".")[1] for name in done.stdout.split()}
-    assert loaded == {"base", "client", "recipes", "wire"}
+    assert loaded == {"_platform", "base", "client", "recipes", "wire"}
 
 
 def test_the_core_reads_no_set_in_its_own_order() -> None:

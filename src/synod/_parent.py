@@ -1,17 +1,26 @@
-"""A child process that ends when its parent does, whatever ended the parent.
+"""Make a child process end when its parent does, however the parent ends.
 
-Outside the rooms, because `cli`, `demo` and `torment` start processes, and `synod lock` must not load a whole room for it.
+    subprocess.Popen(command, preexec_fn=dying_with_parent(), env=os.environ | parent_environment())
+
+On Linux, the kernel signals the child. Elsewhere, a thread in the child polls for the parent, which works only for children
+that run the `synod` command.
+
+This module belongs to no package because `cli`, `demo` and `torment` all start processes, and `synod lock` must start quickly.
 """
 
 from __future__ import annotations
 
-import ctypes
 import os
 import signal
+import threading
+import time
 from collections.abc import Callable
 from typing import Final
 
-PR_SET_PDEATHSIG: Final = 1
+from ._platform import parent_death_signal
+
+_PARENT: Final = "SYNOD_PARENT_PID"
+_POLL_S: Final = 0.2
 
 
 def dying_with_parent(number: int = signal.SIGTERM) -> Callable[[], None]:
@@ -22,15 +31,33 @@ def dying_with_parent(number: int = signal.SIGTERM) -> Callable[[], None]:
 
     Args:
         number: of the signal. A stopped process reacts only to SIGKILL.
-
-    Ref: prctl(2), PR_SET_PDEATHSIG.
     """
     parent = os.getpid()
-    prctl = ctypes.CDLL(None).prctl
+    ask_for_signal = parent_death_signal()
 
     def ask_the_kernel() -> None:
-        prctl(PR_SET_PDEATHSIG, number)
+        if ask_for_signal is not None:
+            ask_for_signal(number)
         if os.getppid() != parent:
             os._exit(0)
 
     return ask_the_kernel
+
+
+def parent_environment() -> dict[str, str]:
+    """Return the environment variables that switch on `watch_parent` in a child; none where the kernel does that job."""
+    return {} if parent_death_signal() is not None else {_PARENT: str(os.getpid())}
+
+
+def watch_parent() -> None:
+    """If this process was started with `parent_environment()`, send it SIGTERM when its parent ends."""
+    parent = os.environ.pop(_PARENT, "")
+    if not parent.isdecimal():
+        return
+
+    def watch() -> None:
+        while os.getppid() == int(parent):
+            time.sleep(_POLL_S)  # these systems have no portable way to wait for a process that is not a child
+        os.kill(os.getpid(), signal.SIGTERM)
+
+    threading.Thread(target=watch, name="synod-parent", daemon=True).start()

@@ -227,7 +227,7 @@ def test_a_command_for_a_cell_loads_only_what_a_client_needs(hosts, words):
         check=False,
     )
     loaded = done.stdout.partition("loaded: ")[2].split()
-    rooms = {name.split(".")[1] for name in loaded if name.startswith("synod.")} - {"_parent"}
+    rooms = {name.split(".")[1] for name in loaded if name.startswith("synod.")} - {"_parent", "_platform"}
     assert rooms == {"base", "cli", "client", "wire"} | ({"recipes"} if words.startswith("lock") else set())
     assert {name.partition(".")[0] for name in loaded} - sys.stdlib_module_names == {"synod", "click"}
     assert "sqlite3" not in loaded

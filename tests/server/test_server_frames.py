@@ -7,6 +7,7 @@ import contextlib
 import itertools
 import logging
 import random
+import resource
 import socket
 import struct
 import time
@@ -21,6 +22,7 @@ import synod.server._clients as clients_module
 import synod.server._descriptors as descriptors
 import synod.server._host as host_module
 from _cells import PATIENCE_S, Replica, config_document, http, says_ok, wait_for, write_config
+from synod._platform import raise_open_files_limit
 from synod.base import BadArguments
 from synod.client import BlockingCell
 from synod.server import Server, load_config
@@ -509,11 +511,11 @@ def test_a_slow_reader_is_heard_within_its_session_timeout_until_it_stops(monkey
 async def test_clients_are_limited_by_the_number_of_descriptors(server, monkeypatch, caplog):
     """Some descriptors are kept for the log: without one for its next segment the replica would stop."""
     limits = {"now": (1_024, 4_096)}
-    monkeypatch.setattr(descriptors.resource, "getrlimit", lambda _: limits["now"])
-    monkeypatch.setattr(descriptors.resource, "setrlimit", lambda _, wanted: limits.update(now=wanted))
+    monkeypatch.setattr(resource, "getrlimit", lambda _: limits["now"])
+    monkeypatch.setattr(resource, "setrlimit", lambda _, wanted: limits.update(now=wanted))
     with caplog.at_level(logging.INFO, "synod.server"):
         assert descriptors.places(20_000) == 512
-        descriptors.raise_limit()
+        raise_open_files_limit()
         assert descriptors.places(20_000) == 3_072
     assert "at most 3072 clients can be connected here, not 20000" in caplog.text
     assert descriptors.places(5) == 5

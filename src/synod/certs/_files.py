@@ -3,23 +3,19 @@
 from __future__ import annotations
 
 import codecs
-import contextlib
-import grp
 import os
 import re
 import ssl
-import tempfile
-from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
+
+from synod._platform import IS_POSIX, group_name, is_world_readable, owns, secret_as_file
 
 from ._greet import CertError
 
 _CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 _PRIVATE_KEY: Final = re.compile(r"-----BEGIN ([A-Z ]*)PRIVATE KEY-----")
-_READABLE_BY_ALL: Final = 0o004
-_OWN_FILES: Final = Path("/proc/self/fd")
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,11 +40,11 @@ def read_pem(path: Path, *, is_secret: bool = False) -> Pem:
             data = file.read().removeprefix(codecs.BOM_UTF8)
             text = data.decode("ascii", "replace")  # other characters appear only in comments
     except PermissionError as failure:
-        how = f": run `{_opening(path)}`" if os.access(path.parent, os.X_OK) else ""
+        how = f": run `{_opening(path)}`" if IS_POSIX and os.access(path.parent, os.X_OK) else ""
         raise CertError(f"{path} cannot be read: {failure.strerror}{how}") from failure
     except OSError as failure:
         raise CertError(f"{path} cannot be read: {failure.strerror}") from failure
-    if is_secret and status.st_mode & _READABLE_BY_ALL:
+    if is_secret and is_world_readable(status):
         raise CertError(f"every user can read {path}: run `{closing(path, status)}`")
     return Pem(text, str(path))
 
@@ -58,7 +54,7 @@ def closing(path: Path, status: os.stat_result) -> str:
 
     This process must still be able to read it, even if it is not the owner.
     """
-    is_own, is_groups = status.st_uid == os.geteuid(), status.st_gid in (os.getegid(), *os.getgroups())
+    is_own, is_groups = owns(status)
     if is_own:
         return f"chmod {600 if is_groups else 640} {path}"
     return f"sudo chmod 640 {path}" if is_groups else _opening(path)
@@ -66,14 +62,7 @@ def closing(path: Path, status: os.stat_result) -> str:
 
 def _opening(path: Path) -> str:
     """The command that makes a file readable for the group of this process, but not for other users."""
-    return f"sudo chgrp {_group()} {path} && sudo chmod 640 {path}"
-
-
-def _group() -> str:
-    try:
-        return grp.getgrgid(os.getegid()).gr_name
-    except KeyError:
-        return str(os.getegid())
+    return f"sudo chgrp {group_name()} {path} && sudo chmod 640 {path}"
 
 
 def certificates_in(text: str) -> list[str]:
@@ -112,24 +101,9 @@ def add_certificate(context: ssl.SSLContext, cert: Pem, key: Pem) -> None:
             f"{key.source} is encrypted, and synod cannot ask for a password: store it decrypted, with mode 600"
         )
     try:
-        with _as_file(f"{key.text}\n{cert.text}") as path:
+        with secret_as_file(f"{key.text}\n{cert.text}") as path:
             context.load_cert_chain(path)
     except ssl.SSLError as broken:
         if broken.reason == "KEY_VALUES_MISMATCH":
             raise CertError(f"{key.source} does not belong to {cert.source}: copy both from the same place") from broken
         raise CertError(f"{cert.source} or {key.source} is damaged: copy both files again") from broken
-
-
-@contextlib.contextmanager
-def _as_file(text: str) -> Iterator[str]:
-    """Provide a text as a file, since OpenSSL reads only files. It stays in memory if the system can do that."""
-    if hasattr(os, "memfd_create") and _OWN_FILES.is_dir():
-        with open(os.memfd_create("certificate"), "w") as file:  # noqa: PTH123 -- it has no path yet
-            file.write(text)
-            file.flush()
-            yield str(_OWN_FILES / str(file.fileno()))
-    else:
-        with tempfile.NamedTemporaryFile("w") as file:  # with mode 0600
-            file.write(text)
-            file.flush()
-            yield file.name

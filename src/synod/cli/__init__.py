@@ -8,6 +8,8 @@ from __future__ import annotations
 
 import sys
 
+from synod._parent import watch_parent
+
 from ._output import clean_exit
 from ._serve import plain, serve
 
@@ -16,6 +18,7 @@ __all__ = ["main"]
 
 def main() -> None:
     """Run the command that was typed."""
+    watch_parent()
     with clean_exit():
         words = plain(sys.argv[1:])
         if words is not None:

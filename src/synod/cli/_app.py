@@ -7,7 +7,8 @@ import signal
 import click
 
 from synod import __version__
-from synod.base import is_compiled
+from synod._platform import IS_POSIX, signals
+from synod.base import UserError, is_compiled
 
 from . import _cell_commands as of_cells
 from . import _evidence_commands as of_evidence
@@ -24,6 +25,22 @@ from ._options import Group, flag
 from ._output import INTERRUPTED, USER, print_error, report_errors
 from ._plan_command import plan
 
+_ON_WINDOWS = {
+    "create",
+    "get",
+    "jobs",
+    "locks",
+    "ls",
+    "plan",
+    "rm",
+    "routes",
+    "services",
+    "set",
+    "settings",
+    "status",
+}
+"""The commands that only query or change a cell. The others need Unix processes, signals or file locks."""
+
 
 def _print_version(context: click.Context, _parameter: click.Parameter, wanted: bool) -> None:
     if wanted:
@@ -39,8 +56,12 @@ def _print_version(context: click.Context, _parameter: click.Parameter, wanted: 
     expose_value=False,
     about="print the version and which core runs",
 )
-def app() -> None:
+@click.pass_context
+def app(context: click.Context) -> None:
     """Consensus, fenced locks and balanced requests for Python services on several machines."""
+    if not IS_POSIX and context.invoked_subcommand not in _ON_WINDOWS:
+        instead = "serve the application with uvicorn, or use WSL" if context.invoked_subcommand == "run" else "use WSL"
+        raise UserError(f"`synod {context.invoked_subcommand}` needs Linux or macOS: {instead}")
 
 
 for command in (
@@ -65,8 +86,9 @@ for command in (
 def main() -> None:
     """Run the command. A usage error prints one sentence and ends with exit code 2."""
     # A parent that ignores the signal makes its children do so, and then the kernel forgets how their children have ended.
-    if signal.getsignal(signal.SIGCHLD) is signal.SIG_IGN:
-        signal.signal(signal.SIGCHLD, signal.SIG_DFL)
+    for number in signals("SIGCHLD"):
+        if signal.getsignal(number) is signal.SIG_IGN:
+            signal.signal(number, signal.SIG_DFL)
     try:
         with report_errors():
             code = app(prog_name="synod", standalone_mode=False)

@@ -12,6 +12,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from synod._platform import sync_data, sync_file
 from synod.base import Corruption, NotApplied, OutcomeUnknown, UserError, counted
 
 from ._operator import REFUSALS, Deadline, Found, RefusedByCell, connected, find_replicas
@@ -99,7 +100,7 @@ def _fetch(replica: Found, fd: int, timeout: float) -> int:
             while done < len(part):  # a disk that becomes full takes some bytes, and only the next write fails
                 done += os.write(fd, part[done:])
             # A replica's log may be on this disk: one sync of hundreds of megabytes at the end would delay its writes.
-            os.fdatasync(fd)
+            sync_data(fd)
             is_writing = False
             size += len(part)
             if sys.stderr.isatty() and time.monotonic() - told_at > 0.1:
@@ -128,7 +129,7 @@ def _new_file(path: Path) -> Iterator[int]:
         raise UserError(f"{path.parent} cannot be written to: {failure.strerror}") from failure
     try:
         yield fd
-        os.fsync(fd)
+        sync_file(fd)
     except OSError as failure:
         raise UserError(f"{path.parent} cannot hold the backup: {failure.strerror}") from failure
     finally:
@@ -138,7 +139,7 @@ def _new_file(path: Path) -> Iterator[int]:
 def _sync_directory(path: Path) -> None:
     fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        os.fsync(fd)
+        sync_file(fd)
     finally:
         os.close(fd)
 

@@ -106,7 +106,13 @@ def torment(
     Example: synod torment --seconds 60 --replicas 5 --faults kill,pause,partition
     """
     with report_errors():
+        from pathlib import Path
+
+        from synod.base import UserError
         from synod.torment import Options, command
+
+        if check is None and not Path("/proc/self/fd").is_dir():
+            raise UserError("`synod torment` injects faults through features of Linux: use `synod sim` on this system")
 
         options = Options(seconds, replicas, seed, faults, network, cell, history, check, as_json, tls=tls)
         raise SystemExit(command(options))

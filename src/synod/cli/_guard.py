@@ -25,6 +25,9 @@ PAUSE_S = 0.02
 KILL_S = 10.0
 """Maximum time for which the guard kills: a process of another user never ends by it."""
 
+_BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
+"""The same clock as that of `synod._platform.boot_time_ns`, which this script cannot import."""
+
 
 class Started:
     """The processes that a command has started.
@@ -133,7 +136,7 @@ def guard(pipe: int, run: str) -> None:
     """Enforce the deadlines that come from the pipe, until it ends."""
     group, until, unread = 0, 0, b""
     while True:
-        left = (until - time.clock_gettime_ns(time.CLOCK_BOOTTIME) // 1000) / 1_000_000
+        left = (until - time.clock_gettime_ns(_BOOT_CLOCK) // 1000) / 1_000_000
         if group and left <= 0:
             break
         if not select.select([pipe], [], [], left if group else None)[0]:

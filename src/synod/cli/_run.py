@@ -8,8 +8,10 @@ import signal
 import sys
 import threading
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from functools import partial
 from typing import Any, Final, TypeVar
 
+from synod._platform import add_signal_handler, signals
 from synod.client import Cell, Unavailable, connect, parse_hosts
 
 from ._output import print_error
@@ -37,7 +39,7 @@ def run(work: Coroutine[Any, Any, T]) -> T:
         SystemExit: one of these signals arrived; the code is 128 plus its number.
     """
     told: list[int] = []
-    numbers = not_ignored(signal.SIGTERM, signal.SIGHUP)
+    numbers = not_ignored(*signals("SIGTERM", "SIGHUP"))
     before = {number: signal.getsignal(number) for number in numbers}
 
     async def main() -> T:
@@ -49,7 +51,7 @@ def run(work: Coroutine[Any, Any, T]) -> T:
             task.cancel()
 
         for number in numbers:
-            asyncio.get_running_loop().add_signal_handler(number, end, number)
+            add_signal_handler(asyncio.get_running_loop(), number, partial(end, number))
         return await work
 
     try:

@@ -14,6 +14,8 @@ import os
 import signal
 from typing import Final
 
+from synod._platform import stop_signal
+
 WANTS_TERMINAL: Final = (signal.SIGTTIN, signal.SIGTTOU)
 """Signals that stop a background group when it reads from the terminal or changes its settings."""
 
@@ -63,6 +65,5 @@ class Terminal:
 def stopped_by(pid: int) -> int | None:
     """Return the signal that has stopped a child since the last call; None if it was not stopped."""
     with contextlib.suppress(ChildProcessError):
-        result = os.waitid(os.P_PID, pid, os.WSTOPPED | os.WNOHANG)
-        return None if result is None else result.si_status
+        return stop_signal(pid)
     return None

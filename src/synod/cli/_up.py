@@ -12,6 +12,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import json
+import os
 import re
 import secrets
 import shutil
@@ -28,7 +29,7 @@ from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from synod._parent import dying_with_parent
+from synod._parent import dying_with_parent, parent_environment
 from synod.base import SynodError, UserError, counted, text_of
 from synod.client import find_credentials
 
@@ -319,6 +320,7 @@ class Up:
                 stderr=log,
                 start_new_session=True,  # Ctrl-C must reach only this process, which then stops them
                 preexec_fn=dying_with_parent(),
+                env=os.environ | parent_environment(),
             )
 
     def _last_error(self, i: int) -> str:

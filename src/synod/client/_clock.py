@@ -13,18 +13,16 @@ import time
 import weakref
 from typing import Final, cast
 
+from synod._platform import boot_time_ns
 from synod.base import Clock, Micros
-
-_BOOTTIME = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
-"""The cell counts the session timeout also while this machine is suspended; CLOCK_MONOTONIC stands still then."""
 
 
 def boot_clock() -> Micros:
     """Return the microseconds since the machine was started, time in suspend included.
 
-    Where the system has no such clock, this is CLOCK_MONOTONIC.
+    The cell counts the session timeout also while this machine is suspended.
     """
-    return time.clock_gettime_ns(_BOOTTIME) // 1_000
+    return boot_time_ns() // 1_000
 
 
 class SystemClock:

@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any, Final
 from urllib.request import ProxyHandler, build_opener
 
-from synod._parent import dying_with_parent
+from synod._parent import dying_with_parent, parent_environment
 from synod.base import SynodError
 
 REPLICAS: Final = 3
@@ -69,7 +69,8 @@ class Process:
                 stderr=errors,
                 # The processes talk only to each other, so they must not use the proxy of the environment.
                 env={name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
-                | dict(environment or {}),
+                | dict(environment or {})
+                | parent_environment(),
                 start_new_session=True,  # Ctrl-C must reach only the parent, which then stops its children
                 preexec_fn=dying_with_parent(),
             )

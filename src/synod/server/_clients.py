@@ -3,12 +3,9 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import fcntl
-import struct
-import sys
-import termios
 from typing import TYPE_CHECKING, Final, cast
+
+from synod._platform import unacknowledged_bytes
 
 from ._tls import HANDSHAKE
 from ._words import ANSWERED, REFUSED
@@ -36,8 +33,6 @@ WAITS_MAX: Final = 1 << 20
 UNREAD_MAX: Final = 512 << 20
 """Maximum number of bytes that wait for all clients whose reads are delayed. Without it, some hundred clients that send requests
 and do not read the replies could use up the memory."""
-
-_INT: Final = struct.Struct("i")
 
 
 class ClientConnection:
@@ -160,9 +155,8 @@ class ClientConnection:
         sent = self._sent if encrypted is None else encrypted
         waiting = self.transport.get_write_buffer_size()
         sock = self.transport.get_extra_info("socket")
-        if sock is not None and sys.platform == "linux":
-            with contextlib.suppress(OSError, ValueError):
-                waiting += _INT.unpack(fcntl.ioctl(sock.fileno(), termios.TIOCOUTQ, bytes(_INT.size)))[0]
+        if sock is not None:
+            waiting += unacknowledged_bytes(sock.fileno())
         return sent - waiting
 
     def pause_writing(self) -> None:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-import contextlib
 import logging
-import resource
 from typing import Final
+
+from synod._platform import open_files_limit
 
 logger = logging.getLogger("synod.server")
 
@@ -14,18 +14,10 @@ RESERVED: Final = 1024
 limit is low, half of it is kept."""
 
 
-def raise_limit() -> None:
-    """Raise the soft limit of open files to the hard one. It is 1,024 by default, for programs that call `select`."""
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if soft != hard:
-        with contextlib.suppress(ValueError, OSError):  # macOS says "unlimited" and takes less
-            resource.setrlimit(resource.RLIMIT_NOFILE, (hard, hard))
-
-
 def places(wanted: int) -> int:
     """The number of clients that may connect: `wanted`, or fewer if the limit of open files is too low for that."""
-    limit, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
-    if limit == resource.RLIM_INFINITY:
+    limit = open_files_limit()
+    if limit is None:
         return wanted
     room = max(limit // 2, limit - RESERVED)
     if room < wanted:

@@ -9,7 +9,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
-import os
 import struct
 from collections.abc import Callable, Iterator
 from datetime import UTC, datetime
@@ -18,6 +17,7 @@ from time import monotonic_ns, time_ns
 from typing import TYPE_CHECKING, Any, Final
 
 from synod import __version__
+from synod._platform import yield_processor
 from synod.base import (
     MILLISECOND,
     Change,
@@ -80,9 +80,6 @@ WARNING_KINDS_MAX: Final = 1_000
 FLUSH_S: Final = 0.005
 """Maximum time that one flush takes before the event loop serves the sockets again."""
 
-
-_YIELDS: Final = hasattr(os, "sched_yield")
-"""Some systems lack `sched_yield`."""
 
 _clock_ns: Final = monotonic_ns
 """Called some ten times for each write. mypyc resolves a `Final` faster than an imported name."""
@@ -327,10 +324,10 @@ class Host:
             self._do(ready)
             if not ready.more or self._stopped:
                 break
-            if backlog and _YIELDS:
+            if backlog:
                 # Let other processes run: they would wait for the kernel's next tick otherwise, and one may be a peer.
                 # Without this, a replica that installed a snapshot tripled the p99 latency of peers on its machine.
-                os.sched_yield()
+                yield_processor()
             backlog = True
             if monotonic() - began > FLUSH_S * 1_000_000:
                 self.poke()

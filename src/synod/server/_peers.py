@@ -17,6 +17,7 @@ from collections import deque
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, cast
 
+from synod._platform import detect_dead_peer
 from synod.base import RemoteProtocolError
 from synod.base import printable as without_controls
 from synod.replica import KIND_FIRST, CallAgain, Departed, Hello, RolledBackDisk, decode_message
@@ -123,10 +124,7 @@ class PeerConnection:
         sock = transport.get_extra_info("socket")
         if sock is not None:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, IDLE_S)
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, LOOK_S)
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNHEARD_MS)
+            detect_dead_peer(sock, idle_s=IDLE_S, interval_s=LOOK_S, timeout_ms=UNHEARD_MS)
         self._patience = asyncio.get_running_loop().call_later(HELLO_S, self.close)
         if self._dialled is not None:
             self._greet(self._dialled)

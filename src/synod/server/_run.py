@@ -15,6 +15,7 @@ from functools import partial
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
+from synod._platform import raise_open_files_limit
 from synod.base import DataDirError, SynodError, UserError, refuse_without_checks
 from synod.certs import CertError
 from synod.storage import FileSystem, StoreOptions
@@ -22,7 +23,6 @@ from synod.storage import FileSystem, StoreOptions
 from ._clients import ClientConnection
 from ._config import Address, Config
 from ._dangers import has_directory, remind
-from ._descriptors import raise_limit
 from ._host import Host
 from ._peers import PeerConnection, despite_bugs, dial, dial_if_away, request_disk_check
 from ._renewal import Renewal, first_certificate
@@ -334,7 +334,7 @@ def serve(config: Config, again: Callable[[], Config] | None = None, edit: Edit 
     """
     try:
         refuse_without_checks()
-        raise_limit()
+        raise_open_files_limit()
         with asyncio.Runner(loop_factory=event_loop()) as runner:
             code, reason = runner.run(_serve(config, again, edit))
     except UserError as mistake:

@@ -6,16 +6,13 @@ Ref: Apache ZooKeeper 3.8 administrator's guide, "The Four Letter Words".
 from __future__ import annotations
 
 import json
-import os
 import platform
-import pwd
-import resource
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from pathlib import Path
 from typing import Final
 
 from synod import __version__
+from synod._platform import open_files_count, open_files_limit, user_name
 
 from ._metrics import Latency
 
@@ -184,8 +181,8 @@ def _monitored(status: Mapping[str, object], mode: str) -> dict[str, object]:
         "zk_watch_count": status["watches"],
         "zk_ephemerals_count": status["ephemerals"],
         "zk_approximate_data_size": status["data_bytes"],
-        "zk_open_file_descriptor_count": sum(1 for _ in Path("/proc/self/fd").iterdir()),
-        "zk_max_file_descriptor_count": resource.getrlimit(resource.RLIMIT_NOFILE)[0],
+        "zk_open_file_descriptor_count": open_files_count(),
+        "zk_max_file_descriptor_count": open_files_limit() or -1,
         "zk_uptime": status["uptime_ms"],
         "zk_global_sessions": status["sessions"],
         "zk_synod_applied_slot": status["applied_slot"],
@@ -204,23 +201,16 @@ def _monitored(status: Mapping[str, object], mode: str) -> dict[str, object]:
 
 
 def _environment() -> dict[str, object]:
-    system = os.uname()
+    system = platform.uname()
     return {
         "zookeeper.version": f"{VERSION}, built on python",
-        "host.name": system.nodename,
+        "host.name": system.node,
         "python.version": platform.python_version(),
-        "os.name": system.sysname,
+        "os.name": system.system,
         "os.arch": system.machine,
         "os.version": system.release,
-        "user.name": _user(),
+        "user.name": user_name(),
     }
-
-
-def _user() -> str:
-    try:
-        return pwd.getpwuid(os.geteuid()).pw_name
-    except KeyError:  # a container may run a process under a user id without a name
-        return str(os.geteuid())
 
 
 def _lines(values: Mapping[str, object], between: str, head: str = "") -> bytes:

@@ -7,14 +7,13 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import fcntl
 import os
-import signal
 import threading
 from collections import deque
 from pathlib import Path
 from typing import Final, Protocol
 
+from synod import _platform
 from synod.base import DataDirError, NoSpace, StorageError
 
 ZEROS: Final = bytes(1 << 20)
@@ -178,7 +177,7 @@ class RealFile:
     def sync(self) -> None:
         """See `File`."""
         try:
-            os.fdatasync(self._fd)
+            _platform.sync_data(self._fd)
         except OSError as failure:
             raise StorageError(
                 f"syncing {self._path}: {failure.strerror}; writes since the last sync may be lost"
@@ -187,15 +186,12 @@ class RealFile:
     def direct(self) -> int:
         """See `File`."""
         if self._direct < 0:
-            # Open it by its descriptor, since the file may have been renamed.
-            with contextlib.suppress(OSError, AttributeError):
-                self._direct = os.open(f"/proc/self/fd/{self._fd}", os.O_WRONLY | os.O_DIRECT | os.O_CLOEXEC)
+            self._direct = _platform.open_direct(self._fd)
         return self._direct
 
     def uncache(self, offset: int, size: int) -> None:
         """See `File`."""
-        with contextlib.suppress(OSError):
-            os.posix_fadvise(self._fd, offset, size, os.POSIX_FADV_DONTNEED)
+        _platform.drop_cached_pages(self._fd, offset, size)
 
     def size(self) -> int:
         """See `File`."""
@@ -273,17 +269,7 @@ class _Deleter:
 
 def _is_unshared(fd: int) -> bool:
     """Whether the file has no other link and no other open descriptor, so that it may be truncated."""
-    try:
-        if os.fstat(fd).st_nlink:
-            return False
-        # The kernel grants a write lease only while there is no other open descriptor. When another process opens the
-        # file, the kernel sends this one a signal. The default is SIGIO, which ends the process; SIGURG is ignored.
-        fcntl.fcntl(fd, fcntl.F_SETSIG, signal.SIGURG)
-        fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_WRLCK)
-        fcntl.fcntl(fd, fcntl.F_SETLEASE, fcntl.F_UNLCK)
-    except (OSError, AttributeError):  # the file is shared, or the file system has no leases
-        return False
-    return True
+    return not os.fstat(fd).st_nlink and _platform.is_only_descriptor(fd)
 
 
 def give_away(fd: int, path: str) -> None:
@@ -301,9 +287,16 @@ class RealFileSystem:
     Args:
         read_only: open files only for reading. `lock` then takes a shared lock, which keeps a replica from starting and
             leaves the lock file unchanged.
+
+    Raises:
+        DataDirError: on Windows, which lacks the calls that make a directory durable.
     """
 
     def __init__(self, *, read_only: bool = False) -> None:
+        if not _platform.IS_POSIX:
+            raise DataDirError(
+                "a cell cannot keep its data on disk on Windows: use synod.local() without a directory, or run synod in WSL"
+            )
         self._read_only = read_only
         self._deleter = _Deleter()
 
@@ -401,7 +394,7 @@ class RealFileSystem:
         try:
             fd = os.open(path, os.O_RDONLY | os.O_DIRECTORY)
             try:
-                os.fsync(fd)
+                _platform.sync_file(fd)
             finally:
                 os.close(fd)
         except OSError as failure:
@@ -428,7 +421,7 @@ class RealFileSystem:
                 f"the data directory of {path} is not writable: {failure.strerror}{_advice(failure)}"
             ) from failure
         try:
-            fcntl.flock(fd, fcntl.LOCK_NB | (fcntl.LOCK_SH if self._read_only else fcntl.LOCK_EX))
+            _platform.lock_file(fd, shared=self._read_only)
         except OSError as failure:
             holder = os.pread(fd, 32, 0).decode("ascii", "replace").strip()
             os.close(fd)

@@ -20,7 +20,6 @@ import mmap
 import os
 import select
 import struct
-import sys
 import time
 from typing import Final
 
@@ -107,14 +106,14 @@ class Ring:
     @classmethod
     def open(cls, directory: str) -> Ring | None:
         """Create a ring and test it with a write in the directory. Returns None when either fails."""
-        if sys.platform != "linux":
+        if not hasattr(os, "O_TMPFILE"):  # only Linux has it, and io_uring
             return None
         try:
             ring = cls()
         except (ImportError, OSError, ValueError, AttributeError):
             return None
         try:
-            file = RealFile(os.open(directory, os.O_TMPFILE | os.O_RDWR | os.O_CLOEXEC, 0o600), directory)
+            file = RealFile(os.open(directory, vars(os)["O_TMPFILE"] | os.O_RDWR | os.O_CLOEXEC, 0o600), directory)
             try:
                 ring.add(bytes(ALIGNMENT))
                 ring.start(file.direct(), 0)

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from synod._parent import dying_with_parent
+from synod._platform import stop_signal
 from synod.base import SynodError
 from synod.client import credentials_in
 
@@ -71,7 +72,7 @@ async def wait_paused(pid: int, seconds: float) -> bool:
     """
     until = time.monotonic() + seconds
     with contextlib.suppress(ChildProcessError):  # it has ended
-        while os.waitid(os.P_PID, pid, os.WSTOPPED | os.WNOHANG | os.WNOWAIT) is None:  # noqa: ASYNC222 -- no wait
+        while stop_signal(pid, consume=False) is None:
             if time.monotonic() >= until:
                 return False
             await asyncio.sleep(0.001)

@@ -75,7 +75,7 @@ class Notes:
         self._lock_file = -1
         self._counts: dict[int, int] = {}
         self._open, self._close, self._pwrite = os.open, os.close, os.pwrite
-        self._fdatasync, self._fsync = os.fdatasync, os.fsync
+        self._fdatasync, self._fsync = getattr(os, "fdatasync", os.fsync), os.fsync
         self._replace, self._unlink = os.replace, os.unlink
         for directory in (self._notes, self._kept):
             Path(directory).mkdir(exist_ok=True)

@@ -1,0 +1,305 @@
+"""Everything that differs between Linux, macOS and Windows.
+
+Linux is the production platform. macOS runs everything for development. Windows runs the client, `synod.local()` in memory,
+the pytest fixture, `Service` and `Jobs`.
+
+    job                        Linux                 macOS                     Windows
+    -------------------------  --------------------  ------------------------  ------------------------
+    flush a file to the drive  fdatasync, fsync      F_FULLFSYNC               fsync
+    clock that counts suspend  CLOCK_BOOTTIME        CLOCK_MONOTONIC           time.monotonic
+    end with the parent        PR_SET_PDEATHSIG      - (see `_parent`)         -
+    notice a dead TCP peer     keepalive, timeout    keepalive                 keepalive
+    a secret as a file         memfd_create          private temporary folder  private temporary folder
+
+Each function checks for the call that it needs rather than for the name of the system. That lets the tests take the other
+branches on Linux, by removing the calls. This module imports nothing from synod, and only cheap parts of the standard library.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import errno
+import importlib
+import os
+import signal
+import socket
+import sys
+import time
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Any, Final
+
+if TYPE_CHECKING:
+    import asyncio
+
+
+def _module(name: str) -> Any:  # noqa: ANN401 -- the contents depend on the system
+    """Import a module of the standard library, or return None if this system lacks it."""
+    try:
+        return importlib.import_module(name)
+    except ImportError:
+        return None
+
+
+# The type checker knows only the names of one system. Every use below is guarded at run time instead.
+_os: Final[Any] = os
+_time: Final[Any] = time
+_fcntl: Final = _module("fcntl")
+
+IS_POSIX: Final = _fcntl is not None
+"""Whether the system has process groups, Unix signals, file locks and file modes. False on Windows."""
+
+
+# -- clocks ---------------------------------------------------------------------------------------------------------------
+
+_BOOT_CLOCK: Final = getattr(time, "CLOCK_BOOTTIME", getattr(time, "CLOCK_MONOTONIC", None))
+
+
+def boot_time_ns() -> int:
+    """Return the nanoseconds on a monotonic clock that keeps running while the machine is suspended."""
+    if _BOOT_CLOCK is None:
+        return time.monotonic_ns()
+    nanoseconds: int = _time.clock_gettime_ns(_BOOT_CLOCK)
+    return nanoseconds
+
+
+# -- files ----------------------------------------------------------------------------------------------------------------
+
+_FULL_SYNC: Final = getattr(_fcntl, "F_FULLFSYNC", None)
+_UNSUPPORTED: Final = (errno.ENOTSUP, errno.EINVAL, errno.ENOTTY)
+_OPEN_FILES_MACOS: Final = 10_240
+"""OPEN_MAX of macOS, which reports an unlimited hard limit but refuses to grant it."""
+
+
+def sync_file(fd: int) -> None:
+    """Flush a file or directory to the drive, with its metadata. On macOS, plain fsync stops at the drive's cache."""
+    if _FULL_SYNC is not None:
+        try:
+            _fcntl.fcntl(fd, _FULL_SYNC)
+        except OSError as error:
+            if error.errno not in _UNSUPPORTED:  # after an I/O error, a second attempt could report a false success
+                raise
+        else:
+            return
+    os.fsync(fd)
+
+
+def sync_data(fd: int) -> None:
+    """Flush the contents of a file to the drive, without metadata that is not needed to read them."""
+    if _FULL_SYNC is None and hasattr(_os, "fdatasync"):
+        _os.fdatasync(fd)
+    else:
+        sync_file(fd)
+
+
+def open_direct(fd: int) -> int:
+    """Open a file again for writes that bypass the page cache; return -1 if that is not possible."""
+    try:
+        return os.open(f"/proc/self/fd/{fd}", os.O_WRONLY | _os.O_DIRECT)  # by descriptor: it may have been renamed
+    except (OSError, AttributeError):
+        return -1
+
+
+def drop_cached_pages(fd: int, offset: int, size: int) -> None:
+    """Advise the kernel that a part of a file will not be read again soon."""
+    with contextlib.suppress(OSError, AttributeError):
+        _os.posix_fadvise(fd, offset, size, _os.POSIX_FADV_DONTNEED)
+
+
+def lock_file(fd: int, *, shared: bool) -> None:
+    """Lock a file until it is closed, without waiting.
+
+    Raises:
+        OSError: another process holds the lock.
+    """
+    _fcntl.flock(fd, _fcntl.LOCK_NB | (_fcntl.LOCK_SH if shared else _fcntl.LOCK_EX))
+
+
+def is_only_descriptor(fd: int) -> bool:
+    """Whether no other descriptor of this file is open in any process. False if the system cannot tell."""
+    try:
+        # The kernel grants a write lease only while there is no other open descriptor. When another process opens the
+        # file, the kernel sends this one a signal. The default is SIGIO, which ends the process; SIGURG is ignored.
+        _fcntl.fcntl(fd, _fcntl.F_SETSIG, signal.Signals["SIGURG"])
+        _fcntl.fcntl(fd, _fcntl.F_SETLEASE, _fcntl.F_WRLCK)
+        _fcntl.fcntl(fd, _fcntl.F_SETLEASE, _fcntl.F_UNLCK)
+    except (OSError, AttributeError):
+        return False
+    return True
+
+
+def is_world_readable(status: os.stat_result) -> bool:
+    """Whether the mode of a file lets every user read it. Windows reports that for every file, so it never counts there."""
+    return IS_POSIX and bool(status.st_mode & 0o004)
+
+
+@contextlib.contextmanager
+def secret_as_file(text: str) -> Iterator[str]:
+    """Yield the path of a private file with this text, for libraries that read only files. On Linux it stays in memory."""
+    if hasattr(_os, "memfd_create") and os.path.isdir("/proc/self/fd"):  # noqa: PTH112 -- pathlib is slow to import
+        with open(_os.memfd_create("secret"), "w") as file:  # noqa: PTH123 -- it has no path yet
+            file.write(text)
+            file.flush()
+            yield f"/proc/self/fd/{file.fileno()}"
+        return
+    import tempfile
+    from pathlib import Path
+
+    with tempfile.TemporaryDirectory() as folder:  # with mode 0700
+        path = Path(folder, "secret.pem")
+        path.write_text(text)  # and close it: Windows cannot open a temporary file twice
+        yield str(path)
+
+
+def open_files_limit() -> int | None:
+    """Return how many files this process may open, or None if there is no limit."""
+    resource = _module("resource")
+    if resource is None:
+        return None
+    limit: int = resource.getrlimit(resource.RLIMIT_NOFILE)[0]
+    return None if limit == resource.RLIM_INFINITY else limit
+
+
+def raise_open_files_limit() -> None:
+    """Raise the soft limit of open files as far as the system allows."""
+    resource = _module("resource")
+    if resource is None:
+        return
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    for wanted in (hard, max(soft, _OPEN_FILES_MACOS)):
+        with contextlib.suppress(ValueError, OSError):
+            resource.setrlimit(resource.RLIMIT_NOFILE, (wanted, hard))
+            return
+
+
+def open_files_count() -> int:
+    """Return how many files this process has open, or 0 if the system does not list them."""
+    for folder in ("/proc/self/fd", "/dev/fd"):
+        with contextlib.suppress(OSError):
+            return len(os.listdir(folder))  # noqa: PTH208 -- pathlib is slow to import
+    return 0
+
+
+# -- users ----------------------------------------------------------------------------------------------------------------
+
+
+def user_name() -> str:
+    """Return the name of this process's user, or the user id if it has no name, as in many containers."""
+    pwd = _module("pwd")
+    if pwd is None:
+        return os.environ.get("USERNAME", "")
+    try:
+        return str(pwd.getpwuid(_os.geteuid()).pw_name)
+    except KeyError:
+        return str(_os.geteuid())
+
+
+def group_name() -> str:
+    """Return the name of this process's group, or the group id if it has no name. Only for POSIX systems."""
+    try:
+        return str(_module("grp").getgrgid(_os.getegid()).gr_name)
+    except KeyError:
+        return str(_os.getegid())
+
+
+def owns(status: os.stat_result) -> tuple[bool, bool]:
+    """Return whether a file belongs to this process's user, and whether to one of its groups. Only for POSIX systems."""
+    return status.st_uid == _os.geteuid(), status.st_gid in (_os.getegid(), *_os.getgroups())
+
+
+# -- sockets --------------------------------------------------------------------------------------------------------------
+
+
+def detect_dead_peer(sock: socket.socket, *, idle_s: int, interval_s: int, timeout_ms: int) -> None:
+    """Have the kernel close a TCP connection whose peer has stopped responding.
+
+    Args:
+        sock: a connected socket.
+        idle_s: silence before the first keepalive probe.
+        interval_s: time between two probes.
+        timeout_ms: longest time for which data or a probe may stay unacknowledged. Only Linux has this limit.
+    """
+    sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    idle = "TCP_KEEPIDLE" if hasattr(socket, "TCP_KEEPIDLE") else "TCP_KEEPALIVE"  # its name on macOS
+    for name, value in ((idle, idle_s), ("TCP_KEEPINTVL", interval_s), ("TCP_USER_TIMEOUT", timeout_ms)):
+        if hasattr(socket, name):
+            sock.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+
+
+def unacknowledged_bytes(fd: int) -> int:
+    """Return how many bytes in a socket's send buffer the peer has not acknowledged, or 0 if the system cannot tell."""
+    try:
+        return int.from_bytes(_fcntl.ioctl(fd, _module("termios").TIOCOUTQ, bytes(4)), sys.byteorder)
+    except (OSError, ValueError, AttributeError):
+        return 0
+
+
+# -- processes and signals ------------------------------------------------------------------------------------------------
+
+_PR_SET_PDEATHSIG: Final = 1
+_SI_STATUS: Final = 5 if sys.platform == "darwin" else 6
+"""The index of `si_status` in a `siginfo_t` that is read as integers; 64-bit Linux has padding before it."""
+
+
+def after_fork_in_child(reset: Callable[[], object]) -> None:
+    """Call a function in each child process that `os.fork` creates. Windows has no fork."""
+    if hasattr(_os, "register_at_fork"):
+        _os.register_at_fork(after_in_child=reset)
+
+
+def signals(*names: str) -> list[signal.Signals]:
+    """Return the signals with these names, such as "SIGHUP", leaving out those that this system lacks."""
+    return [getattr(signal, name) for name in names if hasattr(signal, name)]
+
+
+def add_signal_handler(loop: asyncio.AbstractEventLoop, number: int, handle: Callable[[], object]) -> None:
+    """Call a function on an event loop when a signal arrives. Must be called in the main thread."""
+    try:
+        loop.add_signal_handler(number, handle)
+    except NotImplementedError:  # the event loops of Windows
+        signal.signal(number, lambda *_: loop.call_soon_threadsafe(handle))
+
+
+def remove_signal_handler(loop: asyncio.AbstractEventLoop, number: int) -> None:
+    """Undo `add_signal_handler`, and restore Python's default handling of the signal."""
+    try:
+        loop.remove_signal_handler(number)
+    except NotImplementedError:  # the event loops of Windows
+        signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
+
+
+def yield_processor() -> None:
+    """Let another thread or process run, where the system has a call for that."""
+    if hasattr(_os, "sched_yield"):
+        _os.sched_yield()
+
+
+def _from_libc(name: str) -> Any:  # noqa: ANN401 -- a C function
+    ctypes = _module("ctypes")
+    return getattr(ctypes.CDLL(None), name, None) if ctypes and IS_POSIX else None
+
+
+def parent_death_signal() -> Callable[[int], object] | None:
+    """Return a function with which a process asks for a signal at the end of its parent, or None; see prctl(2)."""
+    prctl = _from_libc("prctl")
+    return None if prctl is None else lambda number: prctl(_PR_SET_PDEATHSIG, number)
+
+
+def stop_signal(pid: int, *, consume: bool = True) -> int | None:
+    """Return the signal that has stopped a child process, or None if the child is not stopped. Never collects an exit code.
+
+    Args:
+        pid: the child.
+        consume: report each stop only once.
+
+    Raises:
+        ChildProcessError: the child has ended (not on every system).
+    """
+    options = _os.WSTOPPED | _os.WNOHANG | (0 if consume else _os.WNOWAIT)
+    if hasattr(_os, "waitid"):
+        result = _os.waitid(_os.P_PID, pid, options)
+        return None if result is None else int(result.si_status)
+    waitid = _from_libc("waitid")  # macOS has the call, but Python exposes it only from 3.13 on
+    if waitid is None:
+        return None
+    info = (_module("ctypes").c_int * 32)()
+    return int(info[_SI_STATUS]) if waitid(_os.P_PID, pid, info, options) == 0 and info[0] else None
