@@ -2,7 +2,8 @@
 
 A watch of the protocol fires once, and says only that something has changed. So `watch` reads the znode and sets the
 watch in one request, waits, and reads again. It never misses the latest state. The counters in the stat show whether it
-missed states in between.
+missed states in between. They start again when a znode is recreated, so after a creation or a deletion the zxid of the event
+is compared too.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import asyncio
 import contextlib
 from typing import TYPE_CHECKING, NamedTuple, Self
 
-from synod.base import NoNode, SessionExpired, SynodError
+from synod.base import NoAuth, NoNode, SessionExpired, SynodError
 from synod.wire import (
     EVENT_CREATED,
     EVENT_DELETED,
@@ -27,6 +28,7 @@ from synod.wire import (
     take_stat,
 )
 
+from ._event_zxids import zxid_of
 from ._watches import CHILD, SummedUp
 
 if TYPE_CHECKING:
@@ -42,8 +44,8 @@ class Change(NamedTuple):
         stat: None when the znode does not exist.
         children: the names of its children, sorted, when they are watched.
         gap: whether at least one state between the previous change and this one was missed, or may have been: the znode
-            was created or deleted while the client was away. One case is not noticed: a znode that did not exist was
-            created and deleted again between two reads.
+            was created or deleted while the client was away, or a sibling was created or deleted right after the znode's
+            deletion. With Apache ZooKeeper before 3.9, a creation and a deletion that cancel each other out may go unnoticed.
     """
 
     path: str
@@ -96,6 +98,9 @@ class Changes:
         self._loop = asyncio.get_running_loop()
         try:
             present = await _read(self._cell, self._path, bell, children=self._children)
+            has_gap = last is not None and (
+                _has_gap(last, present, cause) or await _was_recreated(self._cell, last, present, zxid_of(cause))
+            )
         except BaseException as error:
             self._cell.unwatch(self._path, bell.ring)
             if not isinstance(error, SynodError):
@@ -114,7 +119,7 @@ class Changes:
             return None
         if last is None:
             return present
-        return present._replace(gap=_has_gap(last, present, cause)) if _differs(last, present, cause) else None
+        return present._replace(gap=has_gap) if _differs(last, present, cause) else None
 
     async def aclose(self) -> None:
         """Stop watching; a step that waits ends the iteration."""
@@ -198,6 +203,20 @@ def _has_gap(last: Change, present: Change, cause: WatcherEvent | None) -> bool:
     if present.stat is None:
         return kind != EVENT_DELETED
     return last.stat.czxid != present.stat.czxid or _count(present) != _count(last) + 1
+
+
+async def _was_recreated(cell: Requests, last: Change, present: Change, zxid: int | None) -> bool:
+    """Whether the znode may have been created again after the creation or deletion that has this zxid."""
+    if zxid is None:
+        return False
+    if present.stat is not None:
+        return last.stat is None and present.stat.czxid > zxid
+    parent = present.path.rpartition("/")[0] or "/"  # a deleted znode leaves a trace only there
+    try:
+        stat = await cell.submit(Exists(parent, watch=False), parent, take_stat, forever=True, repeatable=True)
+    except (NoNode, NoAuth):
+        return True
+    return stat.pzxid > zxid
 
 
 def _count(change: Change) -> int:
