@@ -7,6 +7,7 @@ of a request, `_table` the shard of a key and its owner, and `_planner` changes 
 
 from __future__ import annotations
 
+from ._creation import CREATION_KEY, creation_key, is_creation_key
 from ._directory import ROOT, Directory, Settings
 from ._drain import DRAINS, Drain
 from ._hold import NO_IDS, RUN_S, WAIT_S, CallerLeft, Elsewhere, Hold, KeyBusy, RunCancelled, RunElsewhere, RunIds
@@ -15,11 +16,13 @@ from ._ownership import Ownership
 from ._planner import Planner, plan
 from ._queue import Busy, Holder
 from ._run import Run, current_run, run_if_any, without_run
+from ._stalls import Stalls
 from ._suspects import SILENT_S, Reply
 from ._table import Table, UnreadableTable, count_for, shard_of
 from ._templates import KEY_BYTES_MAX, TYPES, KeyRules, KeyTooLong
 
 __all__ = [
+    "CREATION_KEY",
     "DRAINS",
     "KEY_BYTES_MAX",
     "NO_IDS",
@@ -47,10 +50,13 @@ __all__ = [
     "RunElsewhere",
     "RunIds",
     "Settings",
+    "Stalls",
     "Table",
     "UnreadableTable",
     "count_for",
+    "creation_key",
     "current_run",
+    "is_creation_key",
     "plan",
     "run_if_any",
     "shard_of",

@@ -1,25 +1,37 @@
 """The end of a run that does not end by itself: it was cancelled, or its request is over and a thread of it goes on.
 
-Threads cannot be cancelled. While one works that a body has started, the body is not cancelled either: what it does at its
-end, such as closing a connection, would meet the work of the thread.
+Threads cannot be cancelled, so how a body is cancelled depends on whether its run still holds the key:
 
-Read `Ending._interrupt`.
+    the key is     because of                       the body is cancelled
+    -------------  -------------------------------  ---------------------------------------------------------------------
+    still held     a timeout, a newer request,      when none of its threads is working. Its cleanup, such as closing a
+                   a shutdown                       connection, would otherwise collide with the thread
+    lost           an expired lease, a broken lock  immediately, and again if it is already cleaning up. The results of
+                                                    its threads are discarded, because the next owner may have written
+
+Read `Ending._interrupt`, then `Ending.abort`.
 """
 
 from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from functools import partial
 from typing import Any, Final
 
 from ._run import Run
-from ._threads import call_after
+from ._threads import call_after, discard_results, shielded_tasks
 
 LOOK_S: Final = 0.05
 """Time after which it is looked again whether a cancelled body can be ended."""
+
+DISCONNECT_ITERATIONS: Final = 20
+"""Iterations of the event loop in which a body that has lost its key can react to a disconnect. Django needs five.
+
+Seconds would not do: the lease's margin is short, and a busy event loop makes few iterations in that time.
+"""
 
 OVERDUE_S: Final = 5.0
 """Time after which a run that goes on is logged."""
@@ -50,8 +62,8 @@ class Ending:
         task: asyncio.Task[Any] | None = None,
         ask_to_end: Callable[[], bool] | None = None,
     ) -> None:
-        self.is_interrupted = False
-        """Whether the task was cancelled."""
+        self.interruptions = 0
+        """How often the task was cancelled."""
         self._run = run
         self._what = what
         self._why = why
@@ -68,6 +80,24 @@ class Ending:
         self._task = None
         self._timer.cancel()
 
+    def abort(self) -> None:
+        """Cancel the body whatever its threads are doing, because its key is lost."""
+        discard_results(self._run)
+        is_asked = self._ask_to_end is not None and self._ask_to_end()
+        self._cancel_after(DISCONNECT_ITERATIONS if is_asked else 0, shielded_tasks(self._run))
+
+    def _cancel_after(self, iterations: int, others: Sequence[asyncio.Task[Any]] = ()) -> None:
+        if self._task is None:
+            return
+        if iterations:
+            self._loop.call_soon(self._cancel_after, iterations - 1, others)
+            return
+        self.interruptions += 1
+        self._task.cancel()
+        for task in others:
+            if task is not self._task:
+                task.cancel()
+
     def _look(self) -> None:
         now = self._loop.time()
         self._interrupt()
@@ -80,7 +110,7 @@ class Ending:
                 self._why,
                 self._what,
             )
-        is_waiting = self.is_interrupted or self._task is None
+        is_waiting = self.interruptions or self._task is None
         self._timer = self._loop.call_at(self._overdue_at if is_waiting else now + LOOK_S, self._look)
 
     def _interrupt(self, *, is_patient: bool = True) -> None:
@@ -90,7 +120,7 @@ class Ending:
             is_patient: whether the task may go on with the result of a thread until the next look. That holds for threads that
                 worked when it was cancelled. Else a body that starts one thread after the other would go on without end.
         """
-        if self._task is None or self.is_interrupted:
+        if self._task is None or self.interruptions or self._run.is_key_lost:
             return
         if works := set(self._run.works):
             for work in works - self._known:
@@ -99,5 +129,4 @@ class Ending:
         elif is_patient and self._known:
             self._known.clear()
         elif self._ask_to_end is None or not self._ask_to_end():
-            self.is_interrupted = True
-            self._task.cancel()
+            self._cancel_after(0)

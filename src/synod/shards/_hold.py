@@ -161,18 +161,26 @@ class Hold:
 
     def cancel(self, why: str, *, is_lost: bool = False) -> None:
         """Cancel the body. `is_lost` says that another instance may own the key."""
-        if is_lost and self._run is not None:
-            self._run.lose(why)
-        if self._why or self._is_over:
+        if self._is_over:
             return
-        self._why = why
-        if self._run is None:
+        self._why = self._why or why
+        run = self._run
+        if run is None:
             return  # its turn has just come: see `_take`
-        self._run.cancel(why)
-        self._ending = Ending(self._run, self.turn.what, why, task=self._task, ask_to_end=self.ask_to_end)
+        run.cancel(why)
+        is_new_loss = is_lost and not run.is_key_lost
+        if is_new_loss:
+            run.lose(why)
+        if self._ending is None:
+            self._ending = Ending(run, self.turn.what, why, task=self._task, ask_to_end=self.ask_to_end)
+        if is_new_loss:
+            self._ending.abort()
 
     def _time_out(self) -> None:
-        self.cancel(self._late)
+        if not self._is_over and self._shard.is_debugged(self._run_s):
+            self._deadlines.add(self._time_out)
+        else:
+            self.cancel(self._late)
 
     async def __aenter__(self) -> Run:
         await self._take()
@@ -280,13 +288,15 @@ class Hold:
         ending = self._ending
         if ending is not None:
             ending.stop()
-        self._run.lose("its request has ended")  # what the request has started, such as a thread, may go on
+        self._run.lose()  # what the request has started, such as a thread, may go on
         if self._run.works:
             self._ending = Ending(self._run, self.turn.what, self._run.loss)
         self._leave()
-        is_interrupted = ending is not None and ending.is_interrupted
-        if is_interrupted and self._task.uncancel() <= self._cancelling and kind is asyncio.CancelledError:
-            raise RunCancelled(self._key, self._why) from error
+        if ending is not None and ending.interruptions:
+            for _ in range(ending.interruptions):
+                self._task.uncancel()
+            if self._task.cancelling() <= self._cancelling and kind is asyncio.CancelledError:
+                raise RunCancelled(self._key, self._why) from error
 
     def _leave(self) -> None:
         """Give the key up as soon as nothing works any more that the body has started."""

@@ -18,6 +18,7 @@ from synod.base import NoNode, SynodError
 from synod.client import Contender, Lease, waiting
 
 from ._queue import Holder, Turn
+from ._stalls import why_lease_ended
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -67,7 +68,7 @@ class KeptRun:
 
     def _lost(self) -> None:
         if not self._fenced:
-            self._turn.cancel("its instance has lost the cell", is_lost=True)
+            self._turn.cancel(why_lease_ended(self._cell), is_lost=True)
 
     async def _listen(self) -> None:
         """Cancel the run when the new owner asks for it, with a change of the entry, or when the entry is gone."""

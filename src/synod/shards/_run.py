@@ -16,6 +16,8 @@ from typing import Any, Final
 
 from synod.base import LockLost, NotApplied, UserError
 
+_ENDED: Final = "its request has ended"
+
 _run: Final[ContextVar[Run | None]] = ContextVar("synod_run", default=None)
 
 
@@ -101,6 +103,11 @@ class Run:
         """Why the run was cancelled or has ended, or "" while it is under way. A lease that has lapsed does not count."""
         return self._lost
 
+    @property
+    def is_key_lost(self) -> bool:
+        """Whether the key was taken from this run while its request was under way."""
+        return self._released not in ("", _ENDED)
+
     def check(self) -> None:
         """Raise an error if another instance may own the key now. Threads call this, because they cannot be cancelled.
 
@@ -133,9 +140,9 @@ class Run:
         """Record that the run must stop, although it still holds its key. The first reason is kept."""
         self._lost = self._lost or reason
 
-    def lose(self, reason: str) -> None:
+    def lose(self, reason: str = "") -> None:
         """Note that the key is lost, or that the request has ended while its threads go on. The first reason stays."""
-        self._released = self._released or reason or "its request has ended"
+        self._released = self._released or reason or _ENDED
         self.cancel(self._released)
 
     def as_current(self) -> _Current:

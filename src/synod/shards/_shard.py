@@ -33,6 +33,7 @@ from synod.client import Lock, waiting
 
 from ._kept import KeptElsewhere, KeptRun, find_kept
 from ._queue import ShardQueue, Turn
+from ._stalls import is_debugged, why_lease_ended
 
 if TYPE_CHECKING:
     from synod.client import Cell, Lease
@@ -124,6 +125,10 @@ class Shard:
     def session_id(self) -> int:
         """The session that holds the shard's lock."""
         return self._session_id
+
+    def is_debugged(self, seconds: float) -> bool:
+        """Return whether this is a development instance that a debugger has probably stopped during the last `seconds`."""
+        return is_debugged(self._cell, seconds)
 
     def leave(self, turn: Turn) -> None:
         """Remove a request: its run has ended, or it does not wait any longer."""
@@ -245,7 +250,7 @@ class Shard:
         """Cancel the runs, since another instance may get the lock soon."""
         if not self._fenced:
             self.queue.pause()
-            self.queue.lose_all("its instance has lost the cell")
+            self.queue.lose_all(why_lease_ended(self._cell))
 
     async def _serve(self, lock: Lock) -> None:
         """Let requests run until the shard is not wanted, or the lock is lost."""

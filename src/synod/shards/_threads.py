@@ -14,7 +14,7 @@ context of the run, and a future says for certain when the work has ended.
 So these two are replaced, once in a process, by functions that also note the future. A `threading.Thread` does not count:
 most of them serve the whole process, such as that of a connection.
 
-Read `observe`.
+Read `observe`, then `discard_results`.
 """
 
 from __future__ import annotations
@@ -22,13 +22,25 @@ from __future__ import annotations
 import asyncio
 import functools
 import importlib
+import inspect
+import traceback
 from collections.abc import Callable
 from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
 from typing import Any, Final
 
-from ._run import run_if_any
+from synod.base import LockLost
+
+from ._run import Run, run_if_any
 
 _ANYIO: Final = "anyio._backends._asyncio"
+
+
+class _AnyioWork(Future[None]):
+    """A function in one of anyio's threads. `waiter` is the application's task that awaits it; None if a framework does."""
+
+    def __init__(self, waiter: asyncio.Task[Any] | None) -> None:
+        super().__init__()
+        self.waiter = waiter
 
 
 @functools.cache
@@ -67,9 +79,10 @@ def _noting_threads(run_sync: Callable[..., Any]) -> Callable[..., Any]:
 
     @functools.wraps(run_sync)
     async def noting(function: Callable[..., Any], args: tuple[Any, ...], *more: Any, **options: Any) -> Any:  # noqa: ANN401 -- what the function returns
-        if run_if_any() is None:
+        run = run_if_any()
+        if run is None:
             return await run_sync(function, args, *more, **options)
-        work: Future[None] = Future()
+        work = _AnyioWork(None if _is_called_by_framework() else asyncio.current_task())
 
         def in_thread() -> Any:  # noqa: ANN401
             if not work.set_running_or_notify_cancel():
@@ -81,11 +94,62 @@ def _noting_threads(run_sync: Callable[..., Any]) -> Callable[..., Any]:
 
         _note(work)
         try:
-            return await run_sync(in_thread, (), *more, **options)
+            result = await run_sync(in_thread, (), *more, **options)
+        except asyncio.CancelledError:
+            if not work.cancel() and run.is_key_lost and work.waiter is None:
+                await _outwait(work)
+            raise
         finally:
             work.cancel()  # does nothing once the function has begun
+        if (loss := work.exception()) is not None:
+            await importlib.import_module(
+                "anyio.lowlevel"
+            ).checkpoint_if_cancelled()  # `except Exception` would catch `loss`
+            raise loss
+        return result
 
     return noting
+
+
+def _is_called_by_framework() -> bool:
+    """Return whether Starlette or FastAPI is starting a thread for a `def` handler, dependency, generator or background task."""
+    for frame, _ in traceback.walk_stack(inspect.currentframe()):
+        module: str = frame.f_globals.get("__name__", "")
+        if not module.startswith((__name__, "anyio.", "starlette.concurrency")):
+            return module.startswith(("starlette.", "fastapi."))
+    return False
+
+
+async def _outwait(work: Future[None]) -> None:
+    """Delay a framework's cancellation until its thread has ended, or FastAPI would close the dependencies that it is using.
+
+    The application's own calls get no delay: the other tasks of their task group would keep running without the key.
+    """
+    ended = asyncio.Event()
+    call_after(work, ended.set)
+    with importlib.import_module("anyio").CancelScope(shield=True):
+        await ended.wait()
+
+
+def shielded_tasks(run: Run) -> list[asyncio.Task[Any]]:
+    """Return the application's tasks that anyio shields from their cancel scopes, because they are awaiting a thread."""
+    waiters = [work.waiter for work in tuple(run.works) if isinstance(work, _AnyioWork)]
+    return [task for task in waiters if task is not None and task.get_loop() is asyncio.get_running_loop()]
+
+
+def discard_results(run: Run) -> None:
+    """Make the unfinished work of a run that has lost its key end with `LockLost` instead of its result.
+
+    Cancelling the request does not reach all code that waits for a result: a shielded task or another thread would continue,
+    and write what was computed from outdated data. Work that starts later is cleanup, and keeps its result.
+    """
+
+    def fail(work: Future[Any], _result: object) -> None:
+        why = f"this request lost {run.key} while its thread was working: {run.loss}; the thread's result was discarded"
+        work.set_exception(LockLost(why))
+
+    for work in tuple(run.works):
+        work.set_result = functools.partial(fail, work)  # type: ignore[method-assign, assignment]
 
 
 def call_after(work: Future[Any], call: Callable[[], object]) -> None:
