@@ -149,7 +149,7 @@ def discard_results(run: Run) -> None:
         work.set_exception(LockLost(why))
 
     for work in tuple(run.works):
-        work.set_result = functools.partial(fail, work)  # type: ignore[method-assign, assignment]
+        work.set_result = functools.partial(fail, work)  # type: ignore[method-assign]
 
 
 def call_after(work: Future[Any], call: Callable[[], object]) -> None:
