@@ -298,14 +298,15 @@ const judged = (s, answer) => [
 const changeSetting = (s, name, value, where) => {
   const field = (label, props) => h("label.small", {}, label, h("input", props));
   const asked = form => {
-    const change = { path: s.path, seen: s.now.version, environment: form.get("environment") };
+    const change = { path: s.path, seen: s.now.version, environment: form.get("environment"), force: form.has("force") };
     if (form.get("reset")) return { ...change, reset: [form.get("name")] };
     return { ...change, typed: { [form.get("name")]: form.get("value") } };
   };
   ask(t("Change {0}?", code(s.path)), [t("A running instance tries the value first. What it refuses is not published.")], "Publish",
     (why, form) => operate("settings", { ...asked(form), why }),
     [field(t("Name"), { name: "name", value: name, required: true, autocomplete: "off" }), field(t("Value, as JSON or text"), { name: "value", value: typedAs(value), autocomplete: "off" }),
-      field(t("Only in this environment"), { name: "environment", value: where, autocomplete: "off" }), h("label.small.check", {}, h("input", { type: "checkbox", name: "reset" }), t("Back to the default"))],
+      field(t("Only in this environment"), { name: "environment", value: where, autocomplete: "off" }), h("label.small.check", {}, h("input", { type: "checkbox", name: "reset" }), t("Back to the default")),
+      h("label.small.check", {}, h("input", { type: "checkbox", name: "force" }), t("Force: allow a name that no instance knows"))],
     async form => judged(s, await operate("settings", { ...asked(form), only_try: true })));
 };
 const typedAs = json => json.startsWith('"') && !isJson(JSON.parse(json)) && !/[\r\n]/.test(JSON.parse(json)) ? JSON.parse(json) : json; // a text of one line needs no quotes
