@@ -11,7 +11,17 @@ import click
 
 from synod.base import REPLICA_ID_MAX, UserError
 
-from ._options import Command, argument, cell_options, flag, json_option, option, settings_option, timeout_option
+from ._options import (
+    Command,
+    argument,
+    cell_options,
+    flag,
+    json_option,
+    option,
+    settings_option,
+    shared_cell,
+    timeout_option,
+)
 from ._output import REFUSED, print_error, print_json, report_errors
 
 
@@ -99,7 +109,7 @@ def backup(file: str, force: bool, cell: str, as_json: bool, timeout: float) -> 
     multiple=True,
     about="with --bundle: only the machines that are named so, if others are gone",
 )
-@option("--cell", metavar="HOSTS", about="write the contents into this running cell")
+@option("--cell", metavar="HOSTS", callback=shared_cell, about="write the contents into this running cell")
 @option("--below", metavar="PATH", default="/", about="with --cell: restore only this znode and its descendants")
 @flag("--force", about="with --cell: replace existing znodes; with --bundle: although the old cell runs")
 @settings_option("override a key of the config")

@@ -6,7 +6,7 @@ from typing import Final, Literal
 
 import click
 
-from ._options import Command, Seconds, argument, flag, json_option, option
+from ._options import Command, Seconds, argument, flag, json_option, option, shared_cell
 from ._output import report_errors
 
 
@@ -83,7 +83,7 @@ def demo(
     about="how faults reach the network; namespaces can lose packets, and need root",
 )
 @flag("--tls", about="use TLS everywhere, and replace certificates during the run")
-@option("--cell", metavar="HOSTS", about="load and check this cell, and inject no faults")
+@option("--cell", metavar="HOSTS", callback=shared_cell, about="load and check this cell, and inject no faults")
 @option("--history", metavar="FILE", about="write the clients' history to a file")
 @option("--check", metavar="FILE", about="check a history that was written before")
 @json_option

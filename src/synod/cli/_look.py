@@ -11,9 +11,10 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
 from unicodedata import east_asian_width
+from urllib.parse import quote
 
-from synod.base import counted, printable
-from synod.client import Unavailable, find_credentials
+from synod.base import UserError, counted, printable
+from synod.client import Unavailable, find_credentials, split_chroot
 
 from ._operator import Deadline, connected, find_member
 from ._output import print_error, print_json
@@ -32,11 +33,15 @@ _UNITS: Final = ((86_400, "d"), (3_600, "h"), (60, "min"), (1, "s"))
 
 
 def look(hosts: str, page: str, timeout: float) -> dict[str, Any]:
-    """Return the data of one page from a replica that answers.
+    """Return the data of one page from a replica that answers, for the chroot in `hosts` if there is one.
 
     Raises:
         Unavailable: none answers, or it shows its page only to others.
+        UserError: the replica is too old to know chroots.
     """
+    _, chroot = split_chroot(hosts)
+    if chroot:
+        page += f"{'&' if '?' in page else '?'}chroot={quote(chroot, safe='')}"
     deadline = Deadline(timeout)
     replica = find_member(hosts, deadline)
     connection = connected(replica.http, deadline.left, replica.tls)
@@ -49,6 +54,10 @@ def look(hosts: str, page: str, timeout: float) -> dict[str, Any]:
         body = answer.read()
         if answer.status != 200:
             raise Unavailable(f"replica {replica.id} shows nothing: {body.decode(errors='replace').strip()[:300]}")
+        if chroot and "X-Chroot" not in answer.headers:
+            raise UserError(
+                f"replica {replica.id} cannot show a chroot; nothing was changed: upgrade the cell to synod 0.3.0 or later"
+            )
         document: dict[str, Any] = {**json.loads(body), "now_ms": int(answer.headers["X-Time"])}
         document["readable"] = answer.headers["X-Readable"] != "false"
     except (OSError, ValueError, http.client.HTTPException) as failure:
@@ -56,6 +65,28 @@ def look(hosts: str, page: str, timeout: float) -> dict[str, Any]:
     finally:
         connection.close()
     return document
+
+
+def look_at_locks(hosts: str, *, path: str, find: str, timeout: float) -> dict[str, Any]:
+    """Return the lock at a path, or a list of locks. All paths are relative to the chroot in `hosts`.
+
+    Raises:
+        Unavailable, UserError: as for `look`.
+    """
+    _, chroot = split_chroot(hosts)
+    query = f"?path={quote(in_cell(hosts, path), safe='')}" if path else f"?find={quote(find, safe='')}" if find else ""
+    found = look(hosts, f"locks{query}", timeout)
+    if chroot:
+        for lock in found["locks"]:
+            lock["path"] = lock["path"].removeprefix(chroot) or "/"
+        for kind in ("deadlocks", "suspected"):
+            found[kind] = [[one.removeprefix(chroot) or "/" for one in circle] for circle in found[kind]]
+    return found
+
+
+def in_cell(hosts: str, path: str) -> str:
+    """Return the cell's path for a path below the chroot in `hosts`."""
+    return (split_chroot(hosts)[1] + path).removesuffix("/") or "/"
 
 
 def show(
@@ -171,6 +202,7 @@ def services_text(found: dict[str, Any], name: str) -> str:
         (
             service["name"],
             one["address"] or one["name"],
+            one["name"] if one["address"] else "",
             one["zone"],
             f"{one['weight']:g}",
             "" if one["shards"] is None else str(one["shards"]),
@@ -188,11 +220,19 @@ def services_text(found: dict[str, Any], name: str) -> str:
     ]
     if not rows:
         return f"no instance of {name} runs" if name else "no service runs"
-    return "\n".join(table([("service", "instance", "zone", "weight", "shards", "in flight", "state"), *rows]))
+    lines = table([("service", "instance", "process", "zone", "weight", "shards", "in flight", "state"), *rows])
+    if any(row[-1].startswith("unreachable") for row in rows):
+        lines.append(
+            "unreachable: if this lasts, open the instance's port in the firewall; `synod run --internal-ports` selects "
+            "the ports"
+        )
+    return "\n".join(lines)
 
 
 def _state(instance: dict[str, Any]) -> str:
     drained = instance.get("drained")
+    if drained is None and instance.get("unreachable_from"):
+        return f"unreachable from {counted(instance['unreachable_from'], 'instance')}"
     if drained is None:
         return "serves" if instance["weight"] else "drains"
     return f"drained by {drained['by'] or 'an operator'}" + (f": {drained['why']}" if drained["why"] else "")

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from functools import partial
 from typing import Any, Final
-from urllib.parse import quote
 
 import click
 
@@ -33,15 +32,14 @@ def locks(
     with report_errors():
         from synod.client import validate_path
 
-        from ._look import locks_text, look, show
+        from ._look import locks_text, look_at_locks, show
 
         if path:
             validate_path(path)
-        query = f"?path={quote(path, safe='')}" if path else f"?find={quote(find, safe='')}" if find else ""
         if breaks:
             _break(cell, path or "", why, timeout)
         show(
-            partial(look, cell, f"locks{query}", timeout),
+            partial(look_at_locks, cell, path=path or "", find=find, timeout=timeout),
             lambda found: locks_text(found, path or "", finds=bool(find)),
             as_json=as_json,
             watch=watch,
@@ -54,14 +52,14 @@ def _break(cell: str, path: str, why: str, timeout: float) -> None:
     Raises:
         RefusedByCell: no client holds it.
     """
-    from ._look import look
+    from ._look import in_cell, look_at_locks
     from ._operator import Deadline, RefusedByCell, find_member, operate
 
-    found = look(cell, f"locks?path={quote(path, safe='')}", timeout)["locks"]
+    found = look_at_locks(cell, path=path, find="", timeout=timeout)["locks"] if path else []
     if not found:
         raise RefusedByCell(f"no client holds a lock at {path or 'a path that you did not name'}; nothing was changed")
     replica = find_member(cell, Deadline(timeout))
-    asked = {"path": path, "node": found[0]["queue"][0]["node"], "why": why}
+    asked = {"path": in_cell(cell, path), "node": found[0]["queue"][0]["node"], "why": why}
     operate(replica.http, "break-lock", asked, timeout, replica.tls)
 
 
@@ -114,13 +112,18 @@ def _drain(cell: str, service: str, drain: str, resume: str, why: str, timeout: 
         RefusedByCell: there is no such instance, or it does not follow.
     """
     from synod.base import UserError
+    from synod.client import split_chroot
 
+    from ._look import look
     from ._operator import Deadline, find_member, operate
 
     if not service or (drain and resume):
         raise UserError("name the service, and one instance; nothing was changed")
-    replica = find_member(cell, Deadline(timeout))
     asked = {"service": service, "instance": drain or resume, "undo": bool(resume), "why": why}
+    if chroot := split_chroot(cell)[1]:
+        look(cell, "services", timeout)  # refuses a replica that would ignore the chroot
+        asked["chroot"] = chroot
+    replica = find_member(cell, Deadline(timeout))
     operate(replica.http, "drain", asked, timeout, replica.tls)
 
 

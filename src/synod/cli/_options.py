@@ -98,17 +98,32 @@ def flag(*names: str, about: str, **attributes: Any) -> Callable[[F], F]:  # noq
     return option(*names, about=about, is_flag=True, **attributes)
 
 
-def _default_cell(context: click.Context, parameter: click.Parameter, hosts: str) -> str:
+def shared_cell(_context: click.Context, _parameter: click.Parameter, hosts: str | None) -> str | None:
+    """Check the value of `--cell`: a command needs a cell that other processes can reach."""
+    if hosts is not None:
+        with report_errors():
+            from synod.base import ConfigError
+            from synod.client import is_local, parse_hosts
+
+            if is_local(hosts):
+                raise ConfigError(
+                    "the cell `local` exists only inside the process of an application, and no command can reach it: "
+                    f"run `synod up`, and set SYNOD_CELL={DEFAULT_CELL} for both the application and this command"
+                )
+            parse_hosts(hosts)
+    return hosts
+
+
+def _default_cell(context: click.Context, parameter: click.Parameter, hosts: str) -> str | None:
     """Replace the default addresses by those of the user's cell; keep addresses that the user has given."""
-    source = context.get_parameter_source(parameter.name or "")
-    if source is not click.core.ParameterSource.DEFAULT:
-        return hosts
-    with report_errors():
-        from synod.client import find_credentials
+    if context.get_parameter_source(parameter.name or "") is click.core.ParameterSource.DEFAULT:
+        with report_errors():
+            from synod.client import find_credentials
 
-        from ._survey import first_cell
+            from ._survey import first_cell
 
-        return find_credentials().hosts or first_cell(hosts)
+            hosts = find_credentials().named or first_cell(hosts)
+    return shared_cell(context, parameter, hosts)
 
 
 cell_option = option(
@@ -118,7 +133,7 @@ cell_option = option(
     metavar="HOSTS",
     default=DEFAULT_CELL,
     callback=_default_cell,
-    about="HOST:PORT,HOST:PORT,... of the cell: name several, as one may be down",
+    about="HOST:PORT,HOST:PORT,... of the cell: name several, as one may be down; a /PATH after the last is a chroot",
 )
 session_timeout_option = option(
     "--session-timeout",

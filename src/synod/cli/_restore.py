@@ -21,7 +21,7 @@ from typing import TYPE_CHECKING, Final
 
 from synod.base import ZXIDS_PER_MILLISECOND, NoAuth, NodeExists, NoNode, NotApplied, NotEmpty, UserError, counted
 from synod.certs import SHARED, Bundle, CertError, Machine, checked_host, load, replica_uri
-from synod.client import parse_hosts
+from synod.client import parse_hosts, split_chroot
 from synod.wire import ACL, CREATE_CONTAINER, CREATE_TTL, OPEN_ACL, PERM_ALL, Create, Delete, SetData, Stat
 
 from ._backup import open_backup
@@ -357,6 +357,12 @@ def restore_online(file: str, hosts: str, *, below: str, force: bool, timeout: f
     from synod.wire import validate_path
 
     validate_path(below)
+    addresses, chroot = split_chroot(hosts)
+    if chroot:
+        raise UserError(
+            f"a backup has the paths of the whole cell, so restore takes no chroot; nothing was changed: use "
+            f"`--cell {addresses} --below {chroot}{below.removesuffix('/')}`"
+        )
     with open_backup(file) as (reader, _):
         tree = Tree.restore(reader.chunks())
         wanted = persistent_znodes(tree, below)

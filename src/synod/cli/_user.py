@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, Final, TypeVar
 
 from synod.base import NoAuth, NodeExists, NoNode, OutcomeUnknown, SynodError, UserError
 from synod.certs import Bundle, certificates_in, checked_name, write_file
-from synod.client import find_credentials, parse_hosts
+from synod.client import find_credentials, parse_hosts, split_chroot
 from synod.wire import ACL, PERM_ALL
 
 from ._operator import RefusedByCell
@@ -206,7 +206,7 @@ def _as_operator_twice(hosts: str, timeout: float, work: Callable[[Cell], Awaita
 
 def _as_operator(hosts: str, timeout: float, work: Callable[[Cell], Awaitable[T]]) -> T:
     try:
-        return with_cell(hosts, timeout, work)
+        return with_cell(split_chroot(hosts)[0], timeout, work)  # users belong to the whole cell
     except NoAuth:
         raise RefusedByCell(
             "only an operator may do that; nothing was changed: set SYNOD_CONFIG to the client.toml of one, as "

@@ -36,9 +36,10 @@ def entries_of(sight: Sight, service: str, instance: str) -> dict[bytes, Documen
     return found
 
 
-def guard_of(tree: Tree, service: str) -> Znode:
+def guard_of(tree: Tree, service: str, chroot: bytes = b"") -> Znode:
     """Return the znode whose access list counts for what the page stores about a service: that of its instances."""
-    paths = [*(directory % service.encode(errors="surrogatepass") for directory in DIRECTORIES), b"/"]
+    name = service.encode(errors="surrogatepass")
+    paths = [*(chroot + directory % name for directory in DIRECTORIES), chroot, b"/"]
     return next(node for path in paths if (node := tree.nodes.get(path)) is not None)
 
 

@@ -16,7 +16,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
 from synod.tree import permits_read
 
-from ._sight import Document, Identity, Sight, text
+from ._sight import Document, Sight, text
 from ._steps import Steps
 
 if TYPE_CHECKING:
@@ -31,8 +31,8 @@ _TELLING: Final = re.compile(
     r"(?P<what>.+)\.(?P<host>[^.]+)\.(?P<pid>\d{1,10})\.(?P<task>\d{1,20})-[0-9a-f]{16}$", re.DOTALL
 )
 
-_OWN_ELECTION: Final = re.compile(rb"/shards/[^/]+/planner|/jobs/[^/]+/(?:[^/]+/leader|\.beat)")
-"""Paths of synod's own elections. Their candidates stand by for as long as the leader lives, which is no wait."""
+_OWN_ELECTION: Final = re.compile(rb".*(?:/shards/[^/]+/planner|/jobs/[^/]+/(?:[^/]+/leader|\.beat))")
+"""Paths of synod's own elections, below any chroot. Their candidates stand by for as long as the leader lives, which is no wait."""
 
 SHARED: Final = (b"__rlock__", b"__lease__")
 """Marks of contenders that do not exclude each other."""
@@ -193,7 +193,7 @@ class Look:
         self._queues = queues
         self._waited: list[Queue] = []
         self._circles: list[list[Contender]] = []
-        self._views: dict[tuple[Identity, ...], View] = {}
+        self._views: dict[tuple[object, ...], View] = {}
         self._alike: Counter[tuple[bytes, Any]] | None = None  # locks by their parent and access list
         self._cost = Steps()
 
@@ -234,7 +234,7 @@ class Look:
 
     async def view(self, sight: Sight) -> View:
         """Return what a viewer may see of it."""
-        key = tuple(sight.identities)
+        key = sight.key
         if key not in self._views:
             steps, waited = Steps(), []
             held = await self._held(sight, steps)

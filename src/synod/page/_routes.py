@@ -110,6 +110,7 @@ def page_routes(see: See, shared: Shared) -> list[Route]:
         if written is None:
             return JSONResponse({"error": "there is no such znode, or your login may not read it"}, 404, HEADERS)
         headers = {**HEADERS, "ETag": written.tag, "X-Time": str(sight.wall_ms)}
+        headers["X-Chroot"] = "understood"  # an older replica ignores the parameter, and would show another environment
         headers["X-Readable"] = json.dumps(sight.status["readable"])
         if request.headers.get("if-none-match") == written.tag:
             return Response(status_code=304, headers=headers)
@@ -132,9 +133,11 @@ async def _answer(name: str, request: Request, sight: Sight, shared: Shared) -> 
     find, path, after = (request.query_params.get(key, "") for key in ("find", "path", "after"))
     if name == "tree":
         return await _tree(sight, shared, find, path, after)
+    if name in ("locks", "services"):  # for the commands of these names
+        sight = sight.limited_to(request.query_params.get("chroot", ""))
     if name in MAKERS:
         written = await _list(name, sight, shared)
-        if name == "services":
+        if name == "services" and not sight.chroot:
             shared.callers.looked(written.document[name])
         return written
     if name not in DATA:
@@ -159,9 +162,9 @@ async def _list(name: str, sight: Sight, shared: Shared) -> Written:
     """Return one of the lists in `MAKERS`."""
 
     async def make(steps: Steps) -> Written:
-        return _write({name: await MAKERS[name](sight, steps)})
+        return _write({name: await MAKERS[name](sight.inside(), steps)})
 
-    return await shared.answers.get((name, *sight.identities), make)
+    return await shared.answers.get((name, *sight.key), make)
 
 
 async def _one_lock(sight: Sight, look: Look, shared: Shared, path: str) -> Written:
@@ -180,13 +183,13 @@ async def _locks(sight: Sight, look: Look, shared: Shared, find: str) -> Written
     view, knowing = await look.view(sight), sight.knowing(find)
     wanted: list[Queue] = view.waited
     if find:
-        wanted = await shared.answers.get(("find", find, *sight.identities), partial(look.find, knowing, find))
+        wanted = await shared.answers.get(("find", find, *sight.key), partial(look.find, knowing, find))
 
     async def make(_: Steps) -> Written:
         shown, more = described(wanted, knowing, shared.losses, LOCKS_MAX), max(0, len(wanted) - LOCKS_MAX)
         return _write({"locks": shown, "more": more, "before": [], **_about_all(sight, look, view)})
 
-    return await shared.answers.get(("locks", find, *sight.identities), make)
+    return await shared.answers.get(("locks", find, *sight.key), make)
 
 
 def _about_all(sight: Sight, look: Look, view: View) -> Document:

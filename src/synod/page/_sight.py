@@ -38,16 +38,36 @@ class Sight:
         self.status = status
         self.wall_ms = wall_ms
         self.may_act = may_act
+        self.chroot = b""
+        """Locks outside this znode cannot be found; empty for the whole tree."""
+        self._base = b""  # what the paths of `value` and `names` are relative to
         self._finds: dict[bytes, bool] = {}
+
+    @property
+    def key(self) -> tuple[object, ...]:
+        """Equal for callers that see the same, and so can share results."""
+        return (self.chroot, *self.identities)
+
+    def limited_to(self, chroot: str) -> Sight:
+        """Return a sight that finds only locks below a chroot. Paths remain those of the cell."""
+        sight = self.knowing(chroot)
+        sight.chroot = chroot.encode(errors="surrogatepass")
+        return sight
+
+    def inside(self) -> Sight:
+        """Return a sight whose paths are relative to the chroot, as for a client that has this chroot."""
+        sight = copy.copy(self)
+        sight._base = self.chroot  # noqa: SLF001 -- same class
+        return sight
 
     def value(self, path: bytes) -> bytes | None:
         """Return a znode's value; None if it does not exist or may not be read."""
-        node = self.tree.nodes.get(path)
+        node = self.tree.nodes.get(self._base + path)
         return (node.data or b"") if node is not None and permits_read(node.acl, self.identities) else None
 
     def names(self, path: bytes) -> list[bytes]:
         """Return the names of a znode's children, sorted; none if they may not be read."""
-        node = self.tree.nodes.get(path)
+        node = self.tree.nodes.get(self._base + path)
         if node is None or node.children is None or not permits_read(node.acl, self.identities):
             return []
         return sorted(child.rpartition(b"/")[2] for child in node.children)
@@ -63,6 +83,8 @@ class Sight:
         Access lists are not passed on. So a znode that all may read often lies below one whose children are hidden, and its path
         must not tell its name.
         """
+        if self.chroot and not (directory + b"/").startswith(self.chroot + b"/"):
+            return False
         way: list[bytes] = []
         while directory not in self._finds:
             way.append(directory)
@@ -78,7 +100,8 @@ class Sight:
         """Return what the caller may see from a path on that it has named itself, though it may not be able to find it."""
         sight = copy.copy(self)
         raw = path.rstrip("/").encode(errors="surrogatepass")
-        sight._finds = {raw: self.may_list(raw)} if raw.startswith(b"/") else {}  # noqa: SLF001 -- same class
+        known = (one for one in (raw, self.chroot) if one.startswith(b"/"))
+        sight._finds = {one: self.may_list(one) for one in known}  # noqa: SLF001 -- same class
         return sight
 
     def documents(self, directory: bytes) -> Iterator[tuple[str, Document]]:

@@ -92,7 +92,7 @@ def deadlocks(sight: Sight, view: View) -> Iterator[Document]:
 def _waits(sight: Sight, view: View) -> Iterator[Document]:
     """Yield the longest waits, but for those that a circle explains."""
     explained = {directory_of(one) for circle in view.circles for one in circle}
-    left = (queue for queue in view.waited if queue.path not in explained and not queue.path.startswith(SHARDS))
+    left = (queue for queue in view.waited if queue.path not in explained and SHARDS not in queue.path)
     for old in islice(left, WAITS_MAX):
         queue = old.present(sight.tree)
         if queue is None or not queue.waiting():
