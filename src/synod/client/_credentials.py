@@ -8,25 +8,31 @@
     token = "..."
 
 Arguments override variables, and variables override the file. Without file and variables there is no login and no TLS.
+A file or variable that is there and names no cell is an error, as it is usually a failed template or a missing secret.
 """
 
 from __future__ import annotations
 
 import contextlib
+import logging
 import os
 import ssl
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 from datetime import datetime
+from functools import cache
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from synod._platform import is_world_readable
 from synod.base import ConfigError, is_loopback, text_of
 
-from ._hosts import Address, is_local, parse_hosts
+from ._hosts import Address, is_local, parse_hosts, split_chroot
 
 if TYPE_CHECKING:
     from synod.certs import Pem
+
+_log = logging.getLogger(__name__)
 
 CONFIG: Final = "SYNOD_CONFIG"
 TOKEN_FILE: Final = "SYNOD_TOKEN_FILE"  # noqa: S105 -- the name of a variable
@@ -39,7 +45,6 @@ _VARIABLES: Final = {
 }
 _KEYS: Final = (*_VARIABLES, "token")
 _PEM: Final = "-----BEGIN "
-_READABLE_BY_ALL: Final = 0o004
 
 
 @dataclass(frozen=True, slots=True)
@@ -123,6 +128,7 @@ class Credentials:
 
         The earlier ones stay while it cannot be read, as in the middle of a copy, and where the program has changed its
         variables since. No setting is ever dropped, so that a client with TLS never goes on without.
+        Another chroot is another environment, which a running client never moves to.
         """
         before = self._settings
         with contextlib.suppress(ConfigError):
@@ -130,8 +136,11 @@ class Credentials:
             if any(key not in settings or settings[key].source != old.source for key, old in before.items()):
                 return
             if self._names_hosts and "cell" in before and before["cell"].source != _VARIABLES["cell"]:
-                parse_hosts(settings["cell"].value)
-                self.hosts = settings["cell"].value
+                renewed = settings["cell"].value
+                parse_hosts(renewed)
+                if is_local(renewed) or split_chroot(renewed)[1] != split_chroot(before["cell"].value)[1]:
+                    return
+                self.hosts = self.named = renewed
             self._settings = settings
 
     def _state(self) -> object:
@@ -201,12 +210,14 @@ def find_credentials(hosts: str | None = None) -> Credentials:
         hosts: the cell that the program names; None uses the cell of the variables or the file.
 
     Raises:
-        ConfigError: a value cannot be used; the message names its source.
+        ConfigError: a value cannot be used, or a file or variable is there and names no cell. The message says which.
     """
     cell = os.environ.get(_VARIABLES["cell"]) if hosts is None else hosts
     if is_local(cell):
         return Credentials(cell, None, dict)
     path = credentials_file()
+    if path == Path(os.devnull):  # the way to ignore the user's own file
+        path = None
 
     def read() -> dict[str, _Setting]:
         found, variables = {} if path is None else _settings_in(path), _variables()
@@ -218,7 +229,32 @@ def find_credentials(hosts: str | None = None) -> Credentials:
                 settings.clear()
         return {**found, **variables}
 
-    return Credentials(hosts, path, read)
+    login = Credentials(hosts, path, read)
+    if login.named is None:
+        _refuse_empty_sources(path)
+    elif path is not None and os.environ.get(CONFIG) and hosts is None and not _settings_in(path):
+        _warn_of_empty_file(path)
+    return login
+
+
+def _refuse_empty_sources(path: Path | None) -> None:
+    """Refuse a file or variable that was meant to name the cell: a default cell would split the processes silently."""
+    if path is not None:
+        raise ConfigError(
+            f'the login {path} names no cell: add `cell = "host:port,..."` to it, or set SYNOD_CELL; if a template or '
+            "a secret should have filled the file, check that"
+        )
+    for name in (_VARIABLES["cell"], CONFIG):
+        if os.environ.get(name) == "":
+            what = (
+                "the path of a login file" if name == CONFIG else "the cell's addresses, or to `local` for development"
+            )
+            raise ConfigError(f"{name} is set, but empty, so no cell is named: set it to {what}")
+
+
+@cache  # once for each file
+def _warn_of_empty_file(path: Path) -> None:
+    _log.warning("the login %s is empty, so only the SYNOD_ variables apply: fill the file, or unset %s", path, CONFIG)
 
 
 def credentials_in(path: Path) -> Credentials:
@@ -227,6 +263,8 @@ def credentials_in(path: Path) -> Credentials:
     Raises:
         ConfigError: it cannot be used.
     """
+    if not _settings_in(path):
+        raise ConfigError(f"the login {path} is empty: copy it again, or write a new one with `synod user renew`")
     return Credentials(None, path, lambda: _settings_in(path))
 
 
@@ -269,11 +307,15 @@ def _settings_in(path: Path) -> dict[str, _Setting]:
         if key not in _KEYS:
             raise ConfigError(f"{path}: unknown key {key}; known are {', '.join(_KEYS)}")
         if not isinstance(value, str) or not value:
-            raise ConfigError(f"{path}: {key} is a string, not {value!r}")
-    if status.st_mode & _READABLE_BY_ALL and ("token" in document or _PEM in document.get("key", "")):
+            what = "is empty: fill it in, or delete the line" if value == "" else f"is a string, not {value!r}"
+            raise ConfigError(f"{path}: {key} {what}")
+    if is_world_readable(status) and ("token" in document or _PEM in document.get("key", "")):
         from synod.certs import closing
 
-        raise ConfigError(f"every user can read {path}: run `{closing(path, status)}`")
+        raise ConfigError(
+            f"every user can read {path}: run `{closing(path, status)}`; for a Kubernetes Secret, set "
+            "`defaultMode: 0440` on its volume and `fsGroup` on the pod"
+        )
     return {key: _Setting(value, path.parent, f"`{key}` in {path}") for key, value in document.items()}
 
 
