@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import os
 import signal
 import subprocess
@@ -14,7 +15,7 @@ from collections.abc import Iterator
 import pytest
 
 import synod
-from synod.client import _in_process, close_process_cell, connect_or_local, forget_in_process_cell
+from synod.client import _in_process, connect_or_local, forget_in_process_cell
 from synod.service import AsyncDistributedSystem
 
 
@@ -23,7 +24,6 @@ def local_is_named(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
     monkeypatch.setenv("SYNOD_CELL", "local")
     monkeypatch.setattr(_in_process, "_shared", None)  # another test may have left a client open
     yield
-    close_process_cell()
     forget_in_process_cell()
 
 
@@ -112,7 +112,6 @@ def test_a_stopped_process_keeps_its_lock() -> None:
 @pytest.mark.filterwarnings("ignore::ResourceWarning", "ignore::pytest.PytestUnraisableExceptionWarning")
 def test_a_client_whose_event_loop_has_ended_loses_its_lock() -> None:
     """Nothing could ever release the lock. The lease ends before another client gets the lock."""
-    import gc
 
     async def forget_to_close() -> synod.Cell:
         cell = await synod.connect(session_timeout_ms=100)
@@ -123,7 +122,6 @@ def test_a_client_whose_event_loop_has_ended_loses_its_lock() -> None:
     with synod.process_cell().lock("/report", timeout=60):
         assert forgotten.lease_deadline <= forgotten.now()
     del forgotten
-    close_process_cell()
     forget_in_process_cell()
     gc.collect()  # its socket
 

@@ -9,6 +9,7 @@ import queue
 import re
 import subprocess
 import sys
+import textwrap
 import threading
 import time
 from pathlib import Path
@@ -165,6 +166,71 @@ def test_mistakes_are_told(synod_cell: CellFixture) -> None:
         synod_cell.clock.move_to(dt.datetime(2030, 1, 1))  # noqa: DTZ001 -- the mistake
     with pytest.raises(BadArguments, match="`seconds` is a number"):
         synod_cell.cut(seconds="2")
+
+
+LEAKS = {
+    "conftest.py": """
+        import os
+        os.environ["SYNOD_CELL"] = "local"
+
+        def pytest_unconfigure():
+            print("afterwards:", os.environ["SYNOD_CELL"])
+    """,
+    "test_1_local.py": """
+        import pytest, synod
+
+        @pytest.mark.parametrize("again", [0, 1])
+        def test_finds_an_empty_cell(again):
+            synod.process_cell().create("/a")
+
+        @pytest.fixture(scope="module")
+        def seeded():
+            synod.process_cell().create("/a")
+
+        @pytest.mark.parametrize("again", [0, 1])
+        def test_keeps_what_a_wider_fixture_wrote(seeded, again):
+            assert synod.process_cell().exists("/a")
+    """,
+    "test_2_module.py": """
+        import os, time, pytest, synod
+
+        def test_finds_nothing_of_the_last_module():
+            assert not synod.process_cell().exists("/a")
+
+        @pytest.mark.parametrize("again", [0, 1])
+        def test_shares_data_and_no_faults(synod_cell_module, again):
+            assert bool(synod.process_cell().exists("/b")) == again
+            assert synod_cell_module.clock.now().timestamp() < time.time() + 3_600
+            synod.process_cell().ensure_path("/b")
+            synod_cell_module.clock.advance(days=1)
+            synod_cell_module.cut(seconds=3_600)
+
+        def test_a_cell_for_one_test_comes_first(synod_cell):
+            assert not synod.process_cell().exists("/b")
+
+        def test_the_session_starts_within_the_module(synod_cell_session):
+            synod.process_cell().create("/c")
+    """,
+    "test_3_session.py": """
+        import synod
+
+        def test_outlives_the_module(synod_cell_session):
+            assert synod.process_cell().exists("/c")
+    """,
+}
+
+
+def test_tests_do_not_leak_into_each_other(tmp_path: Path) -> None:
+    """The cell of `SYNOD_CELL=local` is emptied, and a cell with a wider scope keeps data but no faults."""
+    for name, text in LEAKS.items():
+        (tmp_path / name).write_text(textwrap.dedent(text))
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", "-q", "-W", "error", "-p", "no:cacheprovider", "-p", "synod.testing"],
+        env={**os.environ, "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False,
+    )  # fmt: skip
+    assert "10 passed" in done.stdout, done.stdout + done.stderr
+    assert "afterwards: local" in done.stdout
 
 
 GUIDE = Path(__file__).parents[2] / "docs" / "guide" / "testing.md"

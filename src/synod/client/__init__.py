@@ -42,7 +42,7 @@ from . import _threads as threads
 from . import _waiting as waiting
 from ._blocking import BlockingCell, BlockingElection, BlockingLock
 from ._blocking_claim import BlockingClaim
-from ._cell import Cell, InnerCell, Listener, SessionInfo, connect, connect_or_local, is_cell_named
+from ._cell import Cell, InnerCell, Listener, SessionInfo, connect, connect_or_local, is_cell_named, is_hosted_here
 from ._claim import Claim
 from ._clock import SystemClock, advance_wall, boot_clock, clock_here, is_simulated, rng_here, set_when_clock_moves
 from ._contender import Contender
@@ -52,14 +52,14 @@ from ._environment import WrongEnvironment, check_environment, current_environme
 from ._errors import Unavailable
 from ._given import GivenCell
 from ._hosts import PORT_DEFAULT, Address, Hosts, is_local, parse_hosts, split_chroot
-from ._in_process import forget_in_process_cell
+from ._in_process import hosted_here
 from ._job_path import job_path
 from ._lease import Lease
 from ._leftover import Leftover
 from ._limit import BlockingLimit, Limit
 from ._lock import Election, Lock
 from ._pending import Answer, Changed, Event, Fired, Lapsed, Pending, State
-from ._process import close_process_cell, process_cell
+from ._process import close_process_cell, forget_in_process_cell, process_cell
 from ._record import DEATHS_MAX, JobRecord
 from ._session import Session, SessionOptions
 from ._transaction import Transaction
@@ -148,7 +148,9 @@ __all__ = [
     "directories",
     "find_credentials",
     "forget_in_process_cell",
+    "hosted_here",
     "is_cell_named",
+    "is_hosted_here",
     "is_local",
     "is_simulated",
     "job_path",

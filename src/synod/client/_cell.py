@@ -692,6 +692,11 @@ def is_cell_named(hosts: str | None = None) -> bool:
     return hosts is not None or find_credentials().named is not None
 
 
+def is_hosted_here(cell: Cell) -> bool:
+    """Return whether a client's cell lives in this process's memory, as that of `local` or of a test's fixture does."""
+    return cell.is_in_process or all(str(address) in _in_process.hosted_here for address in cell.hosts)
+
+
 def _hear(future: asyncio.Future[None]) -> None:
     """Retrieve the error of a future, so that asyncio does not log it as never retrieved."""
     if not future.cancelled():

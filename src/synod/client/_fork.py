@@ -14,6 +14,8 @@ import socket
 import weakref
 from typing import Final, Protocol
 
+from synod._platform import after_fork_in_child
+
 
 class Owned(Protocol):
     """An object that only the process that started it may use."""
@@ -52,5 +54,4 @@ def close_copy(fileno: int) -> None:
         os.dup2(ended.fileno(), fileno, inheritable=False)
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=leave_to_parent)
+after_fork_in_child(leave_to_parent)

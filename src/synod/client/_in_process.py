@@ -8,14 +8,14 @@ A session expires only after its client has become unable to continue it: see `_
 
 The cell starts with its first client and stops with its last one, so that an application that is started again, as in
 the next test, finds an empty cell. A plain `connect()` is often short-lived and expects to find its data again, so it
-keeps the cell running until `forget_in_process_cell` or the end of the process.
+keeps the cell running until `stop_when_unused` or the end of the process.
 """
 
 from __future__ import annotations
 
 import contextlib
 import importlib
-import os
+import math
 import sys
 import threading
 import time
@@ -23,6 +23,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final, Protocol
 
+from synod._platform import after_fork_in_child
 from synod.base import UserError
 
 SESSION_TIMEOUT_MS: Final = (1 << 31) - 1
@@ -91,7 +92,7 @@ class _Shared:
         resumed = {user.session_id() for user in users if user not in abandoned}
         for user in abandoned:
             if user.abandoned_at is None:
-                user.abandoned_at = now
+                user.abandoned_at = time.monotonic()
             session_id = user.session_id()
             if not session_id or session_id in resumed:
                 leave(user)
@@ -107,6 +108,9 @@ class _Shared:
         if threading.current_thread() is not self._checker:
             self._checker.join()
 
+
+hosted_here: Final[set[str]] = set()
+"""The addresses of all cells in this process's memory, including those of `synod.local()`, which keeps this set."""
 
 _mutex = threading.RLock()  # never held while a cell starts or stops, as a signal handler may wait for another client
 _shared: _Shared | None = None
@@ -157,23 +161,23 @@ def is_running() -> bool:
     return _shared is not None
 
 
-def forget_in_process_cell() -> None:
-    """Stop the cell of `SYNOD_CELL=local` and discard its data, such as between two tests.
-
-    If a client is still open, the cell stops when its last client is closed. The next client starts an empty cell.
-    """
+def stop_when_unused() -> None:
+    """Expire all abandoned sessions now, and stop the cell as soon as it has no client."""
     with _mutex:
-        if _shared is not None:
-            _shared.is_kept = False
-            _shared.users = {user for user in _shared.users if not user.is_abandoned()}
+        shared = _shared
+        if shared is None:
+            return
+        shared.is_kept = False
+    with contextlib.suppress(UserError):  # another thread has stopped the cell
+        shared.expire_abandoned(math.inf)
     leave(None)
 
 
 def _after_fork() -> None:
     global _mutex, _shared
     _of_parents.append(_shared)
+    hosted_here.clear()
     _mutex, _shared = threading.RLock(), None
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+after_fork_in_child(_after_fork)

@@ -6,13 +6,14 @@ made at the first call, and closed at the end of the program. A child process ge
 
 from __future__ import annotations
 
-import os
 import threading
 import time
 from typing import Final
 
+from synod._platform import after_fork_in_child
 from synod.base import SynodError, call_locked
 
+from . import _in_process
 from ._blocking import BlockingCell
 
 _mutex = threading.RLock()  # a signal handler may ask for the client while the interrupted code makes it
@@ -69,6 +70,18 @@ def close_process_cell() -> None:
         cell.close()
 
 
+def forget_in_process_cell() -> None:
+    """Stop the cell of `SYNOD_CELL=local` and discard its data, such as between two tests.
+
+    This closes the client of `process_cell()` if it uses that cell. If another client is still open, the cell stops when
+    its last client is closed. The next client starts an empty cell.
+    """
+    cell = _made.get("cell")
+    if cell is not None and cell.cell.is_in_process:
+        close_process_cell()
+    _in_process.stop_when_unused()
+
+
 def _open_one() -> BlockingCell | None:
     cell = _made.get("cell")
     if cell is not None and (cell.is_closed or cell.state == "closed"):
@@ -85,5 +98,4 @@ def _after_fork() -> None:
     _mutex, _failure = threading.RLock(), None  # a thread of the parent may have held the mutex
 
 
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)
+after_fork_in_child(_after_fork)

@@ -88,6 +88,7 @@ from synod.wire import (
 from ._alive import PING_SHARE, Alive
 from ._chroot import Chroot
 from ._errors import Unavailable
+from ._event_zxids import EventZxids
 from ._explain import describe, refused, too_large, too_old
 from ._hosts import Address, Hosts
 from ._pending import Answer, Changed, Event, Fired, Lapsed, Pending, State, makes_ephemerals
@@ -184,6 +185,7 @@ class Session:
         self.password = password
         self._alive = Alive(options.session_timeout_ms * MILLISECOND, now)
         self.last_zxid = options.last_zxid_seen
+        self._event_zxids = EventZxids()
         # While watches are being set again after a reconnect: the last zxid seen while they were known to be set, and
         # the number of unanswered SetWatches frames.
         self._watching_since: int | None = None
@@ -662,6 +664,7 @@ class Session:
             self._answered(header.xid, header.err, reader, now)
         elif header.xid == XID_NOTIFICATION:
             event = take_event(reader) if self._chroot is None else self._chroot.event(take_event(reader))
+            event = self._event_zxids.stamp(event, header.zxid)
             if self._watching_since is not None:
                 event = SummedUp(*event)
             watchers = self.watches.fire(event)

@@ -42,6 +42,10 @@ class Door:
             if key == _ALL or (known is not None and known.session == key):
                 client.transport.abort()
 
+    async def open(self) -> None:
+        """End all cuts. Open connections stay as they are."""
+        self._closed_until.clear()
+
     def is_closed(self, key: int) -> bool:
         """Whether this session is cut off, or for `_ALL` every one."""
         return asyncio.get_running_loop().time() < self._closed_until.get(key, 0.0)

@@ -13,7 +13,7 @@ from types import TracebackType
 from typing import Any, Final, Self
 
 from synod.base import BY_CLOCK, Configuration, Member, UserError, call_locked, refuse_without_checks
-from synod.client import BlockingCell, Cell, arguments, connect, threads, waiting
+from synod.client import BlockingCell, Cell, arguments, connect, hosted_here, threads, waiting
 from synod.server import Address, Config, Limits, Server, event_loop, free_ports
 from synod.storage import (
     FileSystem,
@@ -32,8 +32,8 @@ MEMORY_SEGMENT_BYTES: Final = 256 * 1024
 MEMORY_LOG_BYTES: Final = 16 << 20
 """Growth of a log in memory after which a snapshot is taken. The process needs up to five times as much for the log."""
 
-_SESSION_TIMEOUT_MS_MAX: Final = 60_000
-"""Maximum session timeout in milliseconds, as in a default config, unless the minimum is higher."""
+_SESSION_TIMEOUT_MS_MAX: Final = 86_400_000
+"""Maximum session timeout in milliseconds, unless the minimum is higher: a day, for a process in a debugger."""
 
 _TURNS: Final = 10
 """Turns of the event loop after which the host has handled what the sockets had to tell."""
@@ -97,6 +97,8 @@ class LocalCell:
             self._runner.call(starting.undo)  # it goes on if this thread was interrupted
             self._stop()
             raise
+        if directory is None:
+            hosted_here.add(self.hosts)
 
     def _stop(self) -> None:
         """Stop the server and its thread. If this is interrupted, it goes on, and another call waits for it."""
@@ -104,6 +106,7 @@ class LocalCell:
         self._runner.wait_ended(None)
 
     async def _end(self) -> None:
+        hosted_here.discard(self.hosts)
         try:
             await self._server.stop()
         except Exception as failure:  # noqa: BLE001 -- `close` raises it in the thread that has called it
@@ -132,6 +135,14 @@ class LocalCell:
         """
         seconds = arguments.seconds(seconds, "`seconds`")
         self._run(lambda: self._door.cut(self._server, session_id, seconds))
+
+    def end_cuts(self) -> None:
+        """Let all clients that were cut off connect again, for tests.
+
+        Raises:
+            UserError: the cell was closed, or belongs to the parent process.
+        """
+        self._run(self._door.open)
 
     def expire(self, session_id: int | None = None) -> None:
         """End sessions, for tests: as if their clients had been silent for longer than the session timeout.

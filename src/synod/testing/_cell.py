@@ -5,7 +5,9 @@ Read `CellFixture.expire`, which ends a session as the cell would, whatever clie
 
 from __future__ import annotations
 
+import contextlib
 import os
+from collections.abc import Iterator
 from datetime import UTC, datetime, time, timedelta
 from types import TracebackType
 from typing import Any, Final, Self
@@ -19,6 +21,10 @@ _LOGIN: Final = ("CONFIG", "CELL", "CA", "CERT", "KEY", "USER", "TOKEN_FILE")
 
 _SESSION_MS_MIN: Final = 100
 """Minimum session timeout in milliseconds, so that a test need not wait long for the end of a session."""
+
+
+_open: Final[list[CellFixture]] = []
+"""The fixtures that are open, oldest first. `SYNOD_CELL` names the last one."""
 
 
 class CellClock:
@@ -60,6 +66,16 @@ class CellClock:
         self._ahead_ms += milliseconds
         advance_wall(milliseconds)
 
+    @contextlib.contextmanager
+    def restored(self) -> Iterator[None]:
+        """Undo at the end of the block how the clock was moved in it."""
+        before_ms = self._ahead_ms
+        try:
+            yield
+        finally:
+            if self._ahead_ms != before_ms:
+                self._move(before_ms - self._ahead_ms)
+
     def reset(self) -> None:
         """Show the real time again."""
         self._move(-self._ahead_ms)
@@ -84,6 +100,7 @@ class CellFixture:
         self._variables = {name: os.environ.pop(name, None) for name in (f"SYNOD_{end}" for end in _LOGIN)}
         os.environ["SYNOD_CELL"] = self.hosts
         os.environ["SYNOD_CONFIG"] = os.devnull  # else a `client.toml` in the home directory would be read
+        _open.append(self)
 
     def connect(self, **options: Any) -> Cell:  # noqa: ANN401 -- those of synod.connect
         """Return an asyncio client; see `synod.connect` for the options."""
@@ -120,17 +137,27 @@ class CellFixture:
 
     def close(self) -> None:
         """Stop the cell, and restore the clock and the variables."""
+        if self not in _open:
+            return
+        self._restore_variables()
+        self.clock.reset()
+        self.local.end_cuts()
+        close_process_cell()
+        for client in self._clients:
+            client.close()
+        self.local.close()
+
+    def _restore_variables(self) -> None:
+        later = _open[_open.index(self) + 1 :]
+        _open.remove(self)
+        if later:  # a session's fixture that started after a module's: the variables keep naming its cell
+            later[0]._variables = self._variables  # noqa: SLF001 -- same class
+            return
         for name, value in self._variables.items():
             if value is None:
                 os.environ.pop(name, None)
             else:
                 os.environ[name] = value
-        self.clock.reset()
-        self.cut(seconds=0)
-        close_process_cell()
-        for client in self._clients:
-            client.close()
-        self.local.close()
 
     def __enter__(self) -> Self:
         return self
@@ -139,6 +166,16 @@ class CellFixture:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+
+
+@contextlib.contextmanager
+def faults_undone() -> Iterator[None]:
+    """Undo the cuts and the moves of the clock that one test causes in the cells that outlive it."""
+    with contextlib.ExitStack() as stack:
+        for cell in _open:
+            stack.enter_context(cell.clock.restored())
+            stack.callback(cell.local.end_cuts)
+        yield
 
 
 def _session_of(client: object) -> int:
