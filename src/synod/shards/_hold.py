@@ -16,7 +16,7 @@ from synod.base import NotApplied, SynodError
 from ._deadlines import Deadlines
 from ._ending import Ending
 from ._instances import Instance
-from ._queue import WAITING_MAX, Holder, Phase, Turn
+from ._queue import REPLACED, WAITING_MAX, Holder, Phase, Turn
 from ._run import Run
 from ._shard import Shard
 from ._threads import call_after
@@ -153,6 +153,11 @@ class Hold:
     def is_late(self) -> bool:
         """Whether the body was cancelled because it took too long."""
         return self._why == self._late
+
+    @property
+    def is_replaced(self) -> bool:
+        """Whether the body was cancelled by a request with `busy="replace"`."""
+        return self._why.startswith(REPLACED)
 
     def wake(self) -> None:
         """Note that the turn has changed."""

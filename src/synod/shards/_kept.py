@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from synod.base import NoNode, SynodError
 from synod.client import Contender, Lease, waiting
 
-from ._queue import Holder, Turn
+from ._queue import REPLACED, Holder, Turn
 from ._stalls import why_lease_ended
 
 if TYPE_CHECKING:
@@ -78,7 +78,7 @@ class KeptRun:
                     self._turn.cancel("another instance may have its key", is_lost=True)
                     return
                 if change.stat.version:
-                    self._turn.cancel("a newer request has replaced it")
+                    self._turn.cancel(REPLACED)
 
     def end(self) -> None:
         """Delete the entry in the background: the run has ended."""

@@ -29,6 +29,9 @@ from typing import Final, Literal, NamedTuple, Protocol
 
 Busy = Literal["wait", "refuse", "replace", "share"]
 
+REPLACED: Final = "a newer request has replaced it"
+"""How the reason begins when a request with `busy="replace"` cancels a run."""
+
 WAITING_MAX: Final = 100
 """Maximum number of requests that wait for one key. More could not be served before their callers give up."""
 
@@ -179,7 +182,7 @@ class ShardQueue:
             turn.phase = Phase.REFUSED
         elif turn.busy == "replace":
             if key.run is not None:
-                key.run.cancel(f"a newer request has replaced it: {turn.what}")
+                key.run.cancel(f"{REPLACED}: {turn.what}")
             for _, cancel in list(key.elsewhere.values()):
                 cancel()
 

@@ -284,7 +284,7 @@ class Shard:
             self.queue.pause()
         else:
             self.queue.move()
-        runs = set(self._unkept())
+        runs = self._unkept()
         if runs:
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(GRACE_S):
@@ -296,7 +296,7 @@ class Shard:
                 await self._keep_runs(self._unkept())
             except SynodError as error:  # hold the lock until there is an entry for each run, or the run has ended
                 await self._wait_after(error)
-        if not runs.isdisjoint(self.queue.runs()) and not await self._is_holder():
+        if not set(runs).isdisjoint(self.queue.runs()) and not await self._is_holder():
             for turn in runs:
                 turn.cancel("another instance may have its key", is_lost=True)
         self._lock = None
