@@ -267,6 +267,40 @@ def remove_signal_handler(loop: asyncio.AbstractEventLoop, number: int) -> None:
         signal.signal(number, signal.default_int_handler if number == signal.SIGINT else signal.SIG_DFL)
 
 
+def claim_name(name: str) -> Callable[[], None] | None:
+    """Claim a name on this machine until the returned function is called or the process ends.
+
+    Returns:
+        None if another process has the name.
+
+    Raises:
+        OSError: this system cannot tell.
+    """
+    if IS_POSIX and _os.uname().sysname == "Linux":
+        claim = socket.socket(socket.AddressFamily["AF_UNIX"], socket.SOCK_DGRAM)
+        try:
+            claim.bind(f"\0{name}")  # an abstract address, which needs no writable directory
+        except OSError as error:
+            claim.close()
+            if error.errno == errno.EADDRINUSE:
+                return None
+            raise
+        return claim.close
+    import tempfile
+    from pathlib import Path
+
+    fd = os.open(Path(tempfile.gettempdir(), f"{name}.lock"), os.O_CREAT | os.O_RDWR, 0o600)
+    try:
+        if IS_POSIX:
+            lock_file(fd, shared=False)
+        elif (msvcrt := _module("msvcrt")) is not None:
+            msvcrt.locking(fd, msvcrt.LK_NBLCK, 1)
+    except (BlockingIOError, PermissionError):
+        os.close(fd)
+        return None
+    return lambda: os.close(fd)
+
+
 def yield_processor() -> None:
     """Let another thread or process run, where the system has a call for that."""
     if hasattr(_os, "sched_yield"):

@@ -34,6 +34,7 @@ app = synod.Service("NAME", inner)
 SERVERS = {
     "uvicorn": ["uvicorn", "shop:app", "--workers", "2", "--root-path", "/api", "--port", "PORT"],
     "hypercorn": ["hypercorn", "shop:app", "--workers", "2", "--bind", "127.0.0.1:PORT"],
+    "granian": ["granian", "--interface", "asgi", "--workers", "2", "--port", "PORT", "shop:app"],
     "gunicorn": [  # it imports the application, and forks afterwards
         *["gunicorn", "shop:app", "--preload", "--workers", "2", "--worker-class", "uvicorn_worker.UvicornWorker"],
         *["--bind", "127.0.0.1:PORT"],
@@ -42,7 +43,9 @@ SERVERS = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("server", ["uvicorn", "gunicorn", pytest.param("hypercorn", marks=pytest.mark.thorough)])
+@pytest.mark.parametrize(
+    "server", ["uvicorn", "gunicorn", "granian", pytest.param("hypercorn", marks=pytest.mark.thorough)]
+)
 def test_processes_of_a_server_share_the_keys(local_hosts, unique, tmp_path, server):
     """Each of them owns some, and whichever gets a request passes it on to the owner; the end is in order."""
     (tmp_path / "shop.py").write_text(FEW_SHARDS + SHOP.replace("NAME", unique))

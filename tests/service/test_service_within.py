@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from synod.service._within import within
+from synod.service._within import begin, within
 
 
 async def test_what_need_not_wait_gets_no_timer(monkeypatch):
@@ -73,3 +73,14 @@ async def test_a_cancelled_caller_cancels_the_work():
     with pytest.raises(asyncio.CancelledError):
         await task
     assert ended.is_set()
+
+
+async def test_an_awaitable_may_be_a_plain_iterator():
+    """Granian's `receive` and `send` return such objects, which have neither `send` nor `throw`."""
+
+    class Later:
+        def __await__(self):
+            return iter([None, None])
+
+    assert await within(60.0, Later()) is None
+    await begin(60.0, Later())

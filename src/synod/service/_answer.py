@@ -31,7 +31,7 @@ class Answer:
         hold: the request's turn at its key.
     """
 
-    __slots__ = ("_held", "_hold", "_is_stream", "_send", "is_begun", "is_over")
+    __slots__ = ("_held", "_hold", "_is_stream", "_send", "is_begun", "is_over", "status")
 
     def __init__(self, send: Send, hold: Hold) -> None:
         self._send = send
@@ -40,6 +40,7 @@ class Answer:
         self._held: list[Message] = []
         self.is_begun = False
         self.is_over = False
+        self.status = 0
 
     @property
     def is_held(self) -> bool:
@@ -63,6 +64,7 @@ class Answer:
 
     def _read_headers(self, start: Message) -> None:
         """Note whether the answer is a stream, and remove `synod-applied`: see `without_claim`."""
+        self.status = start.get("status", 0)
         has_length = False
         for name, _ in start.get("headers", ()):
             lower = name.lower()

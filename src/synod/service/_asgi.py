@@ -15,11 +15,12 @@ from synod.base import SynodError
 from synod.client import Cell, arguments
 from synod.recipes import Lock
 
+from ._body_limit import checked_limit
 from ._http import TOKEN_HEADER
 from ._keys import lock_path
 from ._load import LOAD_HEADER, LoadMeter, format_report
 from ._locks import acquire_in_time, release_in_time, running_under, token_of_holder
-from ._upload import Message, Receive, Upload
+from ._upload import LEFT, STALLED, TOO_LARGE, Message, NoBody, Receive, Upload
 from ._within import begin
 
 Scope = MutableMapping[str, Any]
@@ -34,10 +35,7 @@ SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE"})  # RFC 9110
 LOCKED: Final = 423
 """Another client holds the lock on the key. This is not a 5xx, which would count against the instance's health."""
 UNAVAILABLE: Final = 503
-STALLED: Final = 408
 SENDERS_OWN: Final = 409
-LEFT: Final = 499
-"""The client has disconnected. Only middleware and logs see this status [nginx uses the same]."""
 
 _TOKEN_NAME: Final = TOKEN_HEADER.encode()
 
@@ -62,7 +60,7 @@ class KeyedRequests:
     client disconnects while it waits for the lock, the request is dropped.
 
     The application was not called, and nothing was applied, when a write is answered with 423 (the lock was not acquired
-    in time; with Retry-After), 503 (the cell could not be reached), 408 (the upload stopped), or 409 (the sender itself
+    in time; with Retry-After), 503 (the cell could not be reached), 408 (the upload stopped), 413 (it is too large), or 409 (the sender itself
     holds this lock, see `namespace`). Responses to writes carry `synod-fencing-token`.
 
     Args:
@@ -73,6 +71,7 @@ class KeyedRequests:
         namespace: the namespace of the keys, for example the name of the service. It must differ from that of a
             DistributedSystem that sends requests here, because that one already holds the lock on the same key.
         lock_timeout: seconds to wait for a lock; choose less than the clients' request timeout.
+        max_body_bytes: the largest body of a write; None is the application's own limit, else 1 GiB.
     """
 
     def __init__(
@@ -84,7 +83,9 @@ class KeyedRequests:
         writes: Callable[[Scope], bool] = writes_by_method,
         namespace: str,
         lock_timeout: float = LOCK_TIMEOUT_S,
+        max_body_bytes: int | None = None,
     ) -> None:
+        self._max_body_bytes = checked_limit(max_body_bytes)
         self._app = app
         self._cell = arguments.asyncio_client(cell, "KeyedRequests", "DistributedSystem, which is for threads")
         self._key = key
@@ -101,22 +102,12 @@ class KeyedRequests:
         path = lock_path(key, self._namespace)
         upload = Upload(receive)
         try:
-            await self._read(upload)
+            await upload.read(PAUSE_S, self._app, scope, self._max_body_bytes)
             await self._lock_and_run(path, key, scope, upload, send)
-        except _Refused as refused:
+        except (_Refused, NoBody) as refused:
             await _refuse(send, refused)
         finally:
             upload.close()
-
-    async def _read(self, upload: Upload) -> None:
-        try:
-            is_whole = await upload.read(PAUSE_S)
-        except TimeoutError:
-            raise _Refused(STALLED, f"the request's body stopped for {PAUSE_S:g} s") from None
-        except OSError as failure:
-            raise _Refused(UNAVAILABLE, f"there is no room for the request's body: {failure}") from failure
-        if not is_whole:
-            raise _Refused(LEFT, "the caller has left")
 
     async def _lock_and_run(self, path: str, key: str | bytes, scope: Scope, upload: Upload, send: Send) -> None:
         if await self._is_senders(path, scope):
@@ -235,12 +226,12 @@ class LoadReports:
             meter.ended(is_error=status >= 500)
 
 
-async def _refuse(send: Send, refused: _Refused) -> None:
+async def _refuse(send: Send, refused: _Refused | NoBody) -> None:
     body = f"{refused}; the request was not applied\n".encode()
     headers = [(b"content-type", b"text/plain; charset=utf-8"), (b"content-length", str(len(body)).encode())]
     if refused.status in (LOCKED, UNAVAILABLE):
         headers.append((b"retry-after", b"1"))
-    if refused.status == STALLED:
+    if refused.status in (STALLED, TOO_LARGE):
         headers.append((b"connection", b"close"))
     with contextlib.suppress(OSError):  # the client may have disconnected
         await send({"type": "http.response.start", "status": refused.status, "headers": headers})

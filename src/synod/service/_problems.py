@@ -5,9 +5,10 @@ the header `synod-applied: no`, and `Transport` sends the request again, also a 
 
     status  applied   why
     ------  --------  ------------------------------------------------------------------------------
-    400     no        the `Idempotency-Key` is too long
+    400     no        the `Idempotency-Key` is too long, or the server has dropped the body
     408     no        the request's body stopped, or did not come in time
     409     no *      the key has a run, and the request does not wait; or it would wait for itself
+    413     no        the request's body is too large
     414     no        the key is too long
     421     no        another instance owns the key: only at the internal port
     422     no **     the `Idempotency-Key` was used for another request
@@ -33,7 +34,7 @@ from http import HTTPStatus
 from typing import Final
 
 from ._asgi import Send
-from ._upload import Message
+from ._upload import TOO_LARGE, Message
 
 APPLIED_HEADER: Final = b"synod-applied"
 UNAPPLIED: Final = (APPLIED_HEADER, b"no")
@@ -110,6 +111,8 @@ class Problem(Exception):
             headers.append(UNAPPLIED)
         elif self.status < 500:  # which callers take for a request that was not applied
             headers.append((APPLIED_HEADER, b"perhaps"))
+        if self.status == TOO_LARGE:
+            headers.append((b"connection", b"close"))  # else the server would read the rest of the body
         if self.retry_after_s is not None:
             headers.append((b"retry-after", b"%d" % self.retry_after_s))
         with contextlib.suppress(OSError):  # the caller may have left

@@ -9,9 +9,10 @@ from __future__ import annotations
 import asyncio
 import os
 import tempfile
-from collections.abc import Awaitable, Callable, Iterator, MutableMapping
+from collections.abc import Awaitable, Callable, Iterator, Mapping, MutableMapping
 from typing import Any, Final
 
+from ._body_limit import body_limit
 from ._within import within
 
 Message = MutableMapping[str, Any]
@@ -21,6 +22,37 @@ MEMORY_BYTES_MAX: Final = 1 << 20  # size up to which a body stays in memory [St
 PART_BYTES: Final = 1 << 16
 ENDING_LOOKS: Final = 4
 """How often an application that was told of a disconnect is found at work before it is cancelled."""
+
+STALLED: Final = 408
+TOO_LARGE: Final = 413
+LEFT: Final = 499
+"""The client has disconnected. Only middleware and logs see this status [nginx uses the same]."""
+
+_DIGITS_MAX: Final = 20
+"""A longer Content-Length is too large anyway, and Python refuses to convert thousands of digits."""
+
+
+class NoBody(Exception):
+    """The body of a request was not read, so the application is not called.
+
+    Args:
+        status: of the response.
+        why: for its text.
+    """
+
+    def __init__(self, status: int, why: str) -> None:
+        super().__init__(why)
+        self.status = status
+
+
+def _check_size(size: int, limit: int) -> int:
+    """Return the limit if a body of this size is within it."""
+    if size > limit:
+        raise NoBody(
+            TOO_LARGE,
+            f"the request's body is larger than {limit:,} bytes, the limit of the application or of `max_body_bytes`",
+        )
+    return limit
 
 
 class Upload:
@@ -43,31 +75,60 @@ class Upload:
         self._chances = ENDING_LOOKS
         self._tell: Callable[[], None] | None = None
 
-    async def read(self, pause: float) -> bool:
-        """Read the whole body; False if the client has disconnected.
+    async def read(self, pause: float, app: object, scope: Mapping[str, Any], max_body_bytes: int | None) -> None:
+        """Read the whole body.
 
         Args:
             pause: maximum time without a byte, in seconds.
+            app: the application, which may limit the size of the body.
+            scope: of the request.
+            max_body_bytes: the limit that the user has given to synod.
 
         Raises:
-            TimeoutError: the client has stopped sending.
-            OSError: there is no room for the body.
+            NoBody: the body is too large, or did not arrive.
         """
-        while True:
-            message = await within(pause, self._receive())
-            if message["type"] != "http.request":
-                return False
-            part = message.get("body", b"")
-            is_last = not message.get("more_body", False)
-            if self._body is None:
-                if is_last:
-                    self._first = part
-                    return True
-                self._body = tempfile.SpooledTemporaryFile(max_size=MEMORY_BYTES_MAX)  # noqa: SIM115 - closed by `close`
-            self._left += self._body.write(part)
+        length, offers_upgrade = 0, False
+        for name, value in scope.get("headers", ()):
+            if name == b"content-length" and value.isdigit():
+                length = int(value[:_DIGITS_MAX])
+            elif name == b"upgrade":
+                offers_upgrade = True
+        # Finding the application's limit takes a walk through its routes. It can refuse a small body by itself.
+        allowed = PART_BYTES if max_body_bytes is None else min(PART_BYTES, max_body_bytes)
+        if length > allowed:  # before the first `receive`, which sends "100 Continue"
+            allowed = _check_size(length, body_limit(app, scope, max_body_bytes))
+        try:
+            while True:
+                message = await within(pause, self._receive())
+                if message["type"] != "http.request":
+                    raise NoBody(LEFT, "the caller has left")
+                part = message.get("body", b"")
+                if (size := self._left + len(part)) > allowed:
+                    allowed = _check_size(size, body_limit(app, scope, max_body_bytes))
+                if self._keep(part, is_last=not message.get("more_body", False)):
+                    break
+        except TimeoutError:
+            raise NoBody(STALLED, f"the request's body stopped for {pause:g} s") from None
+        except OSError as failure:
+            raise NoBody(503, f"there is no room for the request's body: {failure}") from failure
+        if offers_upgrade and not size and (length or (b"transfer-encoding", b"chunked") in scope["headers"]):
+            raise NoBody(
+                400,
+                "the server dropped the request's body because of its Upgrade header, as uvicorn does with httptools: serve "
+                "the application with `synod run` or `uvicorn --http h11`, or make the client use plain HTTP/1.1",
+            )
+
+    def _keep(self, part: bytes, *, is_last: bool) -> bool:
+        """Store a part of the body, and return whether the body is complete."""
+        if self._body is None:
             if is_last:
-                self._body.seek(0)
+                self._first = part
                 return True
+            self._body = tempfile.SpooledTemporaryFile(max_size=MEMORY_BYTES_MAX)  # noqa: SIM115 - closed by `close`
+        self._left += self._body.write(part)
+        if is_last:
+            self._body.seek(0)
+        return is_last
 
     @property
     def left(self) -> int:
@@ -100,8 +161,11 @@ class Upload:
     def _behind(self) -> asyncio.Future[Message]:
         """The message after the body, which reports that the client has disconnected."""
         if self._rest is None:
-            self._rest = asyncio.ensure_future(self._receive())
+            self._rest = asyncio.ensure_future(self._next_message())
         return self._rest
+
+    async def _next_message(self) -> Message:
+        return await self._receive()  # which may return a future of the server, without the methods of asyncio's
 
     def _came(self, rest: asyncio.Future[Message]) -> None:
         has_left = not rest.cancelled() and rest.exception() is None and rest.result()["type"] == "http.disconnect"

@@ -23,7 +23,7 @@ async def within(seconds: float, work: Awaitable[T]) -> T:
     Raises:
         TimeoutError: it took longer; it was cancelled.
     """
-    steps: Any = work.__await__()
+    steps: Any = _as_coroutine(work).__await__()
     try:
         waits_for = steps.send(None)
     except StopIteration as done:
@@ -34,9 +34,18 @@ async def within(seconds: float, work: Awaitable[T]) -> T:
 
 def begin(seconds: float, work: Awaitable[None]) -> Awaitable[None] | None:
     """Like `within` for work without a result, and cheaper: return None if it is done, else the rest, which must be awaited."""
-    steps = work.__await__()
+    steps = _as_coroutine(work).__await__()
     waits_for = next(steps, _DONE)
     return None if waits_for is _DONE else _finish(seconds, steps, waits_for)
+
+
+def _as_coroutine(work: Awaitable[T]) -> Awaitable[T]:
+    """Other awaitables, such as Granian's, need not have `send` and `throw`."""
+    return work if type(work) is types.CoroutineType else _awaited(work)
+
+
+async def _awaited(work: Awaitable[T]) -> T:
+    return await work
 
 
 async def _finish(seconds: float, steps: Any, waits_for: object) -> Any:  # noqa: ANN401 -- the result of the steps

@@ -11,14 +11,27 @@ Ownership may change at any moment, so the last two steps are repeated while it 
 from __future__ import annotations
 
 import asyncio
+import logging
 from typing import Final
 
-from synod.shards import KEY_BYTES_MAX, CallerLeft, Elsewhere, Hold, Instance, KeyBusy, Run, RunElsewhere, RunIds
+from synod.shards import (
+    KEY_BYTES_MAX,
+    CallerLeft,
+    Elsewhere,
+    Hold,
+    Instance,
+    KeyBusy,
+    Run,
+    RunCancelled,
+    RunElsewhere,
+    RunIds,
+)
 
 from ._answer import Answer, problem_of
-from ._asgi import LEFT, App, Scope, Send, run_with_token
+from ._asgi import App, Scope, Send, run_with_token, writes_by_method
 from ._connection import Broken, NotSent
 from ._end import End
+from ._expected import expected
 from ._forward import Misdirected, forward
 from ._functions import PREFIX
 from ._gone import GONE_S, Watch
@@ -27,9 +40,12 @@ from ._ids import chain_header, chain_of, ids_of
 from ._marks import Keyed
 from ._member import Member
 from ._problems import UNAPPLIED, Problem
-from ._question import peer_of
+from ._question import peer_of, unreachable
 from ._streams import close_streams, note_streams
-from ._upload import Message, Receive, Upload
+from ._unfenced import warn_unfenced
+from ._upload import LEFT, Message, NoBody, Receive, Upload
+
+_log = logging.getLogger(__name__)
 
 UPLOAD_S: Final = 10.0
 """Maximum time without a byte of a request's body. Nothing is held while it is read."""
@@ -39,6 +55,9 @@ FORWARD_HEADER: Final = b"synod-forward"
 
 _AGAIN_S: Final = 0.05
 """Minimum time between two attempts to reach a key's owner, while instances change."""
+
+_REPEAT_ELSEWHERE: Final = (301, 307, 308)
+"""Redirects that a router sends without calling a handler, such as for a trailing slash."""
 
 
 class Write:
@@ -53,6 +72,7 @@ class Write:
         key: what it writes to.
         keyed: how it is run.
         is_inside: whether another instance, or a caller with `Transport`, has sent it to the internal port.
+        max_body_bytes: the service's limit for the body.
     """
 
     __slots__ = (
@@ -61,6 +81,7 @@ class Write:
         "_follows_run",
         "_key",
         "_keyed",
+        "_max_body_bytes",
         "_may_forward",
         "_member",
         "_perhaps",
@@ -80,7 +101,9 @@ class Write:
         keyed: Keyed,
         *,
         is_inside: bool,
+        max_body_bytes: int | None = None,
     ) -> None:
+        self._max_body_bytes = max_body_bytes
         self._member = member
         self._app = app
         self._scope = scope
@@ -123,7 +146,8 @@ class Write:
                         self._follows_run = False
                     elif not self._may_forward:
                         raise Problem(421, str(elsewhere)) from None
-                    broken = await self._forward(elsewhere.instance)
+                    owner = elsewhere.instance
+                    broken = await self._forward(owner)
                     if broken is None:
                         return None
                     if isinstance(broken, Broken):
@@ -134,9 +158,9 @@ class Write:
                             raise Problem(502, f"the owner of the key was lost: {broken}", applied=True) from None
                         until = loop.time() + self._keyed.wait_s  # the run that was lost may have used it up
                 if loop.time() > until:
-                    raise Problem(
-                        503, f"the owner of {key} could not be reached in time; nothing was done", retry_after_s=1
-                    )
+                    why = unreachable(owner, broken)
+                    what = f"the owner of {key} could not be reached in time; nothing was done: {why}"
+                    raise Problem(503, what, retry_after_s=1)
                 self._upload.rewind()
                 await self._news()
                 wait_s = max(until - loop.time(), 0.0)
@@ -151,16 +175,12 @@ class Write:
         """Read the body of the request, before it takes its key.
 
         Raises:
-            Problem: it did not come.
+            Problem: it is too large, or did not come.
         """
         try:
-            is_whole = await self._upload.read(UPLOAD_S)
-        except TimeoutError:
-            raise Problem(408, f"the request's body stopped for {UPLOAD_S:g} s; nothing was done") from None
-        except OSError as failure:
-            raise Problem(503, f"there is no room for the request's body: {failure}; nothing was done") from failure
-        if not is_whole:
-            raise Problem(LEFT, "the caller has left")
+            await self._upload.read(UPLOAD_S, self._app, self._scope, self._max_body_bytes)
+        except NoBody as refused:
+            raise Problem(refused.status, f"{refused}; nothing was done") from refused.__cause__
 
     async def _news(self) -> None:
         """Wait for news of the instances, or for `_AGAIN_S`."""
@@ -222,6 +242,9 @@ class Write:
                 if (problem := self._problem_of(error, hold, run)) is not None:
                     raise problem from None
                 await answer.finish()
+            elif isinstance(error, RunCancelled):
+                self._end_cancelled(error, hold, answer)
+                return
             elif not answer.is_over:
                 End.of(scope).is_broken_off = True
             raise
@@ -236,8 +259,28 @@ class Write:
                 raise problem
             await answer.finish()
         elif not answer.is_over and (cancelled := hold.cancelled) is not None:
-            End.of(scope).is_broken_off = True
-            raise cancelled  # the server then closes the connection
+            self._end_cancelled(cancelled, hold, answer)
+        elif not run.blocks and self._member.ownership.settings.fenced and self._has_written(answer, hold):
+            warn_unfenced(self._member, scope, self._key)
+
+    def _has_written(self, answer: Answer, hold: Hold) -> bool:
+        """Whether this request, which has ended, must be assumed to have written to the database."""
+        is_success = answer.is_over and answer.status < 400 and answer.status not in _REPEAT_ELSEWHERE
+        is_exempt = getattr(self._keyed, "read_only", False) or not writes_by_method(self._scope)
+        return is_success and not is_exempt and hold.cancelled is None
+
+    def _end_cancelled(self, cancelled: RunCancelled, hold: Hold, answer: Answer) -> None:
+        """End a run that was cancelled after its response had begun. The caller gets no status, so the log tells why.
+
+        Raises:
+            RunCancelled: the response is incomplete. The server then closes the connection.
+        """
+        part = "background task" if answer.is_over else "streamed response"
+        level = logging.WARNING if hold.is_late else logging.INFO
+        _log.log(level, "%s: the %s of %s was stopped: %s", self._member.service, part, hold.turn.what, cancelled)
+        if not answer.is_over:
+            End.of(self._scope).is_broken_off = True
+            raise expected(cancelled)
 
     def _problem_of(self, error: Exception, hold: Hold, run: Run | None) -> Problem | None:
         return problem_of(error, hold, run, is_fenced=self._member.ownership.settings.fenced)
@@ -288,7 +331,8 @@ class Write:
             broken = error if isinstance(error, Broken) else Broken(f"{owner.name} is gone", is_begun=is_begun)
             if broken.is_begun:
                 End.of(self._scope).is_broken_off = True
-                raise broken from None
+                _log.info("%s: the response to a write to %s broke off: %s", member.service, self._key, broken)
+                raise expected(broken) from None  # the owner logs the cause
             return broken
         finally:
             watch.stop()
