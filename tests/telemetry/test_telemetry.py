@@ -109,14 +109,24 @@ async def test_a_request_is_one_span_with_its_attempts(seen):
             raise failure
         return SimpleNamespace(status_code=200, extensions={"synod": {"endpoint": "b", "attempts": 2}})
 
-    await observed("orders", send(None))
+    await observed("orders", sent := SimpleNamespace(headers={}), send(None))
     request = seen.spans()["request orders"]
     assert [(event.name, event.attributes["synod.instance"]) for event in request.events] == [("attempt failed", "a")]
     assert (request.attributes["synod.instance"], request.attributes["synod.attempts"]) == ("b", 2)
+    assert request.kind.name == "CLIENT"
+    assert f"-{request.context.trace_id:032x}-{request.context.span_id:016x}-" in sent.headers["traceparent"]
     with pytest.raises(TimeoutError):
-        await observed("orders", send(TimeoutError()))
+        await observed("orders", sent, send(TimeoutError()))
     outcomes = {attributes["outcome"] for attributes, _ in seen.points("request.duration")}
     assert outcomes == {"2xx", "TimeoutError"}
+
+
+def test_the_old_names_of_attributes_can_be_sent_too(monkeypatch, request):
+    """Prometheus overwrites `job`, but dashboards for other systems may use it."""
+    monkeypatch.setenv("SYNOD_OTEL_OLD_ATTRIBUTES", "1")
+    seen = request.getfixturevalue("seen")
+    measure("job.lateness", 1.5, job="nightly")
+    assert seen.points("job.lateness") == [({"job": "nightly", "synod.job": "nightly"}, 1)]
 
 
 def test_jobs_have_what_they_need(seen):
@@ -127,7 +137,7 @@ def test_jobs_have_what_they_need(seen):
     job = seen.spans()["job nightly"]
     assert job.parent is None
     assert dict(job.attributes) == {"synod.due": 5, "synod.outcome": "done"}
-    assert seen.points("job.duration") == [({"job": "nightly", "outcome": "done"}, 1)]
+    assert seen.points("job.duration") == [({"synod.job": "nightly", "outcome": "done"}, 1)]
 
 
 def test_many_values_do_not_cost_memory(seen, monkeypatch):
@@ -181,8 +191,10 @@ async def test_a_run_of_a_job_is_measured(hosts, seen, error):
 
     async with synod.Jobs("telemetry", report, cell=hosts):
         await ran.wait()
-    assert [attributes for attributes, _ in seen.points("job.duration")] == [{"job": "report", "outcome": "failed"}]
-    assert [attributes for attributes, _ in seen.points("job.lateness")] == [{"job": "report"}]
+    assert [attributes for attributes, _ in seen.points("job.duration")] == [
+        {"synod.job": "report", "outcome": "failed"}
+    ]
+    assert [attributes for attributes, _ in seen.points("job.lateness")] == [{"synod.job": "report"}]
     found = seen.spans()["job report"]
     assert found.parent is None
     assert (found.attributes["synod.start"], found.attributes["synod.outcome"]) == (1, "failed")

@@ -42,6 +42,14 @@ class Sink(Protocol):
         """Open a span that ends with the block."""
         ...
 
+    def client_span(self, name: str, attributes: Attributes) -> AbstractContextManager[Span]:
+        """Open the span of a request to another process."""
+        ...
+
+    def trace_headers(self) -> Mapping[str, str]:
+        """Return the HTTP headers that make the current span the parent of the spans in another process."""
+        ...
+
     def waited(self, name: str, seconds: float, attributes: Attributes) -> None:
         """Record a span that ends now."""
         ...

@@ -23,6 +23,7 @@ from __future__ import annotations
 import errno
 import importlib
 from collections.abc import Awaitable, Callable
+from http import HTTPStatus
 from types import ModuleType
 from typing import Any, Final
 
@@ -91,6 +92,19 @@ OWN_SHORTAGE: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errn
 _CAUSES_MAX: Final = 8
 
 Tracer = Callable[[str, dict[str, Any]], Awaitable[None]]
+
+
+def outcome_of_status(status: int, *, is_chosen: bool = True) -> Outcome:
+    """Return what a response says about the instance that sent it.
+
+    429 counts as an error: an instance that sheds load responds quickly, and would otherwise attract more requests.
+
+    Args:
+        status: of the response.
+        is_chosen: whether the policy chose the instance. A write goes to the owner of its key in any case.
+    """
+    is_shed = is_chosen and status == HTTPStatus.TOO_MANY_REQUESTS
+    return Outcome.ERROR if status >= 500 or is_shed else Outcome.SUCCESS
 
 
 class Progress:

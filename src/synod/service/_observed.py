@@ -7,7 +7,7 @@ from collections.abc import Awaitable
 from contextvars import ContextVar
 from typing import Any, Final
 
-from synod.base import Span, measure, span
+from synod.base import Span, hook, measure
 
 EXTENSION: Final = "synod"
 """On a request: `extensions={"synod": {"key": b"...", "read": True}}`. On a response: the instance that answered."""
@@ -22,15 +22,19 @@ def failed_attempt(instance: str, failure: Exception) -> None:
         present.event("attempt failed", instance=instance, error=type(failure).__name__)
 
 
-async def observed(service: str, sending: Awaitable[Any]) -> Any:  # noqa: ANN401 - a response of either library
+async def observed(service: str, request: Any, sending: Awaitable[Any]) -> Any:  # noqa: ANN401 - of either library
     """Wait for the response to a request, and tell how it went.
 
     Args:
         service: its name.
+        request: gets the headers that continue the trace in the service.
         sending: sends the request, and returns the response.
     """
     began = time.perf_counter()
-    with span(f"request {service}", service=service) as present:
+    sink = hook.sink
+    assert sink is not None, "the caller has checked it"
+    with sink.client_span(f"request {service}", {"service": service}) as present:
+        request.headers.update(sink.trace_headers())
         token = _span.set(present)
         answered: dict[str, Any] = {}
         outcome = "cancelled"

@@ -23,7 +23,16 @@ from synod.client import Cell, waiting
 
 from ._asgi import SAFE_METHODS
 from ._fork import Home
-from ._http import ATTEMPTS_MAX, CONNECT_SOON_S, LIBRARIES, Progress, http_module, is_hurried, meaning
+from ._http import (
+    ATTEMPTS_MAX,
+    CONNECT_SOON_S,
+    LIBRARIES,
+    Progress,
+    http_module,
+    is_hurried,
+    meaning,
+    outcome_of_status,
+)
 from ._keys import key_bytes
 from ._load import LOAD_HEADER, parse_report
 from ._observed import EXTENSION, failed_attempt, observed
@@ -152,7 +161,7 @@ class Transport(_Base):
         service = self._service or request.url.host
         if hook.sink is None:
             return await self._send(service, request)
-        return await observed(service, self._send(service, request))
+        return await observed(service, request, self._send(service, request))
 
     async def _send(self, service: str, request: Any) -> Any:  # noqa: ANN401 - of either library
         wishes = request.extensions.get(EXTENSION) or {}
@@ -171,7 +180,7 @@ class Transport(_Base):
         if owned is not None:
             began = now_micros()
             response, lease, attempts = await owned.send(self._http, request, is_read=is_read, affinity=key)
-            return self._answered(request, response, lease, began, attempts=attempts)
+            return self._answered(request, response, lease, began, attempts=attempts, is_chosen=is_read)
         assert balancer is not None
         is_repeatable = is_read and isinstance(request.stream, self._http.ByteStream)
         tried: set[str] = set()
@@ -245,9 +254,11 @@ class Transport(_Base):
         except SynodError as failure:  # the lookup has failed: nothing was sent to any instance
             raise self._http.ConnectError(f"{service} could not be looked up: {failure}", request=request) from failure
 
-    def _answered(self, request: Any, response: Any, lease: Lease, began: Micros, *, attempts: int) -> Any:  # noqa: ANN401 - of either library
+    def _answered(
+        self, request: Any, response: Any, lease: Lease, began: Micros, *, attempts: int, is_chosen: bool = True
+    ) -> Any:  # noqa: ANN401 - of either library
         now = now_micros()
-        outcome = Outcome.ERROR if response.status_code >= 500 else Outcome.SUCCESS
+        outcome = outcome_of_status(response.status_code, is_chosen=is_chosen)
         present = {name.lower() for name, _ in response.headers.raw}  # the library's own look-ups take longer
         report = parse_report(response.headers.get(LOAD_HEADER)) if LOAD_HEADER.encode() in present else None
         lease.heard(outcome, now, now - began, report)

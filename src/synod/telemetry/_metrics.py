@@ -32,13 +32,13 @@ METRICS: Final = {
     "limit.wait": Metric("histogram", "s", ("limit",), "how long `take` waited for permits"),
     "limit.permits": Metric("counter", "{permit}", ("limit",), "permits that were taken"),
     "request.duration": Metric(
-        "histogram", "s", ("service", "instance", "outcome"), "from a request to the head of its answer"
+        "histogram", "s", ("service", "synod.instance", "outcome"), "from a request to the head of its answer"
     ),
     "request.attempts": Metric(
         "histogram", "{attempt}", ("service", "outcome"), "instances that were tried for a request"
     ),
-    "job.duration": Metric("histogram", "s", ("job", "outcome"), "how long a run of a job took"),
-    "job.lateness": Metric("histogram", "s", ("job",), "how long after its time a run began"),
-    "job.skipped": Metric("counter", "{tick}", ("job", "reason"), "ticks that were not run"),
+    "job.duration": Metric("histogram", "s", ("synod.job", "outcome"), "how long a run of a job took"),
+    "job.lateness": Metric("histogram", "s", ("synod.job",), "how long after its time a run began"),
+    "job.skipped": Metric("counter", "{tick}", ("synod.job", "reason"), "ticks that were not run"),
     "clock.offset": Metric("histogram", "s", (), "how far this machine's clock is from the cell's"),
 }

@@ -5,12 +5,13 @@ The API's instruments do nothing until the program sets up an SDK, before or aft
 
 from __future__ import annotations
 
+import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from typing import Final
 
-from opentelemetry import metrics, trace
+from opentelemetry import metrics, propagate, trace
 from opentelemetry.context import Context
 
 import synod
@@ -23,6 +24,9 @@ VALUES_MAX: Final = 200
 further ones are counted as `OTHER`."""
 
 OTHER: Final = "other"
+
+RESERVED: Final = frozenset({"job", "instance"})
+"""Labels that Prometheus sets itself, from the resource. Attributes with these names get the prefix `synod.`."""
 
 DURATIONS_S: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 30, 60, 300, 3600)
 """Upper bounds of the histograms of durations. OpenTelemetry's own are meant for milliseconds."""
@@ -38,6 +42,7 @@ class OpenTelemetry:
 
     def __init__(self, meter: metrics.Meter, tracer: trace.Tracer) -> None:
         self._tracer = tracer
+        self._keeps_reserved = os.environ.get("SYNOD_OTEL_OLD_ATTRIBUTES") == "1"
         self._record: dict[str, Callable[[float, Attributes], None]] = {}
         self._values: dict[tuple[str, str], set[object]] = {}
         for name, metric in METRICS.items():
@@ -60,6 +65,10 @@ class OpenTelemetry:
                     known.add(said)
                 else:
                     attributes = {**attributes, attribute: OTHER}
+        for reserved in RESERVED & attributes.keys():
+            attributes = {**attributes, f"synod.{reserved}": attributes[reserved]}
+            if not self._keeps_reserved:
+                del attributes[reserved]
         self._record[name](value, attributes)
 
     @contextmanager
@@ -69,6 +78,19 @@ class OpenTelemetry:
             name, Context() if is_root else None, attributes=_prefixed(attributes)
         ) as span:
             yield _Span(span)
+
+    @contextmanager
+    def client_span(self, name: str, attributes: Attributes) -> Iterator[Span]:
+        """Open a span of the kind CLIENT that is the current one within the block."""
+        kind = trace.SpanKind.CLIENT
+        with self._tracer.start_as_current_span(name, kind=kind, attributes=_prefixed(attributes)) as span:
+            yield _Span(span)
+
+    def trace_headers(self) -> Mapping[str, str]:
+        """Return the headers of the program's propagators, by default `traceparent`, `tracestate` and `baggage`."""
+        headers: dict[str, str] = {}
+        propagate.inject(headers)
+        return headers
 
     def waited(self, name: str, seconds: float, attributes: Attributes) -> None:
         """Record a span that ends now, below the current one."""
