@@ -273,7 +273,7 @@ def test_the_plugin_leaves_other_tests_alone(options: list[str], tmp_path: Path)
     """It loads nothing until the fixture is used, warns of nothing, and needs no other plugin.
 
     pytest does not compile synod's modules in its own way, which would take seconds in each run. The examples of
-    docs/guide/testing.md pass as well: one of them is the program that they test, and the probe has two tests.
+    docs/guide/testing.md pass as well: two of them are the programs that they test, and the probe has two tests.
     """
     examples = re.findall(r"```python\n# (\w+\.py)\n(.*?)```", GUIDE.read_text(), flags=re.DOTALL)
     for name, text in (*examples, ("test_probe.py", PROBE)):
@@ -284,5 +284,5 @@ def test_the_plugin_leaves_other_tests_alone(options: list[str], tmp_path: Path)
         cwd=tmp_path, capture_output=True, text=True, timeout=120, check=False,
     )  # fmt: skip
     assert done.returncode == 0, done.stdout + done.stderr
-    assert f"{len(examples) + 1} passed" in done.stdout
+    assert f"{len(examples)} passed" in done.stdout
     assert "warning" not in done.stdout
