@@ -87,10 +87,12 @@ async def test_a_failed_write_leaves_no_answer(store: Store) -> None:
 
 @each(*ALL, usual=True)
 async def test_an_open_transaction_is_refused_and_left_as_it_is(store: Store) -> None:
-    """What it has read may be out of date. It is not committed and not rolled back."""
+    """Its writes are not fenced, so the block neither commits them nor rolls them back."""
     kind = store.kind
     if kind.options.get("autocommit") is False or "connect_args" in kind.options:
         pytest.skip("this connection always has a transaction")
+    if kind.options.get("isolation_level") == "AUTOCOMMIT":
+        pytest.skip("this connection never has uncommitted writes")
     async with store.connect() as connection:
         if not kind.is_sqlalchemy:
             await kind.run(connection, "BEGIN") if kind != Kind("psycopg") else None
@@ -117,24 +119,53 @@ async def test_a_block_inside_another_one_is_refused(store: Store) -> None:
 
 
 @each(*ALL, usual=True)
-@pytest.mark.parametrize(("end", "stock"), [("COMMIT", 1), ("ROLLBACK", 0)])
-async def test_a_body_that_ends_the_transaction_gets_an_error(store: Store, end: str, stock: int) -> None:
+async def test_a_body_that_ends_the_transaction_gets_an_error(store: Store) -> None:
     """Its later writes are not checked. They are rolled back, and no answer is stored."""
     kind, request = store.kind, {"key": "a", "token": 5, "idempotency_key": "1"}
 
     async def write_on(connection: Any) -> None:
         async with kind.fenced(connection, **request):
             await store.set_stock(connection, 1)
-            await kind.run(connection, end)
+            await kind.run(connection, "ROLLBACK")
 
     async with store.connect() as connection:
         with pytest.raises(LocalProtocolError, match="the body has ended the transaction"):
             await write_on(connection)
-        assert await store.look() == stock
+        assert await store.look() == 0
         async with kind.fenced(connection, **request) as write:  # the connection can be used as always
             assert not write.is_repeat
             await store.set_stock(connection, 7)
     assert await store.look() == 7
+
+
+@each(*ALL, usual=True)
+@pytest.mark.parametrize("how", ["method", "statement"])
+async def test_a_commit_in_the_body_never_stores_an_unrecorded_write(store: Store, how: str) -> None:
+    """The commit is refused. Where SQLite cannot refuse it, the write is recorded, and a retry does not apply it again."""
+    kind, request = store.kind, {"key": "a", "token": 5, "idempotency_key": "1"}
+    by_statement = how == "statement" or kind.name == "asyncpg"
+    if not by_statement and kind == Kind("sqlite3", {"autocommit": True}):
+        pytest.skip("commit() does nothing in this mode")
+
+    async def add(connection: Any, *, commits: bool) -> None:
+        async with kind.fenced(connection, **request):
+            await store.set_stock(connection, await store.stock(connection) + 1)
+            if commits:
+                await (kind.run(connection, "COMMIT") if by_statement else kind.commit(connection))
+
+    async with store.connect() as connection:
+        if kind.is_postgres or not (by_statement or kind.name == "sqlite3"):
+            with pytest.raises(LocalProtocolError, match=r"commit\(\) is not allowed.*nothing was committed"):
+                await add(connection, commits=True)
+            assert await store.look() == 0
+            await add(connection, commits=False)
+        else:
+            with pytest.raises(LocalProtocolError, match="the body has ended the transaction"):
+                await add(connection, commits=True)
+            with pytest.raises(LocalProtocolError, match="it was not applied again"):
+                await add(connection, commits=True)
+        await kind.commit(connection)  # allowed again after the block
+    assert await store.look() == 1
 
 
 @each(*ALL, usual=True)

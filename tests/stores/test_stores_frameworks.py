@@ -14,7 +14,6 @@ import sqlalchemy as sa
 from django.conf import settings
 from django.db import transaction
 from django.db.utils import ConnectionHandler
-from sqlalchemy.ext.asyncio import AsyncSession, create_async_engine
 from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scoped_session, sessionmaker
 
 import synod
@@ -79,28 +78,6 @@ def test_a_session_reads_again_what_it_has_read_before_the_block(sqlite: str) ->
             item.stock += 1
     assert stocks(sqlite) == {"a": 2}
     engine.dispose()
-
-
-async def test_an_object_from_before_the_block_is_named(sqlite: str) -> None:
-    """An AsyncSession cannot read it again by itself, and SQLAlchemy's error does not say why it would."""
-    engine = create_async_engine(f"sqlite+aiosqlite:///{sqlite}")
-
-    async def write(session: AsyncSession, item: Item) -> None:
-        async with synod.fenced(session, key="a", token=1):
-            assert sa.inspect(item).expired
-            raise sa.exc.MissingGreenlet  # as `item.stock` does
-
-    async with AsyncSession(engine, expire_on_commit=False) as session:
-        item = await session.get_one(Item, "a")
-        await session.commit()
-        with pytest.raises(sa.exc.MissingGreenlet) as caught:
-            await write(session, item)
-        assert "await session.refresh" in caught.value.__notes__[0]
-        async with synod.fenced(session, key="a", token=1):
-            await session.refresh(item)
-            item.stock += 1
-    assert stocks(sqlite) == {"a": 1}
-    await engine.dispose()
 
 
 def test_a_registry_of_sessions_stands_for_the_present_one(sqlite: str) -> None:

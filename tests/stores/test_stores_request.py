@@ -345,7 +345,9 @@ def test_a_write_whose_answer_is_not_stored_is_undone(connection: sqlite3.Connec
     """Otherwise a repeat would apply it again. Here the database refuses the answer."""
     with synod.fenced(connection, key="a", token=1):
         pass
-    connection.execute("CREATE TRIGGER full BEFORE INSERT ON synod_answers BEGIN SELECT RAISE(ABORT, 'full'); END")
+    connection.execute(
+        "CREATE TRIGGER full BEFORE INSERT ON synod_answers WHEN NEW.answer != '' BEGIN SELECT RAISE(ABORT, 'full'); END"
+    )
 
     def write() -> None:
         with synod.fenced(connection, key="a", token=1, idempotency_key="1"):

@@ -5,7 +5,9 @@ Also applies a repeated write only once, and gives every repeat the answer of th
 
 from __future__ import annotations
 
+from ._alembic import TABLES, include_name
 from ._fenced import Fenced, fenced
-from ._transaction import IdempotencyKeyReused, Write
+from ._transaction import IdempotencyKeyReused
+from ._write import Write
 
-__all__ = ["Fenced", "IdempotencyKeyReused", "Write", "fenced"]
+__all__ = ["TABLES", "Fenced", "IdempotencyKeyReused", "Write", "fenced", "include_name"]

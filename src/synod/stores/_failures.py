@@ -1,6 +1,6 @@
 """What an error of a database means for a checked transaction, whichever driver has raised it.
 
-PostgreSQL gives each error a code, the SQLSTATE, which all drivers pass on. SQLite gives a name or only a text. The
+PostgreSQL gives each error a code, the SQLSTATE, which each driver exposes in its own way. SQLite gives a name or only a text. The
 libraries above the drivers wrap their errors: SQLAlchemy keeps the original one as `orig`, Django as `__cause__`.
 """
 
@@ -11,6 +11,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from synod.base import SynodError
+
+from ._sql import COMMIT_TRAP
 
 
 class Failure(enum.Enum):
@@ -25,6 +27,8 @@ class Failure(enum.Enum):
     """The connection has read in this transaction before it began to write, and what it has read is out of date."""
     ENDED = enum.auto()
     """The transaction that has checked the token is over."""
+    COMMIT_REFUSED = enum.auto()
+    """The body has sent COMMIT, and the database has rolled back instead."""
     ABORTED = enum.auto()
     """A statement has failed, and the transaction can only be rolled back, although the program has caught the error."""
     LOST = enum.auto()
@@ -38,6 +42,9 @@ _STATES: Final = {
     "25006": Failure.READ_ONLY,
     "40001": Failure.OVERTAKEN,
     "40P01": Failure.OVERTAKEN,  # a deadlock
+    "25P01": Failure.ENDED,  # no transaction
+    "34000": Failure.ENDED,  # no such cursor
+    "3B001": Failure.ENDED,  # no such savepoint
     "25P02": Failure.ABORTED,
     "25P03": Failure.LOST,
 }
@@ -67,9 +74,15 @@ def _chain(error: BaseException) -> Iterator[BaseException]:
         following = getattr(following, "orig", None) or following.__cause__
 
 
+def _library_of(error: BaseException) -> str:
+    return type(error).__module__.partition(".")[0]
+
+
 def _state_of(error: BaseException) -> str | None:
     for link in _chain(error):
         state = getattr(link, "sqlstate", None) or getattr(link, "pgcode", None)  # psycopg2 has the second name
+        if state is None and _library_of(link) == "pg8000" and link.args and isinstance(link.args[0], dict):
+            state = link.args[0].get("C")
         if isinstance(state, str):
             return state
     return None
@@ -80,6 +93,10 @@ def failure_of(error: BaseException) -> Failure | None:
     if isinstance(error, SynodError):
         return None
     state = _state_of(error)
+    if state == "42704" and COMMIT_TRAP in str(error):
+        return Failure.COMMIT_REFUSED
+    if getattr(error, "connection_invalidated", False):  # SQLAlchemy
+        return Failure.LOST
     if state is not None:
         return Failure.LOST if state.startswith(("08", "57P")) else _STATES.get(state)
     for link in _chain(error):
@@ -91,6 +108,14 @@ def failure_of(error: BaseException) -> Failure | None:
             ):  # SQLAlchemy adds the statement's values, such as the key
                 return failure
     return None
+
+
+def is_unanswered(error: BaseException) -> bool:
+    """Return whether a driver has failed without a response from the database. asyncpg may raise only an internal error."""
+    return not is_refusal(error) and any(
+        isinstance(link, OSError) or _library_of(link) in ("asyncpg", "pg8000", "psycopg", "psycopg2")
+        for link in _chain(error)
+    )
 
 
 def is_refusal(error: BaseException) -> bool:

@@ -1,28 +1,39 @@
 """`synod.fenced`: a block whose writes are checked, and applied once. Start here.
 
-This module reads the arguments: the key, the token, and the request. `_transaction` has the order of the steps, `_sql`
-the tables and statements, `_drivers` the libraries, and `_failures` what their errors mean.
+This module checks the arguments. `_transaction` has the order of the steps, `_sql` the tables and statements, `_driver`
+the interface to a database library, `_failures` the meaning of its errors, and `_answers` the encoding of answers.
 """
 
 from __future__ import annotations
 
+import inspect
+import math
 import threading
 from types import TracebackType
-from typing import Final
+from typing import Any, Final, Generic, overload
 from weakref import WeakValueDictionary
 
 from synod.base import LocalProtocolError, UserError, call_locked
 from synod.recipes import StaleToken, token_of
 from synod.shards import Run, current_run, run_if_any
 
-from ._drivers import Driver, at_once, driver_of
-from ._transaction import Claim, IdempotencyKeyReused, Transaction, Write, settled
+from ._answers import adapter_of
+from ._claim import Claim
+from ._driver import Driver, at_once
+from ._drivers import driver_of
+from ._transaction import IdempotencyKeyReused, Transaction, settled
+from ._write import Answer, Write
 
 KEY_BYTES_MAX: Final = 1024
 """Maximum length of a key and of an idempotency key, in bytes of UTF-8.
 
 PostgreSQL's index holds up to 2,704 for both and the name of a service.
 """
+
+_STEP_BYTES_MAX: Final = 128
+"""Maximum length of the name of a step, in bytes of UTF-8. It is in the same index."""
+
+_IDLE_TIMEOUT_S_MAX: Final = 24 * 3600
 
 _in_use: Final[WeakValueDictionary[int, Transaction]] = WeakValueDictionary()
 """The transactions that are under way, by the `id` of their connection, which has one at a time.
@@ -34,6 +45,7 @@ _mutex: Final = threading.Lock()
 """Guards `_in_use`."""
 
 
+@overload
 def fenced(
     connection: object,
     *,
@@ -42,32 +54,74 @@ def fenced(
     idempotency_key: str | None = None,
     fingerprint: str | None = None,
     final: bool = True,
-) -> Fenced:
-    """Run a block in a transaction that refuses writes of an earlier owner, and applies a repeated request only once.
+    step: str | None = None,
+    returns: type[Answer],
+    idle_timeout_s: float | None = None,
+) -> Fenced[Answer]: ...
 
-        with synod.fenced(connection) as write:
+
+@overload
+def fenced(
+    connection: object,
+    *,
+    key: str | None = None,
+    token: int | str | None = None,
+    idempotency_key: str | None = None,
+    fingerprint: str | None = None,
+    final: bool = True,
+    step: str | None = None,
+    returns: object = None,
+    idle_timeout_s: float | None = None,
+) -> Fenced[Any]: ...
+
+
+def fenced(
+    connection: object,
+    *,
+    key: str | None = None,
+    token: int | str | None = None,
+    idempotency_key: str | None = None,
+    fingerprint: str | None = None,
+    final: bool = True,
+    step: str | None = None,
+    returns: object = None,
+    idle_timeout_s: float | None = None,
+) -> Fenced[Any]:
+    """Run a block in a transaction that rejects writes from a former owner and applies a retried request only once.
+
+        with synod.fenced(session, returns=Stock) as write:
             if not write.is_repeat:
-                write.answer = {"stock": reserve(connection, sku, 2)}
+                write.answer = reserve(session, sku, 2)
         return write.answer
 
-    The token is checked before the block begins. The transaction is committed at its end, and rolled back if it raises. So
-    read and write inside the block only, and leave `commit` and `rollback` out of it.
+    The token is checked before the block starts. The transaction commits when the block ends, and rolls back if the block
+    raises. Read the data that you change inside the block, and do not call `commit` or `rollback` there.
 
-    The answer to a request with an idempotency key is stored in the same transaction for 24 hours. A repeat of the request
-    gets it, and nothing that the block writes for a repeat is kept.
+    If the request has an idempotency key, `write.answer` is stored in the same transaction for 24 hours. A retry gets the
+    stored answer, and whatever the block writes for the retry is discarded.
 
     Args:
-        connection: of sqlite3, psycopg or Django, or a Connection or Session of SQLAlchemy. With `async with`: of aiosqlite,
-            asyncpg or psycopg, or an AsyncConnection or AsyncSession. It must have no open transaction.
-        key: a name for the data that the block writes to, such as `sku-17`. By default that of the present request to a `synod.Service`.
-        token: the fencing token of the lock that protects the key. Give both or neither.
-        idempotency_key: the same text for each repeat of a request. By default that of the present request, unless `key` is
-            given: then give `synod.current_run().idempotency_key`, or a repeat of the request is applied again.
-        fingerprint: a hash of the request, to recognise another request with the same idempotency key.
-        final: whether this block's answer is the one of the request. Say False for each block of a request but the last.
+        connection: a connection of sqlite3, psycopg or Django, or a Connection or Session of SQLAlchemy. With `async with`:
+            a connection of aiosqlite, asyncpg or psycopg, or an AsyncConnection or AsyncSession. If SQLAlchemy or psycopg
+            has begun a transaction that has only read, the block continues it.
+        key: a name for the data that the block writes, such as `sku-17`. Defaults to the key of the current request to a
+            `synod.Service`.
+        token: the fencing token of the lock that protects the key. Pass both `key` and `token`, or neither.
+        idempotency_key: the same string for each retry of a request. Defaults to the current request's, unless you pass
+            `key`: then also pass `synod.current_run().idempotency_key`, or a retry is applied again.
+        fingerprint: a hash of the request, to detect a different request with the same idempotency key.
+        final: whether this block completes the request. Pass False for every block but the last. Such a block is a step:
+            it is recorded by its number, and applied once too.
+        step: a name that identifies the step instead of its number. Implies `final=False`.
+        returns: the type of `write.answer`, such as a pydantic model or a dataclass. Requires pydantic. Without it, the
+            answer comes back as plain JSON data.
+        idle_timeout_s: how long the block may run without a statement before PostgreSQL ends it. Defaults to 5 seconds.
+
+    Returns:
+        A context manager whose value is a `synod.stores.Write`.
 
     Raises:
-        UserError: the arguments cannot be used, or no request is under way that would give a key and a token.
+        UserError: an argument is invalid, or there is no current request to take the key and the token from.
     """
     driver = driver_of(connection)
     run = None
@@ -83,10 +137,16 @@ def fenced(
         token=token_of(token, key),
         id=None if idempotency_key is None else _checked("idempotency key", idempotency_key),
         fingerprint=fingerprint,
-        is_final=final,
+        is_final=final and step is None,
+        step=None if step is None else _checked("step", step, _STEP_BYTES_MAX),
+        returns=returns,
+        idle_timeout_ms=None if idle_timeout_s is None else _milliseconds(idle_timeout_s),
         run=run,
         request=run_if_any(),
+        site=_caller(),
     )
+    if returns is not None:
+        adapter_of(returns)  # fail before the block has done its work
     return Fenced(driver, claim)
 
 
@@ -103,7 +163,24 @@ def _present_run() -> Run:
         raise UserError(f"{_BOTH_WAYS}; nothing was written") from error
 
 
-def _checked(what: str, text: str) -> str:
+def _caller() -> str:
+    """Return the file and line from which `fenced` was called."""
+    frame = inspect.currentframe()
+    for _ in range(2):
+        frame = frame.f_back if frame else None
+    return f"{frame.f_code.co_filename}:{frame.f_lineno}" if frame else "synod.fenced"
+
+
+def _milliseconds(seconds: object) -> int:
+    if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or not 0 < seconds <= _IDLE_TIMEOUT_S_MAX:
+        raise UserError(
+            f"idle_timeout_s must be a positive number of seconds up to {_IDLE_TIMEOUT_S_MAX:,}, got {seconds!r}; nothing was "
+            f"written"
+        )
+    return math.ceil(seconds * 1000)
+
+
+def _checked(what: str, text: str, bytes_max: int = KEY_BYTES_MAX) -> str:
     """Return a text that every database can store and find again.
 
     Raises:
@@ -113,65 +190,60 @@ def _checked(what: str, text: str) -> str:
         size = len(text.encode())
     except (AttributeError, UnicodeEncodeError):
         size = 0
-    if not 0 < size <= KEY_BYTES_MAX or "\0" in text:
+    if not 0 < size <= bytes_max or "\0" in text:
         raise UserError(
-            f"the {what} has to be a text of 1 to {KEY_BYTES_MAX:,} bytes without zero bytes, not {text!r:.80}; nothing was written"
+            f"the {what} has to be a text of 1 to {bytes_max:,} bytes without zero bytes, not {text!r:.80}; nothing was written"
         )
     return text
 
 
-class Fenced:
+class Fenced(Generic[Answer]):
     """The block of `synod.fenced`: for `with` or `async with`, as the connection is."""
 
     def __init__(self, driver: Driver, claim: Claim) -> None:
         self._driver = driver
         self._claim = claim
         self._transaction: Transaction | None = None
-        self._write: Write | None = None
 
-    def __enter__(self) -> Write:
+    def __enter__(self) -> Write[Answer]:
         if self._driver.is_async:
             raise UserError(
                 "this connection is one for asyncio; nothing was written: use `async with synod.fenced(...)`"
             )
         transaction = self._reserve()
         try:
-            self._write = at_once(transaction.open())
+            return at_once(transaction.open())
         except BaseException as error:
             self._release()
             self._refused(error)
             raise
-        return self._write
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         assert self._transaction is not None
-        assert self._write is not None
         try:
-            at_once(self._transaction.close(self._write, error))
+            at_once(self._transaction.close(error))
         finally:
             self._release()
 
-    async def __aenter__(self) -> Write:
+    async def __aenter__(self) -> Write[Answer]:
         if not self._driver.is_async:
             raise UserError("this connection is not one for asyncio; nothing was written: use `with synod.fenced(...)`")
         transaction = self._reserve()
         try:
-            self._write = await transaction.open()
+            return await transaction.open()
         except BaseException as error:
             self._release()
             self._refused(error)
             raise
-        return self._write
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         assert self._transaction is not None
-        assert self._write is not None
         try:
-            await settled(self._transaction.close(self._write, error), self._driver, error)
+            await settled(self._transaction.close(error), self._driver, error)
         finally:
             self._release()
 
@@ -183,11 +255,13 @@ class Fenced:
                 "written nothing: use one block, or another connection"
             )
         self._transaction = transaction
+        if self._claim.request is not None:
+            self._claim.request.blocks += 1
         return transaction
 
     def _release(self) -> None:
         call_locked(_mutex, _in_use.pop, id(self._driver.connection), None)
-        self._transaction = self._write = None
+        self._transaction = None
 
     def _refused(self, error: BaseException) -> None:
         """Tell the service why the block did not begin: a framework may answer for the error, and not pass it on."""

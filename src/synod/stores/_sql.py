@@ -5,6 +5,10 @@ Two tables stand in the application's own database, beside the data that they pr
     synod_fences    the highest fencing token that has written to a key: one row for each key
     synod_answers   the answer to each request with an idempotency key, for 24 hours
 
+A step, which is a block with `final=False`, also has a row in `synod_answers`. Its id is the idempotency key with a suffix
+(`Claim.step_id`), and its answer is `[token, answer]`. Versions that do not record steps never look these rows up, and
+delete them when they expire.
+
 UNIQUE is there for its index, which finds the oldest answers. CREATE INDEX would wait for all writers to the table, even
 if the index exists.
 
@@ -28,10 +32,25 @@ EXPIRED_AT_ONCE: Final = 10
 """Maximum number of expired answers that one write deletes: two would keep up, ten also clear a backlog."""
 
 IDLE_MS_MAX: Final = 5_000
-"""Maximum time between two statements of a transaction on PostgreSQL, in milliseconds. Then the server rolls it back.
+"""Default for the maximum time between two statements of a transaction on PostgreSQL, in milliseconds. Then the server rolls it back.
 
 Otherwise a process that is paused inside its transaction would keep the key's row locked, and the next owner would wait.
 """
+
+COMMIT_TRAP: Final = "COMMIT is not allowed inside a synod.fenced block"
+"""The name of a setting that does not exist, and so the text of PostgreSQL's error for a COMMIT in the body."""
+
+UNFINISHED: Final = ""
+"""The answer of a block whose body is still running. It is only ever committed by a COMMIT in the body, on SQLite."""
+
+COUNT_STEPS: Final = """
+    SELECT count(*) FROM synod_answers
+    WHERE resource = :resource AND substr(id, 1, length(CAST(:prefix AS TEXT))) = :prefix AND answer LIKE :of_token
+    """
+"""Return how many numbered steps of a request were passed with one token."""
+
+FORGET_KEY: Final = "DELETE FROM synod_fences WHERE resource = :resource"
+"""Delete the row of a key that no other request will use. Its lock lasts until the end of the transaction."""
 
 
 @dataclass(frozen=True)
@@ -40,19 +59,23 @@ class Sql:
 
     tables: tuple[str, ...]
     """Create what is missing."""
+    probe: str | None
+    """Return whether the open transaction has written or locked a row, and whether the tables exist."""
     take: tuple[str, ...]
     """Store the token unless a higher one is there. The first one returns the id of the transaction, if there are ids."""
     look: str
     """Return the highest token, the id of the transaction, and of an earlier answer: its presence, whether it answers
     the same request, and the answer itself."""
+    trap: str | None
+    """Make a COMMIT fail until `confirm` has run. Without a trap, `UNFINISHED` is stored before the body instead."""
+    changes: str
+    """Return a number that increases when a savepoint gets its first write."""
     confirm: str
-    """After the body: fail or return no row if this is not the transaction that has run `look`."""
-    discard: str
-    """The same for a repeat, whose body must not have written anything."""
+    """After the body: fail if this is not the transaction that has run `look`."""
     store: str
     """Store the answer."""
     returns_ids: bool
-    """Whether transactions have ids. Without them, `take` begins a savepoint, and `confirm` fails if it is gone."""
+    """Whether transactions have ids, which reveal a connection that commits each statement."""
     outlives_errors: bool
     """Whether a transaction goes on after a failed statement, so that it can create the tables itself."""
 
@@ -70,6 +93,7 @@ SQLITE: Final = Sql(
         )
         """,
     ),
+    probe=None,
     # SqliteGuard 0.1.0 could store a text or blob, which sorts after all integers: it is replaced.
     take=(
         """
@@ -91,8 +115,10 @@ SQLITE: Final = Sql(
             AND a.stored_at > CAST(strftime('%s', 'now') AS INTEGER) - :kept_s
         WHERE f.resource = :resource
         """,
+    # An authorizer could deny COMMIT, but its callback deadlocks with the GIL if threads share the connection.
+    trap=None,
+    changes="SELECT total_changes()",
     confirm="RELEASE synod_fence",
-    discard="ROLLBACK TO synod_fence",
     store="""
         INSERT OR REPLACE INTO synod_answers (resource, id, fingerprint, answer, stored_at)
         VALUES (:resource, :id, :fingerprint, :answer, CAST(strftime('%s', 'now') AS INTEGER))
@@ -113,6 +139,10 @@ POSTGRES: Final = Sql(
         )
         """,
     ),
+    probe="""
+        SELECT txid_current_if_assigned() IS NOT NULL,
+            to_regclass('synod_fences') IS NOT NULL AND to_regclass('synod_answers') IS NOT NULL
+        """,
     # An equal token is written again: so REPEATABLE READ notices that another writer has been here since it began.
     # Expired answers go in this statement and not after the body. Under REPEATABLE READ it fails if another writer deletes
     # the same ones, and only before the body can the transaction begin again.
@@ -134,8 +164,10 @@ POSTGRES: Final = Sql(
             AND a.stored_at > CAST(extract(epoch FROM now()) AS BIGINT) - :kept_s
         WHERE f.resource = :resource
         """,
-    confirm="SELECT 1 WHERE txid_current() = :transaction",
-    discard="SELECT 1 WHERE txid_current() = :transaction",  # the rollback that follows is enough
+    # PostgreSQL runs the query of a cursor WITH HOLD when the transaction commits, and rolls back if the query fails.
+    trap=f"DECLARE synod_fence CURSOR WITH HOLD FOR SELECT current_setting('{COMMIT_TRAP}')",
+    changes="SELECT count(*) FROM pg_locks WHERE pid = pg_backend_pid() AND locktype = 'transactionid'",
+    confirm="CLOSE synod_fence",
     store="""
         INSERT INTO synod_answers (resource, id, fingerprint, answer, stored_at)
         VALUES (:resource, :id, :fingerprint, :answer, CAST(extract(epoch FROM now()) AS BIGINT))

@@ -4,6 +4,9 @@ Data that was read before the check may be out of date, and a write that is comp
 another owner. In an experiment with two owners at once, checking only at the write lost updates in 37 of 40
 runs, and this order in none. The answer is stored in the same transaction as the write, so that both are there or neither.
 
+If an earlier attempt has applied the block, the body runs in a savepoint that is rolled back. The transaction is still
+committed, because its token must keep earlier owners out while the request continues with its next block.
+
 Until the body begins, every error means that nothing was written. After it, there is one moment of doubt: the connection
 breaks while the database commits. Only then is the error an `OutcomeUnknown`.
 """
@@ -12,21 +15,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
 from collections.abc import Coroutine, Iterator
-from dataclasses import dataclass
 from typing import Any, Final
 
-from synod.base import LocalProtocolError, LockLost, NotApplied, OutcomeUnknown, SynodError, UserError
+from synod.base import LocalProtocolError, NotApplied, OutcomeUnknown, UserError
 from synod.recipes import StaleToken
-from synod.shards import Run
 
-from ._drivers import Driver
-from ._failures import Failure, failure_of, is_refusal
-from ._sql import IDLE_MS_MAX, LIMITS
-
-ANSWER_BYTES_MAX: Final = 1 << 20
-"""Maximum size of an answer, as JSON in ASCII: 1 MiB. It is read again for each repeat of the request."""
+from ._answers import decode, encode
+from ._claim import Claim
+from ._driver import COMMIT_REFUSED, Commit, Driver, Found
+from ._failures import Failure, failure_of, is_refusal, is_unanswered
+from ._log import report_other_cell, warn_of_lost_connection
+from ._sql import COUNT_STEPS, FORGET_KEY, IDLE_MS_MAX, LIMITS, UNFINISHED
+from ._write import Outcome, Write
 
 OPENINGS_MAX: Final = 100
 """Maximum number of times that a transaction begins, under REPEATABLE READ, because another writer was faster.
@@ -45,53 +46,6 @@ class IdempotencyKeyReused(NotApplied):
     """The same idempotency key came with another request within 24 hours. Nothing was written; answer with status 422."""
 
 
-@dataclass(frozen=True, slots=True)
-class Claim:
-    """The arguments of `synod.fenced`: the writer, and the request that it writes for."""
-
-    key: str
-    token: int
-    id: str | None
-    fingerprint: str | None
-    is_final: bool
-    """Whether the answer of this transaction is the one of the request."""
-    run: Run | None
-    """The request to a service that gave the key and the token, unless the caller gave them."""
-    request: Run | None
-    """The request to a service in which this is written, also if the caller gave the key and the token."""
-
-    @property
-    def resource(self) -> str:
-        """The key as the database stores it, with the service's name before it, such as `shop/items/17`.
-
-        Two services can have the same key for different data, and their tokens have nothing to do with each other.
-        """
-        return self.key if self.run is None else self.run.service + self.key
-
-
-class Write:
-    """One checked write: what `with synod.fenced(...) as write` gives.
-
-    Attributes:
-        key: the key that is written to.
-        token: the fencing token that was checked.
-        idempotency_key: the same for each repeat of the request, or None.
-        is_repeat: whether this request was applied before. Then `answer` is the stored one, and nothing that the body does
-            to the database is kept.
-        answer: set this to what the request is answered with, as JSON can hold it. After the block it is what a repeat will
-            get: for example, a tuple has become a list.
-    """
-
-    __slots__ = ("answer", "idempotency_key", "is_repeat", "key", "token")
-
-    def __init__(self, claim: Claim, stored: str | None) -> None:
-        self.key = claim.key
-        self.token = claim.token
-        self.idempotency_key = claim.id
-        self.is_repeat = stored is not None
-        self.answer: Any = None if stored is None else json.loads(stored)
-
-
 class Transaction:
     """One transaction on one connection. Call `open`, run the body, call `close`."""
 
@@ -105,31 +59,39 @@ class Transaction:
             "id": claim.id,
             "fingerprint": claim.fingerprint,
         }
+        if claim.idle_timeout_ms is not None:
+            self._values["idle_max"] = f"{claim.idle_timeout_ms}ms"
+        self._record_id: str | None = None
+        """The id of this block's row in `synod_answers`, unless the request has no idempotency key or is complete."""
         self._stored: str | None = None
+        """The answer of an earlier attempt: to the request, or else to this step."""
+        self._is_repeat = False
+        self._changes = 0
+        self._outcome: Outcome
+        self._guard = contextlib.ExitStack()
         self._step: asyncio.Future[object] | None = None
 
     async def open(self) -> Write:
-        """Begin, check the token, and look for an earlier answer. If this raises, no transaction is open any more.
+        """Begin, check the token, and look for an earlier answer.
+
+        If this raises, no transaction is open, except for one of the application that the block could not join.
 
         Raises:
             StaleToken: a higher token was seen.
-            LockLost: the request was cancelled or has ended.
+            LockLost: the request has lost its key or has ended.
             IdempotencyKeyReused: the stored answer is one to another request.
-            LocalProtocolError: a transaction is open already, or the connection begins none.
+            LocalProtocolError: an open transaction cannot be joined, or the connection begins none.
             UserError: the tables are missing, and the database's user may not create them.
             NotApplied: the database can only be read, or too many others write to this key.
         """
         while (earlier := _unsettled.get(id(self._driver.connection))) is not None:
             await asyncio.wait((earlier,))
-        if await self._driver.is_open():
-            raise LocalProtocolError(
-                "a transaction is open already, and what it has read may be out of date; this write was not begun: commit or roll "
-                "back first (most libraries begin a transaction with the first SELECT), or use a connection of its own"
-            )
+        needs_tables = await self._join()
         for _ in range(OPENINGS_MAX):
-            obstacle = await self._try_to_open()
+            obstacle = await self._try_to_open(needs_tables=needs_tables)
             if obstacle is None:
-                return Write(self._claim, self._stored)
+                self._guard.enter_context(self._driver.guard())
+                return Write(self._claim, self._outcome)
             if obstacle is Failure.NO_TABLE:
                 await self._create_tables()
         raise NotApplied(
@@ -137,10 +99,33 @@ class Transaction:
             f"was written: try again later"
         )
 
-    async def _try_to_open(self) -> Failure | None:
+    async def _join(self) -> bool:
+        """Check that the block can continue the open transaction, if there is one. Return whether it must create the tables.
+
+        Ending the transaction instead would drop its settings, such as a role for row-level security.
+        """
+        found, probe = await self._driver.find(), self._driver.sql.probe
+        has_written, has_tables = False, True
+        if found is Found.JOINABLE and probe is not None:
+            [(has_written, has_tables)] = await self._driver.run(probe, {})
+        if found is Found.FOREIGN or has_written:
+            raise LocalProtocolError(
+                "a transaction is open already, and it has unfenced changes or locks, or was begun explicitly; the block did "
+                "not start, and the transaction is unchanged: move those changes into the block, or commit or roll back first"
+            )
+        if found is Found.ENCLOSING and not self._claim.is_final:
+            raise LocalProtocolError(
+                "a block with final=False must commit, but ATOMIC_REQUESTS commits only when the view returns; nothing was "
+                "written: decorate the view with @transaction.non_atomic_requests"
+            )
+        return not has_tables
+
+    async def _try_to_open(self, *, needs_tables: bool) -> Failure | None:
         """Begin and check. Return None, or why that has to be repeated."""
         try:
             await self._whole(self._driver.begin())
+            for statement in self._driver.sql.tables if needs_tables else ():
+                await self._driver.run(statement, {})
             await self._check_in_new_tables()
         except BaseException as error:
             await self._undo_after(error)
@@ -149,6 +134,11 @@ class Transaction:
                 self._explain(error, failure)
                 raise
             return failure
+        try:
+            await self._prepare_body()
+        except BaseException as error:  # it reads the application's tables, whose errors must not be explained as ours
+            await self._undo_after(error)
+            raise
         return None
 
     async def _check_in_new_tables(self) -> None:
@@ -169,32 +159,100 @@ class Transaction:
         begun = await self._driver.run(first, self._values)
         for statement in others:
             await self._driver.run(statement, self._values)
-        [(highest, transaction, is_known, is_same, answer)] = await self._driver.run(sql.look, self._values)
+        [(highest, transaction, *record)] = await self._driver.run(sql.look, self._values)
         if highest > claim.token:
-            raise StaleToken(
-                f"token {claim.token} for {claim.key} is stale: {highest} was seen, so another instance or client may write "
-                f"there now; {self._written}: stop"
-            )
+            raise self._stale(highest)
         if sql.returns_ids and begun[0][0] != transaction:
             raise LocalProtocolError(
                 "this connection commits each statement by itself (AUTOCOMMIT), so a check would protect nothing; nothing was "
                 "written: use a connection with transactions"
             )
         self._check_run()
-        self._values["transaction"] = transaction
+        self._stored = self._answer_in(*record)
+        self._is_repeat = self._stored is not None
+        if self._is_repeat and claim.run is not None and claim.id in claim.run.answered:
+            raise LocalProtocolError(
+                f"this request has stored its answer for {claim.key} in an earlier block, and a repeat of it would end there; "
+                f"nothing was written by this block: do all writes in one block, or say final=False for each but the last"
+            )
+        self._record_id = None if self._is_repeat else claim.id
+        if self._record_id is not None and not claim.is_final:
+            self._record_id = await self._step_id()
+            [(_, _, *record)] = await self._driver.run(sql.look, {**self._values, "id": self._record_id})
+            if (stored := self._answer_in(*record)) is not None:
+                self._stored = stored.partition(",")[2].removesuffix("]")
+
+    def _stale(self, highest: int) -> StaleToken:
+        claim = self._claim
+        if claim.run is not None and not claim.run.lost:  # during the lease, this cell has no later owner
+            report_other_cell(claim, highest)
+        hint = "" if claim.run is not None else _OTHER_CELL
+        return StaleToken(
+            f"token {claim.token} for {claim.key} is stale: {highest} was seen, so another instance or client may write "
+            f"there now; {self._written}: stop{hint}"
+        )
+
+    def _answer_in(self, is_known: object, is_same: object, answer: str | bytes) -> str | None:
+        """Return the answer that `look` has found, if any."""
+        claim = self._claim
         if not is_known:
-            return
+            return None
         if not is_same:
             raise IdempotencyKeyReused(
                 f"the idempotency key {claim.id!r} was used for another request to {claim.key} within the last 24 hours; "
                 f"{self._written}: use a new key for each request, and the same one only to repeat it"
             )
-        if claim.run is not None and claim.id in claim.run.answered:
+        text = answer.decode() if isinstance(answer, bytes) else answer  # sqlite3 with another `text_factory`
+        if text == UNFINISHED:
             raise LocalProtocolError(
-                f"this request has stored its answer for {claim.key} in an earlier block, and a repeat of it would end there; "
-                f"nothing was written by this block: do all writes in one block, or say final=False for each but the last"
+                f"an earlier attempt of this request to {claim.key} called commit() inside its synod.fenced block, so part of "
+                f"it is stored, without an answer; it was not applied again: remove the commit() from the block"
             )
-        self._stored = answer
+        return text
+
+    async def _step_id(self) -> str:
+        """Return the id of this step: its name, or one more than the number of steps that this attempt has passed.
+
+        A block that fails is not counted, so trying it again gives it the same number. Outside a request to a service,
+        an attempt is recognized by its token.
+        """
+        claim, prefix = self._claim, self._claim.step_id()
+        if claim.step is not None:
+            if claim.request is not None and claim.note_of(prefix) in claim.request.answered:
+                raise LocalProtocolError(
+                    f"this request has already passed step={claim.step!r}; nothing was written by this block: give each step "
+                    f"its own name, such as one with the index of the loop"
+                )
+            return prefix
+        if claim.request is not None:
+            noted = claim.note_of(prefix)
+            return claim.step_id(1 + sum(note.startswith(noted) for note in claim.request.answered))
+        values = {**self._values, "prefix": prefix, "of_token": f"[{claim.token},%"}
+        [(passed,)] = await self._driver.run(COUNT_STEPS, values)
+        return claim.step_id(1 + passed)
+
+    async def _prepare_body(self) -> None:
+        """Refresh the ORM's objects, and make sure that the body cannot store anything without a record."""
+        driver, sql, claim, stored = self._driver, self._driver.sql, self._claim, self._stored
+        answer = None if stored is None else decode(stored, self._returns)
+        self._outcome = Outcome(claim, is_repeat=self._is_repeat, was_applied=stored is not None, answer=answer)
+        await driver.refresh()
+        if sql.trap is not None:
+            await driver.run(sql.trap, {})
+        elif stored is None:
+            await self._record(UNFINISHED)
+        if stored is not None:
+            await driver.savepoint()
+            [(self._changes,)] = await driver.run(sql.changes, {})
+
+    async def _record(self, text: str) -> None:
+        if self._record_id is not None:
+            await self._driver.run(self._driver.sql.store, {**self._values, "id": self._record_id, "answer": text})
+
+    @property
+    def _returns(self) -> object:
+        """The type of the answer. A step that finds the request complete gets the request's answer, as plain JSON."""
+        return None if self._is_repeat and not self._claim.is_final else self._claim.returns
 
     @property
     def _written(self) -> str:
@@ -208,12 +266,8 @@ class Transaction:
 
         Called while the key's row is locked, so that the next run reads what this one has written, or this one is refused.
         """
-        run = self._claim.run
-        if run is not None and run.loss:
-            raise LockLost(
-                f"this request has lost {run.key}: {run.loss}; this block has written nothing, and earlier blocks of the request may "
-                f"have written: stop"
-            )
+        if self._claim.run is not None:
+            self._claim.run.check_may_write()
 
     async def _create_tables(self) -> None:
         sql = self._driver.sql
@@ -229,78 +283,104 @@ class Transaction:
                 self._explain(error, failure)
                 raise
 
-    async def close(self, write: Write, error: BaseException | None) -> None:
-        """Commit, or roll back if the body has raised or was run for a repeat.
+    async def close(self, error: BaseException | None) -> None:
+        """Commit, or roll back if the body has raised.
 
         Raises:
-            UserError: the answer is not JSON, or too long. Nothing was written.
-            LockLost: the request was cancelled or has ended. Nothing was written.
-            LocalProtocolError: the body has ended the transaction. Its writes before that are stored after a commit, and gone
-                after a rollback.
+            UserError: the answer cannot be stored. Nothing was written.
+            LockLost: the request has lost its key or has ended. Nothing was written.
+            LocalProtocolError: the body has ended the transaction, or has tried to.
             NotApplied: the database had given the transaction up. Nothing was written.
             OutcomeUnknown: the connection broke while the database committed. All was written, or nothing.
         """
-        if error is not None:
-            if type(error).__name__ == "MissingGreenlet":  # of SQLAlchemy
-                error.add_note(f"synod.fenced: {_EXPIRED}")
-            if not await self._undo():
-                error.add_note(f"synod.fenced: {_LOST}")
-            return
+        with self._guard:
+            if error is not None:
+                await self._abandon(error)
+                return
+            await self._flush()
         try:
-            text = _json_of(write.answer) if self._stored is None else self._stored
+            text = encode(self._outcome.answer, self._returns) if self._stored is None else self._stored
+            answer = decode(text, self._returns)
+        except BaseException:
+            await self._undo()
+            raise
+        try:
             await self._finish(text)
             self._check_run()
         except BaseException as failed:
             await self._undo()
-            failure = failure_of(failed)
-            if (
-                failure is None
-                and isinstance(failed, Exception)
-                and not isinstance(failed, SynodError)
-                and not is_refusal(failed)
-            ):
-                failure = Failure.LOST  # the database has not answered; asyncpg may raise only an internal error then
-            self._explain(failed, failure)
+            self._explain(failed, failure_of(failed) or (Failure.LOST if is_unanswered(failed) else None))
             raise
         with self._noted():
-            if self._stored is None or self._driver.is_always_open:
-                await self._commit()
-            else:
-                await self._undo()
-        write.answer = json.loads(text)
+            await self._commit()
+        self._outcome.answer = answer
+
+    async def _abandon(self, error: BaseException) -> None:
+        """Roll back after an error of the body. The error passes through, with a note if synod may have caused it."""
+        failure, is_connected = failure_of(error), await self._undo()
+        if failure is Failure.COMMIT_REFUSED:
+            raise LocalProtocolError(COMMIT_REFUSED) from error
+        if failure is Failure.LOST or not is_connected:
+            error.add_note(f"synod.fenced: {self._lost}")
+            warn_of_lost_connection(self._claim.site, self._lost)
+
+    async def _flush(self) -> None:
+        """Send the ORM's pending changes. This is the last part of the body, so its errors are the body's errors."""
+        try:
+            if self._stored is None:
+                await self._driver.flush()
+        except BaseException as error:
+            await self._abandon(error)
+            if failure_of(error) is Failure.ABORTED:
+                self._explain(error, Failure.ABORTED)
+            raise
 
     @contextlib.contextmanager
     def _noted(self) -> Iterator[None]:
         """Tell the run what its transaction does, before another thread of the run can find the answer in the database."""
-        run, request, answered = self._claim.run, self._claim.request, self._claim.id if self._claim.is_final else None
-        if run is not None and answered is not None:
-            run.answered.append(answered)
+        claim, request = self._claim, self._claim.request
+        notes, note = [], ""
+        if claim.is_final and claim.run is not None and claim.id is not None:
+            notes, note = claim.run.answered, claim.id
+        elif not claim.is_final and request is not None and self._record_id is not None:
+            notes, note = request.answered, claim.note_of(self._record_id)
+        notes.append(note)
         try:
             yield
         except BaseException as error:
-            if run is not None and answered is not None:
-                run.answered.remove(answered)
-            if request is not None:
-                request.has_written = request.has_written or not is_refusal(error)
+            progress = self._driver.progress
+            if progress is not Commit.CONFIRMED:
+                notes.remove(note)
+            is_in_doubt = progress is Commit.SENT and not is_refusal(error)
+            if request is not None and (is_in_doubt or progress is Commit.CONFIRMED):
+                request.has_written = True
             raise
         if request is not None:
             request.has_written = True
 
     async def _finish(self, text: str) -> None:
         """Check that the transaction is still the one that has checked the token, and store the answer in it."""
-        sql, is_repeat = self._driver.sql, self._stored is not None
-        # A body that does not look at `is_repeat` must not write twice.
-        if not await self._driver.run(sql.discard if is_repeat else sql.confirm, self._values) and sql.returns_ids:
-            raise self._ended()
-        if self._claim.id is not None and self._claim.is_final and not is_repeat:
-            await self._driver.run(sql.store, {**self._values, "answer": text})
+        driver, claim = self._driver, self._claim
+        if self._stored is not None:  # a body that does not look at `is_repeat` must not write twice
+            [(changes,)] = await driver.run(driver.sql.changes, {})
+            has_changed = changes > self._changes or driver.has_pending()
+            await driver.discard()
+            # The handler gets another chance to notice a completed request in its final block.
+            self._outcome.has_discarded = has_changed and (claim.is_final or not self._is_repeat)
+        await driver.run(driver.sql.confirm, {})
+        await self._record(text if claim.is_final else f"[{claim.token},{text}]")
+        if claim.is_creation:
+            await driver.run(FORGET_KEY, self._values)
 
     async def _commit(self) -> None:
         try:
             await self._driver.commit()
         except BaseException as error:
+            progress = self._driver.progress
             await self._undo()
-            if is_refusal(error) or not isinstance(error, Exception):
+            if progress is Commit.CONFIRMED:
+                error.add_note("synod.fenced: the write was committed; this error comes from a hook that ran afterward")
+            if progress is not Commit.SENT or is_refusal(error) or not isinstance(error, Exception):
                 raise
             advice = (
                 "read before you repeat it" if self._claim.id is None else "repeat it with the same idempotency key"
@@ -336,7 +416,7 @@ class Transaction:
     def _ended(self) -> LocalProtocolError:
         return LocalProtocolError(
             f"the body has ended the transaction that had checked the token of {self._claim.key}; its writes before that are "
-            f"stored after a commit, and gone after a rollback; its later writes may be stored without a check: leave commit and "
+            f"gone, or stored if it has committed on SQLite; its later writes may be stored without a check: leave commit and "
             f"rollback to synod.fenced, and raise an error to roll back"
         )
 
@@ -368,41 +448,22 @@ class Transaction:
                     "in a savepoint"
                 ) from error
             case Failure.LOST:
-                raise NotApplied(_LOST) from error
+                raise NotApplied(self._lost) from error
 
-
-_LOST: Final = (
-    f"the connection to the database broke before the commit, so nothing was written: try again with a new one; PostgreSQL breaks it "
-    f"if the body runs for more than {IDLE_MS_MAX // 1000} s without a statement, since others may wait for the key: do slow work "
-    f"before the block"
-)
-
-
-_EXPIRED: Final = (
-    "this AsyncSession has read the object before the block, so it may be out of date: read it again in the block with "
-    "`await session.refresh(...)`"
-)
-
-
-def _json_of(answer: object) -> str:
-    """Return an answer as JSON, in ASCII, so that a database with any encoding can hold it.
-
-    Raises:
-        UserError: JSON cannot hold it, or it is too long.
-    """
-    try:
-        text = json.dumps(answer, allow_nan=False, separators=(",", ":"))
-    except (TypeError, ValueError, RecursionError) as error:
-        raise UserError(
-            f"the answer cannot be stored as JSON: {error}; nothing was written: give it as dicts, lists, texts, numbers, True, "
-            f"False and None"
-        ) from error
-    if len(text) > ANSWER_BYTES_MAX:
-        raise UserError(
-            f"the answer has {len(text):,} bytes as JSON, and synod.fenced stores up to {ANSWER_BYTES_MAX:,}; nothing was written: "
-            f"store the data in a table of your own, and answer with its key"
+    @property
+    def _lost(self) -> str:
+        seconds = (self._claim.idle_timeout_ms or IDLE_MS_MAX) / 1000
+        return (
+            f"the connection to the database broke before the commit, so nothing was written: try again with a new one. "
+            f"synod.fenced makes PostgreSQL close the connection if a block runs for {seconds:g} s without a statement, because "
+            f"other writers wait for the key: do slow work outside the block, or pass a higher idle_timeout_s"
         )
-    return text
+
+
+_OTHER_CELL: Final = (
+    ". If this persists with a newly acquired lock, the database was written under another cell: delete the key's row from "
+    "synod_fences"
+)
 
 
 async def settled(step: Coroutine[Any, Any, object], driver: Driver, error: BaseException | None) -> None:

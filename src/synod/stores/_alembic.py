@@ -1,0 +1,22 @@
+"""Keep alembic's `--autogenerate` from dropping the tables of `synod.fenced`."""
+
+from __future__ import annotations
+
+from typing import Final
+
+TABLES: Final = frozenset({"synod_fences", "synod_answers"})
+"""The names of the tables that `synod.fenced` creates in your database."""
+
+
+def include_name(name: str | None, type_: str, parent_names: object) -> bool:  # noqa: ARG001
+    """Hide synod's tables from alembic: pass this function as `context.configure(include_name=...)` in `env.py`.
+
+    Args:
+        name: the name of an object that alembic has found in the database.
+        type_: the kind of the object, such as `"table"`.
+        parent_names: the schema and table that contain the object; not used.
+
+    Returns:
+        False for synod's tables, and True for everything else.
+    """
+    return not (type_ == "table" and name in TABLES)

@@ -1,0 +1,55 @@
+"""The checked arguments of one `synod.fenced` block."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from synod.shards import Run, is_creation_key
+
+_SEPARATOR: Final = "\x1f"
+"""Separates an idempotency key from a step in `synod_answers.id`. HTTP does not allow this character in a header."""
+
+
+@dataclass(frozen=True, slots=True)
+class Claim:
+    """Who writes, and for which request."""
+
+    key: str
+    token: int
+    id: str | None
+    fingerprint: str | None
+    is_final: bool
+    """Whether this block completes the request. The blocks before it are the request's steps."""
+    step: str | None
+    """The name of the step. Steps without a name are numbered."""
+    returns: object
+    """The type of the answer, or None for plain JSON."""
+    idle_timeout_ms: int | None
+    run: Run | None
+    """The request to a service that provided the key and the token, unless the caller passed them."""
+    request: Run | None
+    """The request to a service in which the block runs, even if the caller passed the key and the token."""
+    site: str
+    """The file and line of the block, for log messages."""
+
+    @property
+    def resource(self) -> str:
+        """The key as the database stores it, with the service's name before it, such as `shop/items/17`.
+
+        Two services can have the same key for different data, and their tokens have nothing to do with each other.
+        """
+        return self.key if self.run is None else self.run.service + self.key
+
+    @property
+    def is_creation(self) -> bool:
+        """Whether only this request and its retries will ever use the key."""
+        return self.run is not None and is_creation_key(self.key)
+
+    def step_id(self, number: int | str = "") -> str:
+        """Return the id under which this step is recorded. Without a number, return the prefix of the numbered steps."""
+        return f"{self.id}{_SEPARATOR}#{number}" if self.step is None else f"{self.id}{_SEPARATOR}={self.step}"
+
+    def note_of(self, step_id: str) -> str:
+        """Return the entry for a step in `Run.answered`. A request can have steps for several keys."""
+        return f"{self.resource}{_SEPARATOR}{step_id}"

@@ -1,0 +1,92 @@
+"""`Write`: the object that a `synod.fenced` block works with."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Any, Generic
+
+from ._claim import Claim
+from ._log import warn_of_discarded_writes
+
+if TYPE_CHECKING:
+    from typing_extensions import TypeVar
+
+    Answer = TypeVar("Answer", default=Any)
+else:
+    from typing import TypeVar
+
+    Answer = TypeVar("Answer")
+
+
+class Write(Generic[Answer]):
+    """One checked write: the value of `with synod.fenced(...) as write`.
+
+        with synod.fenced(session, returns=Receipt) as write:
+            if not write.is_repeat:
+                write.answer = Receipt(total=charge(session))
+        return write.answer
+
+    Attributes:
+        key: the key that is written to.
+        token: the fencing token that was checked.
+        idempotency_key: the same for each retry of the request, or None.
+    """
+
+    __slots__ = ("_outcome", "idempotency_key", "key", "token")
+
+    def __init__(self, claim: Claim, outcome: Outcome) -> None:
+        self.key = claim.key
+        self.token = claim.token
+        self.idempotency_key = claim.id
+        self._outcome = outcome
+
+    @property
+    def is_repeat(self) -> bool:
+        """Whether an earlier attempt completed this request. If so, `answer` is its answer, and the block's writes are discarded."""
+        self._outcome.is_noticed |= self._outcome.is_repeat
+        return self._outcome.is_repeat
+
+    @property
+    def was_applied(self) -> bool:
+        """Whether an earlier attempt committed this block. If so, the block's writes are discarded.
+
+        This differs from `is_repeat` in a block with `final=False`, if the earlier attempt failed before its final block.
+        """
+        self._outcome.is_noticed = True
+        return self._outcome.was_applied
+
+    @property
+    def answer(self) -> Answer:
+        """The result of the block, which is stored with its writes. Set it in the block, and return it after the block.
+
+        After the block it is decoded from the stored JSON, for the first attempt and for each retry: as the type
+        that `returns` declares, or else as dicts, lists, strings and numbers.
+        """
+        self._outcome.is_noticed = True
+        answer: Answer = self._outcome.answer
+        return answer
+
+    @answer.setter
+    def answer(self, answer: Answer) -> None:
+        self._outcome.is_noticed |= answer is None  # the handler states that it has no result
+        self._outcome.answer = answer
+
+
+class Outcome:
+    """What a block's `Write` and its transaction share."""
+
+    __slots__ = ("_site", "answer", "has_discarded", "is_noticed", "is_repeat", "was_applied")
+
+    def __init__(self, claim: Claim, *, is_repeat: bool, was_applied: bool, answer: object) -> None:
+        self._site = claim.site
+        self.is_repeat = is_repeat
+        self.was_applied = was_applied
+        self.answer: Any = answer
+        self.has_discarded = False
+        """Whether the body wrote something that was rolled back because the block had been applied before."""
+        self.is_noticed = False
+        """Whether the handler has read anything that tells it about the earlier attempt."""
+
+    def __del__(self) -> None:
+        # Handlers read the answer after the block, so only now is it certain that this one never did.
+        if self.has_discarded and not self.is_noticed:
+            warn_of_discarded_writes(self._site, is_repeat=self.is_repeat)
