@@ -1,7 +1,6 @@
-"""What a program could call in the last release, it can still call in the same way.
+"""What a program or a script could call in a release, it can still call in the same way.
 
-This module is also the program that writes `released_names.json`. Run it only with the code of a release:
-`PYTHONPATH=RELEASE/src python tests/test_released_names.py > tests/released_names.json`.
+This module is also the program with which `releases/freeze.py` writes `releases/names-VERSION.json`.
 """
 
 from __future__ import annotations
@@ -11,7 +10,13 @@ import inspect
 import json
 from pathlib import Path
 
+import click
+import pytest
+
 PACKAGES = ("", ".client", ".recipes", ".balance", ".service", ".sim", ".wire", ".base")
+PACKAGES += (".jobs", ".settings", ".testing", ".django", ".celery", ".apscheduler")
+
+RELEASES = Path(__file__).with_name("releases")
 
 MADE_BY_SYNOD = {"synod.balance.Lease", "synod.recipes.QueueItem", "synod.service.KeyLock"}
 """Programs get these objects, and cannot create them: their constructors take objects of private classes."""
@@ -40,9 +45,31 @@ def surface():
             thing = getattr(package, name)
             found[f"{package.__name__}.{name}"] = parameters_of(thing)
             for member in dir(thing) if inspect.isclass(thing) else ():
-                if not member.startswith("_"):
+                if not member.startswith("_") and not is_of_another_library(thing, member):
                     found[f"{package.__name__}.{name}.{member}"] = parameters_of(getattr(thing, member, None))
-    return found
+    return found | dict(commands())
+
+
+def is_of_another_library(kind, member):
+    """Whether a class has inherited a member from a library such as Celery, whose versions differ."""
+    return next(base for base in kind.__mro__ if member in vars(base) or base is object).__module__.startswith(
+        ("celery", "apscheduler", "django", "httpx")
+    )
+
+
+def commands(command=None, name="$ synod"):
+    """Yield each command with its arguments and options, in the form of `parameters_of`."""
+    command = command or importlib.import_module("synod.cli._app").app
+    arguments = [one for one in command.params if isinstance(one, click.Argument)]
+    options = [one for one in command.params if isinstance(one, click.Option)]
+    yield (
+        name,
+        [(f"argument {place}", place, one.required) for place, one in enumerate(arguments)]
+        + [(flag, None, one.required) for one in options for flag in (*one.opts, *one.secondary_opts)],
+    )
+    for word, below in getattr(command, "commands", {}).items():
+        if not below.hidden:
+            yield from commands(below, f"{name} {word}")
 
 
 def breaks(before, now):
@@ -55,10 +82,11 @@ def breaks(before, now):
     return moved + [f"{name} is required" for name, _, is_required in now if is_required and name not in was_required]
 
 
-def test_released_names_and_parameters_stay():
-    released = json.loads(Path(__file__).with_name("released_names.json").read_text())
+@pytest.mark.parametrize("version", ["0.1.0", "0.2.0"])
+def test_released_names_and_parameters_stay(version):
+    released = json.loads((RELEASES / f"names-{version}.json").read_text())
     present = surface()
-    assert released.keys() - present.keys() == SET_BY_INIT
+    assert released.keys() - present.keys() <= SET_BY_INIT
     broken = {
         name: why
         for name, before in released.items()

@@ -1,11 +1,8 @@
-"""Keep a copy of a release for the tests of upgrades: `freeze.py [COMMIT]`.
+"""Keep a copy of a release for the compatibility tests: `freeze.py COMMIT VERSION`.
 
-Run it when a version is released, and commit the file that it writes beside itself, synod-VERSION.tar.xz. The tests
-of upgrades (tests/server/test_server_upgrade.py) start replicas of the newest one, and upgrade them to the code of the
-working tree while clients write. Version N must read what N-1 wrote; a copy may be deleted when no upgrade starts from it.
-
-Until a version is released, its formats may change. If the tests then fail because of such a change, write the copy
-again. After the release the copy is final, and the code must be compatible with it.
+Run it once when a version is released, and commit the two files that it writes beside itself: synod-VERSION.tar.xz with the
+source, and names-VERSION.json with the public names, commands and options. They are final: never write them again from later
+code. The tests run the copies next to the working tree, and open the data that the copies write.
 
 The same commit gives the same bytes. The simulator, the demo and the torment are left out, as a replica does not need them.
 """
@@ -14,23 +11,26 @@ from __future__ import annotations
 
 import io
 import lzma
-import re
+import os
 import subprocess
 import sys
 import tarfile
+import tempfile
 from pathlib import Path
 
 HERE = Path(__file__).resolve().parent
 LEFT_OUT = ("sim", "demo", "torment")
 
 
-def freeze(commit: str) -> Path:
-    """Write the copy of a commit, and return its path."""
+def freeze(commit: str, version: str) -> None:
+    """Write the copy of a commit, and the list of its names."""
+    path = HERE / f"synod-{version}.tar.xz"
+    if path.exists():
+        raise SystemExit(f"{path} exists, and a frozen release never changes")
     found = subprocess.run(
         ["git", "archive", "--format=tar", commit, "src/synod"], cwd=HERE.parents[1], check=True, capture_output=True
     ).stdout
     out = io.BytesIO()
-    version = ""
     with tarfile.open(fileobj=io.BytesIO(found)) as source, tarfile.open(fileobj=out, mode="w") as target:
         for entry in sorted(source.getmembers(), key=lambda entry: entry.name):
             parts = Path(entry.name).parts[1:]
@@ -38,16 +38,16 @@ def freeze(commit: str) -> Path:
             if file is None or (len(parts) > 2 and parts[1] in LEFT_OUT):
                 continue
             data = file.read()
-            if parts == ("synod", "__init__.py"):
-                match = re.search(rb'^__version__ = "(.+)"', data, re.MULTILINE)
-                version = "" if match is None else match.group(1).decode()
             plain = tarfile.TarInfo("/".join(parts))
             plain.size = len(data)
             target.addfile(plain, io.BytesIO(data))
-    path = HERE / f"synod-{version}.tar.xz"
     path.write_bytes(lzma.compress(out.getvalue(), preset=9 | lzma.PRESET_EXTREME))
-    return path
+    with tempfile.TemporaryDirectory() as folder:
+        subprocess.run(["tar", "-x", "-C", folder], input=found, check=True)
+        lister = [sys.executable, HERE.parent / "test_released_names.py"]
+        names = subprocess.check_output(lister, env={**os.environ, "PYTHONPATH": f"{folder}/src"})
+    (HERE / f"names-{version}.json").write_bytes(names)
 
 
 if __name__ == "__main__":
-    print(freeze(sys.argv[1] if len(sys.argv) > 1 else "HEAD"))
+    freeze(*sys.argv[1:])

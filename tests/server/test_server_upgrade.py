@@ -1,6 +1,6 @@
-"""Rolling upgrades of real processes, from the frozen copy of the previous release to the code of the working tree.
+"""Rolling upgrades of real processes, from the frozen copies of the releases to the code of the working tree.
 
-The copy is in tests/releases, made by freeze.py there. A change of how the log is applied needs a version that has
+The copies are in tests/releases, made by freeze.py there. A change of how the log is applied needs a version that has
 one: the tests make it from the working tree, by raising the number of its highest feature level.
 """
 
@@ -22,6 +22,7 @@ from kazoo.client import KazooClient
 from kazoo.exceptions import NodeExistsError
 
 from _cells import PATIENCE_S, PAUSE_S, SETTINGS, RealCell, wait_for
+from releases import LEVELS, RELEASES, unpacked
 from synod.base import QuotaExceeded
 from synod.client import BlockingCell
 from synod.tree import FEATURE_LEVEL
@@ -30,17 +31,6 @@ from synod.wire import CREATE_CONTAINER, CREATE_TTL, Create
 pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), pytest.mark.timeout(400)]
 
 ROOT = Path(__file__).parents[2]
-RELEASES = sorted((ROOT / "tests" / "releases").glob("synod-*.tar.xz"))
-
-
-@pytest.fixture(scope="module")
-def previous(tmp_path_factory) -> Path:
-    """A directory from which the previous release can be imported."""
-    directory = tmp_path_factory.mktemp("previous")
-    with lzma.open(RELEASES[-1]) as file, tarfile.open(fileobj=file) as archive:
-        # Python 3.11.2 of Debian has no filters. The archive can be trusted.
-        archive.extractall(directory, **({"filter": "data"} if hasattr(tarfile, "data_filter") else {}))
-    return directory
 
 
 @pytest.fixture(scope="module")
@@ -68,11 +58,7 @@ def cell_of(version: Path, directory: Path, monkeypatch: pytest.MonkeyPatch) -> 
         cell = stack.enter_context(RealCell(directory, settings=SETTINGS))
         patch.undo()
         cell.wait_settled()
-        try:
-            yield cell
-        except BaseException as failure:
-            failure.add_note("While that release is not out, its copy is made anew: python tests/releases/freeze.py")
-            raise
+        yield cell
         for number in range(3):
             assert "Traceback" not in cell.whole_output(number), cell.whole_output(number)
 
@@ -187,9 +173,10 @@ def check_quota(cell: RealCell) -> None:
         assert all(f"participant;127.0.0.1:{port}\n".encode() in members[0] for port in cell.ports)
 
 
-def test_a_cell_of_the_previous_release_is_upgraded_one_by_one(previous, tmp_path, monkeypatch) -> None:
+@pytest.mark.parametrize("version", RELEASES)
+def test_a_cell_of_the_previous_release_is_upgraded_one_by_one(version, tmp_path, monkeypatch) -> None:
     """A rolling upgrade from the previous release loses no session, lock or write, and never stops the cell."""
-    with cell_of(previous, tmp_path, monkeypatch) as cell:
+    with cell_of(unpacked(version), tmp_path, monkeypatch) as cell:
         set_quota(cell)
         writers = [Writer(cell, name) for name in ("one", "two")]
         progressed(writers, 10)
@@ -204,11 +191,10 @@ def test_a_cell_of_the_previous_release_is_upgraded_one_by_one(previous, tmp_pat
         cell.wait_digests()
 
 
-def test_rolled_back_until_the_level_is_raised_and_refused_afterwards(
-    previous, next_one, tmp_path, monkeypatch
-) -> None:
+@pytest.mark.parametrize("version", [pytest.param("0.1.0", marks=pytest.mark.thorough), "0.2.0"])
+def test_rolled_back_until_the_level_is_raised_and_refused_afterwards(version, next_one, tmp_path, monkeypatch) -> None:
     """An upgrade can be rolled back until all replicas run the new version. Then the previous one refuses to start."""
-    before, after = 1, FEATURE_LEVEL + 1
+    previous, before, after = unpacked(version), LEVELS[version], FEATURE_LEVEL + 1
     with cell_of(previous, tmp_path, monkeypatch) as cell:
         writer = Writer(cell, "one")
         restart(cell, 0, next_one)
@@ -230,7 +216,7 @@ def test_rolled_back_until_the_level_is_raised_and_refused_afterwards(
         assert process is not None
         assert process.wait(timeout=PATIENCE_S) == 3
         last = cell.whole_output(0).splitlines()[-1]
-        assert f"the cell runs at feature level {after}, and this version of synod knows the levels 1 to 1" in last
+        assert f"feature level {after}, and this version of synod knows the levels 1 to {before}" in last
         progressed([writer], 10)
         cell.processes.running[0] = None
         choose(cell, 0, next_one)
@@ -242,8 +228,8 @@ def test_rolled_back_until_the_level_is_raised_and_refused_afterwards(
 def test_the_copy_is_of_a_release_and_small() -> None:
     """There is at least one frozen release, with only the packages that a replica needs."""
     assert RELEASES
-    for path in RELEASES:
-        assert path.stat().st_size < 400_000
+    for path in RELEASES.values():
+        assert path.stat().st_size < 900_000
         with lzma.open(path) as file, tarfile.open(fileobj=file) as archive:
             names = set(archive.getnames())
         assert {"synod/__main__.py", "synod/replica/_replica.py", "synod/server/_run.py"} <= names

@@ -6,11 +6,9 @@ peer's snapshot of slot 9.
 
 from __future__ import annotations
 
-import lzma
 import os
 import subprocess
 import sys
-import tarfile
 from dataclasses import replace
 from pathlib import Path
 
@@ -33,6 +31,7 @@ from storage_world import (
     write_snapshot,
 )
 
+from releases import RELEASES, unpacked
 from synod.base import Ballot, Configuration, DataDirError, Entry, Member, NoSpace, Slot, StorageError
 from synod.storage import Identity, MemoryFileSystem, RealFileSystem, Store, format_directory
 from synod.storage import verify_directory as verify
@@ -450,7 +449,6 @@ def test_a_replica_that_was_always_alone_keeps_its_whole_history() -> None:
     assert [one.slot for one in held.entries] == [3, 4, 5, 6]
 
 
-RELEASES = sorted((Path(__file__).parents[1] / "releases").glob("synod-*.tar.xz"))
 OLDER = """
 import sys
 from synod.base import Ballot, Configuration, Entry, Member
@@ -482,15 +480,14 @@ else:
 
 
 @pytest.mark.skipif(sys.platform != "linux", reason="the release is tested where replicas run")
-def test_a_directory_of_the_last_release_opens_whole_and_again_after_a_roll_back(tmp_path: Path) -> None:
+@pytest.mark.parametrize("version", RELEASES)
+def test_a_directory_of_the_last_release_opens_whole_and_again_after_a_roll_back(tmp_path: Path, version: str) -> None:
     """Each version reads the other's directory, and neither reports a value as chosen that was not."""
-    with lzma.open(RELEASES[-1]) as file, tarfile.open(fileobj=file) as archive:
-        archive.extractall(tmp_path / "release", **({"filter": "data"} if hasattr(tarfile, "data_filter") else {}))
 
     def older(work: str) -> str:
         return subprocess.run(
             [sys.executable, "-c", OLDER, str(tmp_path), work],
-            env={**os.environ, "PYTHONPATH": str(tmp_path / "release")},
+            env={**os.environ, "PYTHONPATH": str(unpacked(version))},
             check=True,
             capture_output=True,
             text=True,
