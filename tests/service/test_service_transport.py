@@ -153,6 +153,16 @@ async def test_every_exception_of_the_library_has_one_meaning(http, cell, unique
             assert not (may_be_applied and len(instances.seen) > 1)
 
 
+async def test_an_instance_that_sheds_load_does_not_attract_requests(world):
+    """A 429 comes quickly, so a policy that goes by latency would prefer that instance."""
+    world.failures["i0"] = 429
+    for _ in range(200):
+        await world.client.get("/x")
+        if states(world)["i0"] is HealthState.EJECTED:
+            break
+    assert states(world) == {"i0": HealthState.EJECTED, "i1": HealthState.HEALTHY, "i2": HealthState.HEALTHY}
+
+
 async def test_one_slow_url_ejects_one_instance(world):
     """A read of it is tried at three instances, but counts only against the first."""
     for i in range(3):

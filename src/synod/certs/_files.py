@@ -45,7 +45,10 @@ def read_pem(path: Path, *, is_secret: bool = False) -> Pem:
     except OSError as failure:
         raise CertError(f"{path} cannot be read: {failure.strerror}") from failure
     if is_secret and is_world_readable(status):
-        raise CertError(f"every user can read {path}: run `{closing(path, status)}`")
+        raise CertError(
+            f"every user can read {path}: run `{closing(path, status)}`; for a Kubernetes Secret, set `defaultMode: 0440` on its "
+            "volume and `fsGroup` on the pod"
+        )
     return Pem(text, str(path))
 
 

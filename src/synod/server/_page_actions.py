@@ -78,7 +78,8 @@ class PageActions:
     async def drain(self, asked: Document) -> Document:
         """Have an instance take no new requests, or take them again with `undo`.
 
-        The request has the `service`, and the `instance`: the name of its entry, or its address.
+        The request has the `service`, and the `instance`: the name of its entry, or its address. The
+        service is below `chroot`, if the request has one.
 
         Raises:
             Refused: no such instance runs, or it does not follow.
@@ -87,21 +88,22 @@ class PageActions:
         instance = instance.rpartition("//")[2]  # of a URL, the address
         if not service.strip(".") or "/" in service or not instance or "/" in instance:
             raise UserError("name the `service` and the `instance`")
-        sight = self._sight()
+        chroot = str(asked.get("chroot", ""))
+        sight = self._sight(chroot)
         entries = entries_of(sight, service, instance)
         names = {path.rpartition(b"/")[2].decode() for path in entries}
         if asked.get("undo"):
-            return await self._take_back(service, instance, names, asked)
+            return await self._take_back(chroot, service, instance, names, asked)
         if not entries:
             raise Refused(f"no instance {instance} of {service} runs; nothing was changed")
         wish = {"by": str(asked["by"]), "why": str(asked.get("why", "")), "at_ms": time.time_ns() // 1_000_000}
         new = sorted(names - wishes(sight, service.encode()).keys())
         data = json.dumps(wish, ensure_ascii=False).encode()
-        paths = [f"{DRAINS.decode()}/{service}/{name}" for name in new]
+        paths = [f"{chroot}{DRAINS.decode()}/{service}/{name}" for name in new]
         await ask_as_operator(
-            self._host, *self._directories(service), *(Create(path, data, READ_ACL) for path in paths)
+            self._host, *self._directories(chroot, service), *(Create(path, data, READ_ACL) for path in paths)
         )
-        if not await self._followed(service, instance):
+        if not await self._followed(chroot, service, instance):
             with contextlib.suppress(NotApplied):  # the instance has started again, and has done it
                 await ask_as_operator(self._host, *map(Delete, paths))
             raise Refused(
@@ -109,7 +111,7 @@ class PageActions:
                 f"or has lost the cell"
             )
         self._shared.answers.forget()
-        await self._forget_old(service)
+        await self._forget_old(chroot, service)
         logger.warning(
             "service: %s of %s was drained by %s%s",
             printable(instance),
@@ -119,11 +121,13 @@ class PageActions:
         )
         return {"service": service, "instance": instance, "drained": True}
 
-    async def _take_back(self, service: str, instance: str, names: set[str], asked: Document) -> Document:
-        known = wishes(self._sight(), service.encode()).keys() & {instance, *names}
+    async def _take_back(self, chroot: str, service: str, instance: str, names: set[str], asked: Document) -> Document:
+        known = wishes(self._sight(chroot), service.encode()).keys() & {instance, *names}
         if not known:
             raise Refused(f"{instance} of {service} is not drained by an operator; nothing was changed")
-        await ask_as_operator(self._host, *(Delete(f"{DRAINS.decode()}/{service}/{name}") for name in sorted(known)))
+        await ask_as_operator(
+            self._host, *(Delete(f"{chroot}{DRAINS.decode()}/{service}/{name}") for name in sorted(known))
+        )
         self._shared.answers.forget()
         logger.warning(
             "service: %s of %s takes requests again, asked by %s%s",
@@ -134,33 +138,36 @@ class PageActions:
         )
         return {"service": service, "instance": instance, "drained": False}
 
-    async def _forget_old(self, service: str) -> None:
+    async def _forget_old(self, chroot: str, service: str) -> None:
         """Delete the wishes for instances that have long ended: many have a new name for each process."""
-        sight, before = self._sight(), time.time_ns() // 1_000_000 - KEPT_MS
+        sight, before = self._sight(chroot), time.time_ns() // 1_000_000 - KEPT_MS
         old = [
             name
             for name, wish in wishes(sight, service.encode()).items()
             if wish["at_ms"] < before and not entries_of(sight, service, name)
         ]
         with contextlib.suppress(NotApplied):  # another operator has done it
-            await ask_as_operator(self._host, *(Delete(f"{DRAINS.decode()}/{service}/{name}") for name in old))
+            await ask_as_operator(self._host, *(Delete(f"{chroot}{DRAINS.decode()}/{service}/{name}") for name in old))
 
-    def _sight(self) -> Sight:
-        return Sight(self._host.replica.tree, [(SUPER, b"")], {}, 0)
+    def _sight(self, chroot: str) -> Sight:
+        return Sight(self._host.replica.tree, [(SUPER, b"")], {}, 0).limited_to(chroot).inside()
 
-    def _directories(self, service: str) -> list[Request]:
+    def _directories(self, chroot: str, service: str) -> list[Request]:
         """Return what creates the directory for the wishes, if it is missing.
 
         The clients that may change the entries of the service, and no others, may also change the wishes.
         """
-        tree = self._host.replica.tree
-        wanted = ((DRAINS, tree.nodes[b"/"]), (DRAINS + b"/" + service.encode(), guard_of(tree, service)))
+        tree, root = self._host.replica.tree, chroot.encode()
+        wanted = (
+            (root + DRAINS, tree.nodes[root or b"/"]),
+            (root + DRAINS + b"/" + service.encode(), guard_of(tree, service, root)),
+        )
         return [Create(path.decode(), b"", acl_of(like)) for path, like in wanted if path not in tree.nodes]
 
-    async def _followed(self, service: str, instance: str) -> bool:
+    async def _followed(self, chroot: str, service: str, instance: str) -> bool:
         """Wait until the instance shows that it takes no requests; return whether it did so in time, or has ended."""
         until = time.monotonic() + FOLLOW_S
-        while any(entry.get("weight") != 0 for entry in entries_of(self._sight(), service, instance).values()):
+        while any(entry.get("weight") != 0 for entry in entries_of(self._sight(chroot), service, instance).values()):
             if time.monotonic() > until:
                 return False
             await asyncio.sleep(LOOK_S)  # until the next look

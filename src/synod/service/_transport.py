@@ -255,7 +255,14 @@ class Transport(_Base):
             raise self._http.ConnectError(f"{service} could not be looked up: {failure}", request=request) from failure
 
     def _answered(
-        self, request: Any, response: Any, lease: Lease, began: Micros, *, attempts: int, is_chosen: bool = True
+        self,
+        request: Any,  # noqa: ANN401 - of either library
+        response: Any,  # noqa: ANN401 - of either library
+        lease: Lease,
+        began: Micros,
+        *,
+        attempts: int,
+        is_chosen: bool = True,
     ) -> Any:  # noqa: ANN401 - of either library
         now = now_micros()
         outcome = outcome_of_status(response.status_code, is_chosen=is_chosen)

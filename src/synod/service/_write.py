@@ -276,7 +276,7 @@ class Write:
             RunCancelled: the response is incomplete. The server then closes the connection.
         """
         part = "background task" if answer.is_over else "streamed response"
-        level = logging.WARNING if hold.is_late else logging.INFO
+        level = logging.INFO if hold.is_replaced else logging.WARNING
         _log.log(level, "%s: the %s of %s was stopped: %s", self._member.service, part, hold.turn.what, cancelled)
         if not answer.is_over:
             End.of(self._scope).is_broken_off = True
