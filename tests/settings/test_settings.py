@@ -614,7 +614,7 @@ async def test_a_running_instance_tries_what_a_command_proposes(cell):
         assert printed.splitlines()[1:] == ['  banner = "Hello"', "  discount = 20"]
         await until(lambda: shop.version == 2)
         assert (shop.now.discount, shop.now.banner) == (20, "Hello")
-        _, _, said = await asyncio.to_thread(typed, "set", PATH, "discuont=5")
+        _, _, said = await asyncio.to_thread(typed, "set", PATH, "discuont=5", "--force")
         assert "does not know discuont, which only another build could use" in said
         assert (await asyncio.to_thread(typed, "back", PATH, "1"))[0] == 0
         assert (await asyncio.to_thread(typed, "back", PATH, "77"))[0] == 1, "the cell is there, the version is not"

@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from synod.base import UserError, read_json
+from synod.base import UserError
 
 if TYPE_CHECKING:
     from synod.settings import Tried, Version
@@ -15,12 +15,15 @@ if TYPE_CHECKING:
 Document = dict[str, Any]
 
 
-def typed(text: str) -> Any:  # noqa: ANN401 -- any value of JSON
-    """Return the value that a user has typed: JSON, or else the text itself."""
-    try:
-        return read_json(text.encode(errors="surrogateescape"))
-    except ValueError:
-        return text
+def reject_unknown(tried: Tried | None) -> None:
+    """Raise UserError if the instances that tried a change do not know one of its names.
+
+    `Editor.change` detects such names earlier, unless an ACL hides the fields of the instances from this client.
+    """
+    if tried is not None and tried.unknown:
+        raise UserError(
+            f"{tried.by} has no field {', '.join(map(repr, tried.unknown))}; nothing was published. For a future build, force the change"
+        )
 
 
 class _Enough(Exception):
@@ -36,11 +39,11 @@ async def edit(connect: Callable[[Callable[[], asyncio.Protocol]], Awaitable[obj
     """
     await asyncio.to_thread(import_module, "synod.settings")  # slow, and the replica has other work
     from synod.client import InnerCell
-    from synod.settings import Editor, try_elsewhere
+    from synod.settings import Editor, Typed, try_elsewhere
 
     path, values, reset = asked.get("path"), asked.get("values") or {}, asked.get("reset") or []
     texts = asked.get("typed") or {}
-    seen, back = asked.get("seen"), asked.get("back")
+    seen, back, force = asked.get("seen"), asked.get("back"), asked.get("force") is True
     are_numbers = all(one is None or type(one) is int for one in (seen, back))
     if (
         not isinstance(path, str)
@@ -50,7 +53,7 @@ async def edit(connect: Callable[[Callable[[], asyncio.Protocol]], Awaitable[obj
         or not are_numbers
     ):
         raise UserError("name the `path`, and `values` as an object; nothing was published")
-    values = {**values, **{name: typed(str(text)) for name, text in texts.items()}}
+    values = {**values, **{name: Typed(str(text)) for name, text in texts.items()}}
     if back is None and not values and not reset:
         raise UserError("name a value to change; nothing was published")
     tried: Tried | None = None
@@ -61,6 +64,8 @@ async def edit(connect: Callable[[Callable[[], asyncio.Protocol]], Awaitable[obj
         async def check(proposal: Version) -> None:
             nonlocal tried, version
             tried, version = await try_elsewhere(cell, path, proposal), proposal.version
+            if back is None and not force:
+                reject_unknown(tried)
             if asked.get("only_try"):
                 raise _Enough
 
@@ -73,7 +78,9 @@ async def edit(connect: Callable[[Callable[[], asyncio.Protocol]], Awaitable[obj
             else:
                 names = tuple(map(str, reset))
                 environment = str(asked.get("environment", ""))
-                await editor.change(values, reset=names, environment=environment, why=why, by=by, seen=seen)
+                await editor.change(
+                    values, reset=names, environment=environment, why=why, by=by, seen=seen, force=force
+                )
         except _Enough:
             is_published = False
     return {

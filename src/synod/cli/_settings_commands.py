@@ -7,15 +7,16 @@ import json
 import socket
 import sys
 from collections.abc import Awaitable, Callable, Iterable
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 import click
 
 from synod.base import UserError, printable
 
-from ._options import Command, Group, argument, cell_options, option
+from ._options import Command, Group, argument, cell_options, flag, option
 from ._output import print_json, report_errors
-from ._page_settings import typed
+from ._page_settings import reject_unknown
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -54,15 +55,19 @@ def get(path: str, cell: str, as_json: bool, timeout: float) -> None:
 
 @settings.command("set", cls=Command)
 @_path
-@argument("changes", "NAME=VALUE...", "values as JSON, or as text", nargs=-1)
+@argument("changes", "NAME=VALUE...", "values as JSON, or as text; pool.size=5 changes one value of a group", nargs=-1)
+@option("--file", metavar="FILE", about="read values from a JSON, YAML or TOML file; - is standard input")
 @option("--reset", metavar="NAME", multiple=True, about="back to the default")
+@flag("--force", about="publish names that no instance knows, such as those of a future build")
 @_environment
 @_why
 @cell_options()
 def set_(
     path: str,
     changes: tuple[str, ...],
+    file: str | None,
     reset: tuple[str, ...],
+    force: bool,
     environment: str,
     why: str,
     cell: str,
@@ -71,19 +76,19 @@ def set_(
 ) -> None:
     """Change settings for all running instances.
 
-    One of them tries the new values first.
+    One of them tries the new values first. A name that the application does not know is rejected.
 
     Example: synod settings set /settings/shop discount=10 --why "January sale"
     """
     with report_errors():
-        values = dict(map(_value, changes))
+        values = {**(_read(file) if file is not None else {}), **dict(map(_value, changes))}
         if not values and not reset:
             raise UserError("nothing was changed: name a value, as in discount=10, or --reset discount")
 
         async def change(editor: Editor) -> Version:
-            return await editor.change(values, reset=reset, environment=environment, why=why, by=_me())
+            return await editor.change(values, reset=reset, environment=environment, why=why, by=_me(), force=force)
 
-        _show([_with_editor(cell, timeout, path, change)], as_json=as_json, is_one=True)
+        _show([_with_editor(cell, timeout, path, change, allows_unknown=force)], as_json=as_json, is_one=True)
 
 
 @settings.command("history", cls=Command)
@@ -121,10 +126,24 @@ def back(path: str, version: int, why: str, cell: str, as_json: bool, timeout: f
 
 
 def _value(text: str) -> tuple[str, Any]:
+    from synod.settings import Typed
+
     name, found, value = text.partition("=")
     if not found or not name:
         raise UserError(f"a change is NAME=VALUE, not {text!r}; nothing was changed")
-    return name, typed(value)
+    return name, Typed(value)
+
+
+def _read(file: str) -> dict[str, Any]:
+    from synod.settings import parse_file
+
+    if file == "-":
+        return parse_file(sys.stdin.buffer.read(), "standard input")
+    try:
+        data = Path(file).read_bytes()
+    except OSError as error:
+        raise UserError(f"cannot read {file}: {error.strerror}; nothing was published") from None
+    return parse_file(data, file)
 
 
 def _me() -> str:
@@ -135,7 +154,9 @@ def _me() -> str:
         return socket.gethostname()
 
 
-def _with_editor(hosts: str, timeout: float, path: str, work: Callable[[Editor], Awaitable[T]]) -> T:
+def _with_editor(
+    hosts: str, timeout: float, path: str, work: Callable[[Editor], Awaitable[T]], *, allows_unknown: bool = True
+) -> T:
     """Call a function with an editor whose versions a running instance tries."""
     from synod.settings import Editor, try_elsewhere
 
@@ -144,6 +165,8 @@ def _with_editor(hosts: str, timeout: float, path: str, work: Callable[[Editor],
     async def connected(cell: Cell) -> T:
         async def check(version: Version) -> None:
             tried = await try_elsewhere(cell, path, version)
+            if not allows_unknown:
+                reject_unknown(tried)
             if tried is None:
                 sys.stderr.write("synod: no instance is running: nothing has checked the values\n")
             elif tried.unknown:
@@ -166,7 +189,8 @@ def _show(versions: Iterable[Version], *, as_json: bool, is_one: bool) -> None:
         for environment, values in (("", version.values), *sorted(version.environments.items())):
             for name, value in sorted(values.items()):
                 where = f"  (only {environment})" if environment else ""
-                print(printable(f"  {name} = {json.dumps(value, ensure_ascii=False)}{where}"))
+                shown = name[1:].replace("/", ".") if name.startswith("/") and "~" not in name else name
+                print(printable(f"  {shown} = {json.dumps(value, ensure_ascii=False)}{where}"))
 
 
 GROUPS: Final = (settings,)

@@ -4,7 +4,7 @@
      "at": "2027-01-01T12:00:00+00:00", "by": "anna", "why": "January sale"}
 
 Only what differs from the defaults is stored. Fields that this program does not know are kept, so that builds may differ while
-a new one is rolled out.
+a new one is rolled out. A name such as "/pool/max_total" sets one value inside a field; see `_paths`.
 """
 
 from __future__ import annotations
@@ -16,6 +16,8 @@ from datetime import UTC, datetime
 from typing import Any
 
 from synod.base import BadArguments, read_json
+
+from . import _paths as paths
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,7 +74,7 @@ class Version:
 
     def published(self, environment: str) -> Mapping[str, Any]:
         """Return the values that count in an environment."""
-        return {**self.values, **self.environments.get(environment, {})}
+        return paths.overlay(self.values, self.environments.get(environment, {}))
 
     def encode(self) -> bytes:
         """Return the stored form.
@@ -101,9 +103,10 @@ class Version:
         Its number is also higher than `latest`, the last one in the history: another program may have put an old version back.
         """
         values = dict(self.environments.get(environment, {}) if environment else self.values)
-        values.update(changes)
+        for name in sorted(changes, key=lambda name: len(paths.split(name))):  # a group, then values inside it
+            paths.put(values, name, changes[name])
         for name in reset:
-            values.pop(name, None)
+            paths.remove(values, name)
         after = replace(
             self,
             version=max(self.version, latest) + 1,

@@ -9,13 +9,16 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
+from . import _paths as paths
 from ._document import Version
-from ._model import Invalid, Model
+from ._errors import Invalid
+from ._model import Model
 
 T = TypeVar("T")
 
@@ -28,11 +31,17 @@ class Merged(Generic[T]):
         now: the user's object.
         sources: where each field's value comes from.
         version: the published version in it.
+        values: the input from which `now` was made.
     """
 
     now: T
     sources: Mapping[str, str]
     version: int
+    values: Mapping[str, Any]
+
+
+class InvalidVariable(Invalid):
+    """The class rejects the value of an environment variable."""
 
 
 def variable(path: str, name: str) -> str:
@@ -47,7 +56,60 @@ def merge(model: Model[T], path: str, version: Version, environment: str, enviro
         Invalid: the class refuses the result.
     """
     values, sources = _layered(model, path, version, environment, environ)
-    return Merged(model.make(values), sources, version.version)
+    try:
+        return Merged(model.make(values), sources, version.version, values)
+    except Invalid as refusal:
+        variables = {name: variable(path, name) for name in model.fields if variable(path, name) in environ}
+
+        def works_without(name: str) -> bool:
+            others = {one: environ[one] for one in variables.values() if one != variables[name]}
+            return model.takes(_layered(model, path, version, environment, others)[0])
+
+        wrong = [one for name, one in variables.items() if name in refusal.fields or works_without(name)]
+        if not wrong:
+            raise
+        is_link = any(one.endswith("_PORT") and re.match(r"(tcp|udp|sctp)://", environ[one]) for one in wrong)
+        cure = (
+            "Kubernetes sets such a variable for each Service: set enableServiceLinks to false in the pod, or rename the field"
+            if is_link
+            else "Correct or unset it"
+        )
+        raise InvalidVariable(
+            f"the environment variable {' and '.join(wrong)} overrides a setting of {path}, and {refusal}. {cure}"
+        ) from refusal
+
+
+class Override(Generic[T]):
+    """The values of `Settings.override`, on top of all layers.
+
+    Args:
+        model: the user's class.
+        path: of the settings.
+        values: by stored name.
+    """
+
+    def __init__(self, model: Model[T], path: str, values: Mapping[str, Any]) -> None:
+        self._model = model
+        self._path = path
+        self.values = values
+        self._last: tuple[Merged[T] | None, Merged[T]] | None = None
+
+    def apply(self, below: Merged[T] | None) -> Merged[T]:
+        """Return the overridden settings. `below` is None if the settings are not running: the defaults apply then.
+
+        Raises:
+            Invalid: the class rejects the result.
+        """
+        last = self._last
+        if last is None or last[0] is not below:
+            if below is None:
+                values, sources = _layered(self._model, self._path, Version(), "", os.environ)
+            else:
+                values, sources = dict(below.values), dict(below.sources)
+            values = paths.overlay(values, self.values)
+            sources.update(dict.fromkeys(map(paths.field_of, self.values), "override"))
+            last = self._last = below, Merged(self._model.make(values), sources, below.version if below else 0, values)
+        return last[1]
 
 
 def try_everywhere(
@@ -67,7 +129,7 @@ def try_everywhere(
         values, known = version.published(name), before.published(name)
         if json.dumps(values, sort_keys=True) == json.dumps(known, sort_keys=True):  # for Python, true equals 1
             continue
-        for secret in model.secret & values.keys():
+        for secret in model.secret & set(map(paths.field_of, values)):
             raise Invalid(
                 f"{secret} is a secret, which the cell does not store: set it in the environment of each process, and reset it here"
             )
@@ -89,11 +151,12 @@ def _layered(
     sources = dict.fromkeys(model.fields, "default")
     layers = (("cell", version.values), (f"cell, {environment}", version.environments.get(environment, {})))
     for source, layer in layers:
-        for name, value in layer.items():
-            if name in sources and name not in model.secret:
-                values[name], sources[name] = value, source
+        usable = {name: value for name, value in layer.items() if paths.field_of(name) in sources.keys() - model.secret}
+        values = paths.overlay(values, usable)
+        sources.update(dict.fromkeys(map(paths.field_of, usable), source))
     for name in model.fields:
         text = environ.get(variable(path, name))
         if text is not None:
-            values[name], sources[name] = model.parse(name, text), f"variable {variable(path, name)}"
+            values = paths.overlay(values, {name: model.parse(name, text)})
+            sources[name] = f"variable {variable(path, name)}"
     return values, sources

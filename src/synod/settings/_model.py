@@ -18,13 +18,16 @@ from typing import Any, Final, Generic, TypeVar
 
 from synod.base import UserError, read_json
 
+from . import _paths as paths
+from ._defaults import Generated, restore
+from ._errors import Invalid
+from ._input import Reader, parse_json
+from ._members import members
+from ._shape import shape_of
+
 T = TypeVar("T")
 
 PLAIN: Final = (bool, int, float, str)
-
-
-class Invalid(UserError):
-    """The class refuses a value."""
 
 
 class Model(Generic[T]):
@@ -35,6 +38,7 @@ class Model(Generic[T]):
         fields: their names.
         required: the fields without a default.
         secret: the fields whose values must not be stored in the cell, as they are a secret or contain one.
+        shape: the names and basic types of the fields, at any depth.
 
     Raises:
         UserError: the class is neither a pydantic model nor a dataclass with plain fields.
@@ -71,27 +75,66 @@ class Model(Generic[T]):
             raise UserError(f"Settings needs a pydantic model or a dataclass, not {model!r}")
         self.fields = tuple(self._types)
         self.secret = frozenset(name for name, kind in self._types.items() if _has_secret(kind))
+        self.shape = shape_of(model, self.secret)
+        self._members = {member.name: member for member in members(model)}
+        self._generated = Generated()
 
     def make(self, values: Mapping[str, Any]) -> T:
-        """Return an object with these values, and the defaults for the rest.
+        """Return an object with these values, and the defaults for the rest. A generated default never changes.
 
         Raises:
             Invalid: a value is wrong, or one without a default is missing.
         """
-        given = {self._keys[name]: value for name, value in values.items() if name in self._keys}
         try:
-            if self._is_pydantic:
-                return self._validated(given)
-            for name, value in given.items():
-                if not _fits(value, self._types[name]):
-                    raise Invalid(
-                        f"{name} = {json.dumps(value, default=repr)} is not of type {_said(self._types[name])}"
-                    )
-            return self._model(**{name: _converted(value, self._types[name]) for name, value in given.items()})
+            given = self._input(values)
+            made = self._construct(given)
+            if firsts := self._generated.changed(made, given):
+                made = self._with_first_defaults(made, given, firsts)
         except Invalid:
             raise
         except Exception as refusal:  # the validators are the user's code, and may raise anything
-            raise Invalid(f"{self.name} refuses this: {_reason(refusal)}") from refusal
+            invalid = Invalid(f"{self.name} refuses this: {_reason(refusal)}")
+            details = refusal.errors() if hasattr(refusal, "errors") and callable(refusal.errors) else ()
+            keys = {key for one in details for key in one["loc"][:1]}
+            invalid.fields = frozenset(name for name, key in self._keys.items() if keys & {name, key})
+            raise invalid from refusal
+        return made
+
+    def _input(self, values: Mapping[str, Any]) -> dict[str, Any]:
+        """Return the input for the class: whole fields first, then single values inside them."""
+        given: dict[str, Any] = {}
+        for stored in sorted(values, key=lambda stored: len(paths.split(stored))):
+            name, *inside = paths.split(stored)
+            if name in self._keys:
+                key = self._keys[name]
+                if inside and key not in given:
+                    given[key] = self._generated.default((key,), self._members[name])
+                given[key] = self._generated.assign(
+                    given.get(key), self._types[name], tuple(inside), values[stored], (key,)
+                )
+        return given
+
+    def _construct(self, given: Mapping[str, Any]) -> T:
+        if self._is_pydantic:
+            return self._validated(given)
+        for name, value in given.items():
+            if not _fits(value, self._types[name]):
+                invalid = Invalid(
+                    f"{name} = {json.dumps(value, default=repr)} is not of type {_said(self._types[name])}"
+                )
+                invalid.fields = frozenset({name})
+                raise invalid
+        return self._model(**{name: _converted(value, self._types[name]) for name, value in given.items()})
+
+    def _with_first_defaults(self, made: T, given: dict[str, Any], firsts: Mapping[paths.Parts, Any]) -> T:
+        """Make the object again, so that validators that derive values from a generated default see its first value."""
+        complete = given
+        for parts, value in firsts.items():
+            complete = self._generated.assign(complete, self._model, parts, value)
+        with contextlib.suppress(Exception):  # a class does not validate its defaults, and may reject them as input
+            made = self._construct(complete)
+        restore(made, given, firsts)  # for the same reason, a validator may have converted them
+        return made
 
     def _validated(self, given: Mapping[str, Any]) -> T:
         """Have pydantic make the object. A strict model takes the text of a date or an enum only from JSON."""
@@ -99,7 +142,7 @@ class Model(Generic[T]):
         try:
             made: T = model.model_validate(given)
         except ValueError:
-            made = model.model_validate_json(json.dumps(given))
+            made = model.model_validate_json(json.dumps(given, default=_jsonable))
         return made
 
     def plain(self, name: str, value: Any) -> Any:  # noqa: ANN401 -- the value of any field
@@ -109,6 +152,10 @@ class Model(Generic[T]):
             Invalid: it is a model that does not read what it writes.
         """
         if not self._is_pydantic or _is_json(value):
+            return value
+        if name not in self._types:  # a value inside a field
+            with contextlib.suppress(ValueError):  # a value that is not JSON is refused later
+                return _jsonable(value, by_alias=False)
             return value
         try:
             alone = self._model.model_construct(**{name: value})  # type: ignore[attr-defined]  # a pydantic model
@@ -148,7 +195,13 @@ class Model(Generic[T]):
         except ValueError:
             return text  # pydantic converts more, such as durations; a dataclass refuses it
         is_misread = _is_only_text(self._types[name]) and not isinstance(value, str | None)  # such as a code of digits
+        with contextlib.suppress(ValueError, Invalid):  # read it again, to keep the digits of a Decimal
+            value = Reader(self.shape, force=True).read({name: parse_json(text)})[name]
         return text if is_misread else value
+
+
+def _jsonable(value: object, *, by_alias: bool = True) -> object:
+    return import_module("pydantic_core").to_jsonable_python(value, by_alias=by_alias)
 
 
 def _is_json(value: object) -> bool:

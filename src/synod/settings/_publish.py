@@ -6,14 +6,19 @@ import asyncio
 import contextlib
 import inspect
 import random
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
 
 from synod.base import BadVersion, NoAuth, NodeExists, NoNode, NotApplied, SynodError
 from synod.client import ACL, PERM_CREATE, PERM_DELETE, PERM_WRITE, Cell, arguments, claims, validate_path
 
+from . import _paths as paths
 from ._access import access_below
 from ._document import Version
+from ._errors import Invalid
+from ._input import FORCE, Reader
+from ._known import Known, known_fields
+from ._shape import kinds
 
 HISTORY_MAX: Final = 100
 """Versions that are kept."""
@@ -81,27 +86,40 @@ class Editor:
         why: str = "",
         by: str = "",
         seen: int | None = None,
+        force: bool = False,
     ) -> Version:
         """Publish a version with some values changed. Changes of other fields at the same time are kept.
 
         Args:
-            values: the new ones, by field.
+            values: the new values, by field, alias or dotted name such as "pool.max_total".
             reset: fields that go back to the value that counts without the changed one.
             environment: change only what differs there.
             why: the reason, for the history.
             by: names the user or program for the history; this process if empty.
             seen: refuse the change if another version than this is the present one.
+            force: also publish names that no instance knows, such as those of a future build.
+
+        Returns:
+            The published version.
 
         Raises:
             SettingsChanged: `seen` is not the present version.
-            UserError: the values are refused. Nothing was published.
+            UserError: a name is unknown, or the values are rejected. Nothing was published.
         """
         arguments.text(why, "a reason")
         by = by or claims.process_name()
         last = await self._latest()
-        return await self._publish(
-            lambda now: now.changed(values, reset=reset, environment=environment, by=by, why=why, latest=last), seen
-        )
+        known = await known_fields(self._cell, self._path)
+
+        def make(now: Version) -> Version:
+            stored = now.environments.get(environment, {}) if environment else now.values
+            changes, resets = _read(known, values, reset, stored, force=force)
+            after = now.changed(changes, reset=resets, environment=environment, by=by, why=why, latest=last)
+            if known.has_old_instances and not force:
+                _reject_dotted_names(changes.keys() & after.names)
+            return after
+
+        return await self._publish(make, seen)
 
     async def back_to(self, version: int, *, why: str = "", by: str = "", seen: int | None = None) -> Version:
         """Publish the values of an old version as the latest one, also over what another program has written there.
@@ -196,3 +214,34 @@ class Editor:
             for name in await self._cell.children(history):
                 await self._cell.set_acl(f"{history}/{name}", acl)
             await self._cell.set_acl(history, acl)
+
+
+def _read(
+    known: Known, values: Mapping[str, Any], reset: Iterable[str], stored: Mapping[str, Any], *, force: bool
+) -> tuple[dict[str, Any], tuple[str, ...]]:
+    """Return the changes and the resets by stored name. A stored value can always be reset, even if its name is unknown."""
+    reader = Reader(known.shape, force=force)
+    changes = reader.read(values)
+    for field in map(paths.field_of, changes):
+        if kinds(Reader(known.shape).name(field)[1]) == {"secret"} and not force:
+            raise Invalid(
+                f"{field} is a secret, which the cell does not store; nothing was published. Set it in the environment of each process"
+            )
+    resets = []
+    for given in reset:
+        name = given if given in stored else Reader(known.shape).name(given)[0]
+        remaining = dict(stored)
+        paths.remove(remaining, name)
+        resets.append(name if remaining != stored else reader.name(given)[0])
+    if not force:
+        reader.check(known.owner)
+    return changes, tuple(resets)
+
+
+def _reject_dotted_names(names: Iterable[str]) -> None:
+    for name in names:
+        if name != paths.field_of(name):
+            raise Invalid(
+                f"an instance with synod 0.2 or older is running, and would ignore {paths.dotted(name)}; nothing was published. "
+                f"Set all of {paths.field_of(name)} as JSON, or {FORCE}"
+            )

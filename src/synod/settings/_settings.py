@@ -10,17 +10,20 @@ import contextlib
 import inspect
 import logging
 import os
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
 from synod.base import AuthFailed, LocalProtocolError, NoAuth, SynodError, UserError
 from synod.client import Cell, GivenCell, Unavailable, arguments, threads, validate_path, waiting
 
+from . import _paths as paths
 from ._document import Version
+from ._errors import Invalid
+from ._input import Reader
 from ._kept import Kept
-from ._layers import Merged, merge, try_everywhere
-from ._model import Invalid, Model
+from ._layers import InvalidVariable, Merged, Override, merge, try_everywhere
+from ._model import Model
 from ._publish import Editor
 from ._trials import Instance
 
@@ -30,13 +33,6 @@ if TYPE_CHECKING:
 _log = logging.getLogger(__name__)
 
 T = TypeVar("T")
-
-
-def _local() -> LocalCell:
-    from synod.embedded import local  # only here: a server is heavy
-
-    _log.warning("settings: they come from a cell inside this process, which other processes do not share")
-    return local()
 
 
 RETRY_S: Final = 1.0
@@ -93,10 +89,13 @@ class Settings(Generic[T]):
         self._path = path
         self._given = cell
         self._environment = environment
+        self._keep = keep
         self._kept = Kept(keep)
         self._timeout = arguments.seconds(timeout)
         self._on_change = on_change
         self._merged: Merged[T] | None = None
+        self._previous: Merged[T] | None = None  # of the last start; readers get it until the next start has values
+        self._override: Override[T] | None = None
         self._refused = ""
         self._latest = Version()  # published, whether it can be used or not
         self._first = asyncio.Event()
@@ -124,13 +123,47 @@ class Settings(Generic[T]):
 
     @property
     def sources(self) -> Mapping[str, str]:
-        """For each field, where its value comes from: `default`, `cell`, `cell, staging` or a variable."""
+        """For each field, where its value comes from: `default`, `cell`, `cell, staging`, a variable or `override`."""
         return self._started().sources
 
+    @contextlib.contextmanager
+    def override(self, values: Mapping[str, Any] | None = None, /, **fields: Any) -> Iterator[T]:  # noqa: ANN401 -- the value of any field
+        """Replace some values in this process for the duration of a block, for tests.
+
+            with shop.override(discount=10):
+                assert price() == 90
+
+        The settings need not be started. The override applies to all threads and tasks, and takes precedence over the cell
+        and over environment variables. Nothing is published, and `on_change` is not called.
+
+        Args:
+            values: by field or dotted name, such as "pool.max_total".
+            **fields: more values, by field.
+
+        Yields:
+            The settings with these values.
+
+        Raises:
+            UserError: a field does not exist, or the class rejects a value.
+        """
+        reader = Reader(self._model.shape)
+        changes = reader.read({**(values or {}), **fields})
+        reader.check(self._model.name, outcome="nothing was overridden")
+        outer = self._override
+        self._override = Override(self._model, self._path, paths.overlay(outer.values if outer else {}, changes))
+        try:
+            yield self.now
+        finally:
+            self._override = outer
+
     def _started(self) -> Merged[T]:
-        if self._merged is None:
+        if (override := self._override) is not None:
+            return override.apply(self._merged if self._tasks else None)
+        merged = self._merged or self._previous
+        if merged is None:
             raise LocalProtocolError(
-                f"the settings of {self._path} were not started: use `lifespan`, `async with` or `with`"
+                f"the settings of {self._path} were not started: use `lifespan`, `async with` or `with`. In a unit test, "
+                "use `with settings.override():`"
             )
         if os.getpid() not in (self._pid, self._told):
             self._told = os.getpid()
@@ -138,15 +171,27 @@ class Settings(Generic[T]):
                 "settings: %s: this process was forked, and keeps the values of that moment: write `with settings:` in it",
                 self._path,
             )
-        return self._merged
+        return merged
 
     def _merge(self, version: Version) -> Merged[T]:
         return merge(self._model, self._path, version, self._place, os.environ)
 
     def _try(self, version: Version) -> tuple[str, ...]:
-        """Raise if a version must not be published; return the new names in it that the class does not know."""
+        """Raise if a version must not be published; return the changed names in it that the class does not know."""
         try_everywhere(self._model, self._path, version, self._latest, self._place, os.environ)
-        return tuple(sorted(version.names - self._latest.names - {*self._model.fields}))
+        return tuple(sorted(set(self._unknown(version, version.changes(self._latest)))))
+
+    def _unknown(self, version: Version, names: frozenset[str]) -> Iterator[str]:
+        """Yield the dotted names that the class does not know, among and inside the values with these stored names."""
+        reader = Reader(self._model.shape)
+        for place in ("", *version.environments):
+            values = version.published(place)
+            for name in names & values.keys():
+                if paths.field_of(name) in self._model.fields:
+                    reader.read({name: values[name]})
+                else:
+                    yield paths.field_of(name)
+        yield from reader.unknown
 
     @property
     def _place(self) -> str:
@@ -155,24 +200,33 @@ class Settings(Generic[T]):
 
     # -- changes ---------------------------------------------------------------------------------------
 
-    async def change(self, values: Mapping[str, Any], *, why: str = "", reset: tuple[str, ...] = ()) -> Version:
+    async def change(
+        self, values: Mapping[str, Any], *, why: str = "", reset: tuple[str, ...] = (), force: bool = False
+    ) -> Version:
         """Publish new values of some fields for all instances. They are checked here first.
 
         Args:
-            values: by field.
+            values: by field, alias or dotted name. "pool.max_total" changes that one value of the group `pool`.
             why: the reason, for the history.
             reset: fields that go back to their default.
+            force: also publish names that the class does not know, such as those of a future build.
+
+        Returns:
+            The published version.
 
         Raises:
             UserError: a field does not exist or is a secret, or the class refuses a value. Nothing was published.
         """
-        for name in (*values, *reset):
-            if name not in self._model.fields:
-                raise Invalid(f"{self._model.name} has no field {name!r}; nothing was published")
-        plain = {name: self._model.plain(name, value) for name, value in values.items()}
-        version = await self.editor.change(plain, reset=reset, why=why)
+        reader = Reader(self._model.shape)
+        plain = reader.read({given: self._model.plain(reader.name(given)[0], one) for given, one in values.items()})
+        resets = tuple(given if given in self._latest.values else reader.name(given)[0] for given in reset)
+        if not force:
+            reader.check(self._model.name)
+        version = await self.editor.change(plain, reset=resets, why=why, force=force)
         self._latest = version
-        if version.version > self.version:  # the cell's own notice may come a moment later
+        if (
+            self._merged is None or version.version > self._merged.version
+        ):  # the cell's own notice may come a moment later
             await self._use(version, self._merge(version))
         return version
 
@@ -202,6 +256,9 @@ class Settings(Generic[T]):
             raise LocalProtocolError(f"the settings of {self._path} are started already: use one block")
         self._pid = os.getpid()
         self._first = asyncio.Event()
+        # This may be another cell, as in the next test, so nothing from an earlier start applies.
+        self._previous, self._merged = self._merged or self._previous, None
+        self._latest, self._kept = Version(), Kept(self._keep)
         following = asyncio.get_running_loop().create_task(self._follow())
         self._tasks = [following]
         first = asyncio.ensure_future(self._first.wait())
@@ -249,7 +306,7 @@ class Settings(Generic[T]):
     async def _follow(self) -> None:
         """Connect, and take each version, until this is cancelled."""
         while True:
-            client = self._client = GivenCell(self._given, _local)
+            client = self._client = GivenCell(self._given)
             try:
                 await self._follow_with(await client.start())
             except Exception as failure:
@@ -260,7 +317,7 @@ class Settings(Generic[T]):
                 await asyncio.sleep(RETRY_S)  # the cell is away
 
     async def _follow_with(self, cell: Cell) -> None:
-        instance = Instance(cell, self._path, self._model.fields, self._try)
+        instance = Instance(cell, self._path, self._model.shape, self._try)
         serving: asyncio.Task[None] | None = None
         try:
             async for change in cell.watch(self._path):
@@ -308,6 +365,8 @@ class Settings(Generic[T]):
         for version in await Editor(cell, self._path).history():
             with contextlib.suppress(Invalid):
                 return self._merge(version)
+        if isinstance(refusal, InvalidVariable):
+            raise refusal
         raise Invalid(f"the settings of {self._path} cannot be used, nor any version before: {refusal}") from refusal
 
     def _tell(self, now: T) -> None:

@@ -16,11 +16,14 @@ import logging
 from collections.abc import Callable
 from typing import Any, Final, NamedTuple
 
-from synod.base import NoAuth, NodeExists, NoNode, NotApplied, SynodError, UserError, read_json
+from synod.base import NoAuth, NodeExists, NoNode, NotApplied, SynodError, UserError
 from synod.client import PERM_DELETE, PERM_READ, PERM_WRITE, Cell, claims
 
+from . import _paths as paths
 from ._access import access_below
 from ._document import Version
+from ._known import as_object, entries, fields_of, store_fields
+from ._shape import Shape, encode
 
 _log = logging.getLogger(__name__)
 
@@ -32,9 +35,6 @@ ASKED_TURNS: Final = 2
 
 KINDS_MAX: Final = 3
 """Maximum number of kinds of instances that are asked: more builds than that rarely run side by side."""
-
-READ_MAX: Final = 50
-"""How many of the oldest instances, and how many of the newest ones, are looked at."""
 
 ANSWER_S: Final = 5.0
 """How long a proposal waits for an answer."""
@@ -49,7 +49,7 @@ PAUSE_S_MAX: Final = 60.0
 """Maximum pause before a process that the cell refuses as an instance tries again."""
 
 Try = Callable[[Version], tuple[str, ...]]
-"""Tries a version, and returns the new names in it that the class does not know."""
+"""Tries a version, and returns the changed names in it that the class does not know."""
 
 
 class Tried(NamedTuple):
@@ -57,7 +57,7 @@ class Tried(NamedTuple):
 
     Args:
         by: names the instance; the one that knows most of what is changed, if several were asked.
-        unknown: the names in the proposal that are new, and that no class knows.
+        unknown: the dotted names whose values the proposal changes, and that no class knows.
     """
 
     by: str
@@ -74,14 +74,15 @@ class Instance:
     Args:
         cell: a started client.
         path: of the settings.
-        fields: of the class.
+        shape: of the class.
         attempt: tries a version, and raises if that does not work.
     """
 
-    def __init__(self, cell: Cell, path: str, fields: tuple[str, ...], attempt: Try) -> None:
+    def __init__(self, cell: Cell, path: str, shape: Shape, attempt: Try) -> None:
         self._cell = cell
         self._path = path
-        self._fields = fields
+        self._fields = tuple(shape[0].fields)
+        self._table = encode(shape)
         self._try = attempt
         self._own = ""
         self._state = b"{}"
@@ -89,7 +90,7 @@ class Instance:
 
     async def report(self, **state: Any) -> None:  # noqa: ANN401 -- values of JSON
         """Tell others the state of this process: the version that it uses, and what it refuses. An error is not important."""
-        state = {"name": claims.process_name(), "fields": self._fields, **state}
+        state = {"name": claims.process_name(), "fields": self._fields, "shape": self._table, **state}
         self._state = json.dumps(state, ensure_ascii=False).encode()
         if self._own:
             with contextlib.suppress(SynodError):
@@ -141,6 +142,7 @@ class Instance:
     async def _stay(self) -> None:
         """Keep an entry of this process, in every session."""
         directory = await self._directory("instances")
+        await store_fields(self._cell, self._path, self._table)
         while True:
             told = self._state
             acl = await access_below(self._cell, self._path, PERM_READ, PERM_WRITE | PERM_DELETE)
@@ -208,7 +210,11 @@ async def try_elsewhere(cell: Cell, path: str, version: Version) -> Tried | None
         answers += [] if tried is None else [tried]
     if not answers:
         return None
-    unknown = set(answers[0].unknown).intersection(*(one.unknown for one in answers))
+    unknown = {
+        name
+        for name in set().union(*(one.unknown for one in answers))
+        if all(any(f"{name}.".startswith(f"{other}.") for other in one.unknown) for one in answers)
+    }  # a build that does not know a group does not know the names inside it either
     return Tried(answers[0].by, tuple(sorted(unknown)))
 
 
@@ -228,49 +234,22 @@ async def _invite(cell: Cell, path: str) -> None:
 async def _one_of_each_kind(cell: Cell, path: str, version: Version) -> list[str]:
     """Return the names of instances whose classes have different fields; first the one that knows most of what is changed."""
     try:
-        names = sorted(await cell.children(f"{path}/instances"))
         before = Version.decode((await cell.get(path))[0])
     except NoNode:
         return []  # no instance was ever there
     except ValueError:
         before = Version()
-    changed = version.changes(before)
+    changed = set(map(paths.field_of, version.changes(before)))
     kinds: dict[frozenset[str], str] = {}
-    some = tuple(dict.fromkeys([*names[:READ_MAX], *names[-READ_MAX:]]))
-    for name, fields in zip(
-        some, await asyncio.gather(*(_fields(cell, f"{path}/instances/{one}") for one in some)), strict=True
-    ):
-        if fields is not None:
-            kinds.setdefault(fields, name)
+    for name, entry in (await entries(cell, path)).items():
+        kinds.setdefault(fields_of(entry) | {json.dumps(entry.get("shape"))}, name)  # nested fields count as well
     by_use = sorted(kinds, key=lambda fields: -len(fields & changed))
     return [kinds[fields] for fields in by_use[:KINDS_MAX]]
 
 
-async def _fields(cell: Cell, instance: str) -> frozenset[str] | None:
-    """Return the fields that an instance says to know; None if it has ended.
-
-    An instance that may only read the settings does not see which users may change them. So its entry is hidden from these.
-    """
-    try:
-        fields = _object((await cell.get(instance))[0]).get("fields")
-    except NoNode:
-        return None
-    except NoAuth:
-        return frozenset()
-    return frozenset(map(str, fields if isinstance(fields, list) else ()))
-
-
 def _asked(data: bytes) -> str:
     """Return the name of the instance that a proposal asks."""
-    return str(_object(data).get("asked", ""))
-
-
-def _object(data: bytes) -> dict[str, Any]:
-    try:
-        found = read_json(data)
-    except ValueError:
-        return {}
-    return found if isinstance(found, dict) else {}
+    return str(as_object(data).get("asked", ""))
 
 
 async def _try_with(cell: Cell, path: str, version: Version, instance: str) -> Tried | None:

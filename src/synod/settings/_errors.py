@@ -1,0 +1,12 @@
+"""The error for names and values that a settings class does not accept."""
+
+from __future__ import annotations
+
+from synod.base import UserError
+
+
+class Invalid(UserError):
+    """The settings class rejects a name or a value."""
+
+    fields: frozenset[str] = frozenset()
+    """The fields whose values were rejected, if they are known."""

@@ -1,0 +1,107 @@
+"""Read settings from a JSON, YAML or TOML file."""
+
+from __future__ import annotations
+
+import codecs
+import datetime as dt
+import re
+import tomllib
+from pathlib import PurePath
+from typing import Any, Final
+
+from ._errors import Invalid
+from ._input import Scalar, number, parse_json, unique
+
+_BOOLEANS: Final = {"true": True, "yes": True, "on": True, "false": False, "no": False, "off": False}
+_INTEGER: Final = re.compile(r"[-+]?(0|[1-9][0-9_]*|0x[0-9a-fA-F_]+|0o[0-7_]+)")
+_FRACTION: Final = re.compile(r"[-+]?((0|[1-9][0-9_]*)(\.[0-9_]*)?|\.[0-9]+)([eE][-+]?[0-9]+)?")
+_TOML_START: Final = re.compile(r"(\s*#.*\n)*\s*(\[|[\w.\"-]+\s*=)")
+_UNQUOTED: Final = "!unquoted"
+
+
+def parse_file(data: bytes, name: str) -> dict[str, Any]:
+    """Read the content of a settings file, for `Editor.change`.
+
+    Args:
+        data: JSON, YAML or TOML, in UTF-8, or in UTF-16 with a byte order mark.
+        name: the name of the file. Its suffix selects the format; with another suffix, the content decides.
+
+    Returns:
+        The values by name. Unquoted values keep their spelling until the type of their field is known.
+
+    Raises:
+        Invalid: the content is malformed, or is not a mapping of names to values.
+    """
+    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    try:
+        text = data.decode("utf-16" if is_utf16 else "utf-8-sig")
+    except UnicodeDecodeError as error:
+        line = data.count(b"\n", 0, error.start) + 1
+        raise Invalid(f"{name}, line {line}, is not UTF-8; nothing was published. Save the file as UTF-8") from None
+    text = re.sub(r"\r\n?", "\n", text)
+    form = PurePath(name).suffix.lower().removeprefix(".").replace("yml", "yaml")
+    if form not in _PARSERS:
+        form = "json" if text.lstrip().startswith("{") else "toml" if _TOML_START.match(text) else "yaml"
+    try:
+        values = _PARSERS[form](text)
+    except (ValueError, RecursionError) as error:
+        raise Invalid(f"{name} is not valid {form.upper()}: {error}; nothing was published") from None
+    if not isinstance(values, dict) or not values:
+        raise Invalid(f"{name} must contain a mapping of setting names to values; nothing was published")
+    return values
+
+
+def _toml(text: str) -> object:
+    def plain(value: object) -> object:
+        if isinstance(value, dict):
+            return {key: plain(one) for key, one in value.items()}
+        if isinstance(value, list):
+            return [plain(one) for one in value]
+        return value.isoformat() if isinstance(value, dt.date | dt.time) else value
+
+    return plain(tomllib.loads(text, parse_float=number))
+
+
+def _yaml(text: str) -> object:
+    """Parse YAML without its implicit types, which would read `NO` as false, `1.10` as 1.1 and `12:30` as 750."""
+    import yaml  # slow to import, and rarely needed
+
+    class Loader(yaml.SafeLoader):
+        yaml_implicit_resolvers: Any = {}  # noqa: RUF012 -- PyYAML's way to configure a loader
+
+        def construct_mapping(self, node: yaml.MappingNode, deep: bool = False) -> dict[Any, Any]:
+            self.flatten_mapping(node)
+            return {str(key.value): self.construct_object(value, deep=deep) for key, value in node.value}
+
+        def compose_mapping_node(self, anchor: Any) -> yaml.MappingNode:  # noqa: ANN401 -- as in PyYAML
+            node = super().compose_mapping_node(anchor)
+            try:
+                unique((str(key.value), None) for key, _ in node.value if key.value != "<<")
+            except ValueError as error:
+                raise ValueError(f"{error} in the mapping at line {node.start_mark.line + 1}") from None
+            return node
+
+    loader: Any = Loader
+    loader.add_implicit_resolver("tag:yaml.org,2002:merge", re.compile("<<$"), None)
+    loader.add_implicit_resolver(_UNQUOTED, re.compile(""), None)
+    loader.add_constructor(_UNQUOTED, lambda _, node: _unquoted(node.value))
+    try:
+        documents = [one for one in yaml.load_all(text, Loader) if one is not None]
+    except yaml.YAMLError as error:
+        raise ValueError(" ".join(line.strip() for line in str(error).splitlines() if line.strip() != "^")) from None
+    if len(documents) > 1:
+        raise ValueError("it contains several documents")
+    return documents[0] if documents else None
+
+
+def _unquoted(text: str) -> object:
+    if text in ("", "~", "null", "Null", "NULL"):
+        return None
+    if text.lower() in _BOOLEANS:
+        return Scalar(text, _BOOLEANS[text.lower()])
+    if _INTEGER.fullmatch(text):
+        return Scalar(text, int(text.replace("_", ""), 0))
+    return number(text) if _FRACTION.fullmatch(text) else text
+
+
+_PARSERS: Final = {"json": parse_json, "toml": _toml, "yaml": _yaml}

@@ -1,0 +1,81 @@
+"""One view of the fields of pydantic models, dataclasses and typed dictionaries."""
+
+from __future__ import annotations
+
+import dataclasses
+import types
+import typing
+from collections.abc import Callable
+from typing import Any, NamedTuple
+
+
+class Member(NamedTuple):
+    """A field of a class.
+
+    Attributes:
+        name: the name of the attribute.
+        keys: the names under which the class reads the field's value, the preferred name first.
+        annotation: the field's type.
+        default: returns the default value, or None if the field has no default that can be computed in isolation.
+        has_factory: whether the default comes from a `default_factory` without arguments.
+    """
+
+    name: str
+    keys: tuple[str, ...]
+    annotation: Any
+    default: Callable[[], Any] = lambda: None
+    has_factory: bool = False
+
+
+def members(kind: object) -> tuple[Member, ...]:
+    """Return the fields of a class, or nothing if it is not a model, a dataclass or a typed dictionary."""
+    if not isinstance(kind, type):
+        return ()
+    described = getattr(kind, "model_fields", None) or getattr(kind, "__pydantic_fields__", None)
+    if described:
+        return tuple(_of_pydantic(name, field) for name, field in described.items())
+    if dataclasses.is_dataclass(kind):
+        hints = _hints(kind)
+        return tuple(_of_dataclass(one, hints.get(one.name, Any)) for one in dataclasses.fields(kind) if one.init)
+    if issubclass(kind, dict) and hasattr(kind, "__total__"):
+        hints = _hints(kind)
+        return tuple(Member(name, (name,), hints.get(name, Any)) for name in kind.__annotations__)
+    return ()
+
+
+def alternatives(kind: object) -> tuple[Any, ...]:
+    """Return the plain types behind unions, `Annotated`, `NewType` and type aliases."""
+    origin, inner = typing.get_origin(kind), typing.get_args(kind)
+    if origin in (typing.Union, types.UnionType):
+        return tuple(one for option in inner for one in alternatives(option))
+    if origin is typing.Annotated:
+        return alternatives(inner[0])
+    for attribute in ("__supertype__", "__value__"):
+        if hasattr(kind, attribute):
+            return alternatives(getattr(kind, attribute))
+    return (kind,)
+
+
+def _hints(kind: type) -> dict[str, Any]:
+    try:
+        return typing.get_type_hints(kind)
+    except (NameError, TypeError):  # an annotation refers to a class that is local to a function
+        return {}
+
+
+def _of_pydantic(name: str, field: Any) -> Member:  # noqa: ANN401 -- pydantic's FieldInfo
+    alias = field.validation_alias or field.alias
+    keys = tuple(one for one in (alias, *getattr(alias, "choices", ())) if isinstance(one, str))
+    member = Member(name, keys or (name,), field.annotation)
+    if field.is_required() or getattr(field, "default_factory_takes_validated_data", False):
+        return member
+    return member._replace(
+        default=lambda: field.get_default(call_default_factory=True), has_factory=field.default_factory is not None
+    )
+
+
+def _of_dataclass(field: dataclasses.Field[Any], annotation: object) -> Member:
+    member = Member(field.name, (field.name,), annotation)
+    if field.default_factory is not dataclasses.MISSING:
+        return member._replace(default=field.default_factory, has_factory=True)
+    return member if field.default is dataclasses.MISSING else member._replace(default=lambda: field.default)
