@@ -195,8 +195,8 @@ async def test_wrong_arguments_are_refused_at_the_call(local_hosts, client, root
             cell.limit(root, **wrong)
     limit = cell.limit(root, rate=50, burst=25)
     assert cell.limit(root, rate=50, burst=25) is limit
-    with pytest.raises(BadArguments, match="rate=50, burst=25"):
-        cell.limit(root, rate=60, burst=25)
+    with pytest.raises(BadArguments, match="without_cell='share'"):
+        cell.limit(root, rate=50, burst=25, without_cell="allow")
     with pytest.raises(BadArguments, match="more than its burst of 25"):
         await limit.take(26)
     for number in (0, -1, 1.5):
@@ -206,14 +206,8 @@ async def test_wrong_arguments_are_refused_at_the_call(local_hosts, client, root
         limit.pause(-1)
 
 
-async def test_a_limit_with_another_rate_or_a_foreign_path_is_reported(local_hosts, client, root):
-    """Copies with another rate, and a path that holds something else."""
-    one, other = await client(local_hosts), await client(local_hosts)
-    assert await one.limit(root, rate=50).take()
-    with pytest.raises(
-        BadArguments, match="1 other copies use it with rate=50 and burst=50, and this one with rate=60"
-    ):
-        await other.limit(root, rate=60).take()
+async def test_a_path_that_holds_something_else_is_reported(local_hosts, client, root):
+    one = await client(local_hosts)
     await one.create(f"{root}-other", b"settings")
     with pytest.raises(BadArguments, match="holds b'settings', which is no limit"):
         await one.limit(f"{root}-other", rate=50).take()

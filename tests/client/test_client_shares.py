@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from synod.client._shares import KEEP_S, Demand, Differs, Ledger, Mark, Meter, Portion, Share, divide
+from synod.client._shares import KEEP_S, Demand, Ledger, Mark, Meter, Portion, Share, divide
 
 RATE, BURST = 4.0, 6.0
 COPIES = 3
@@ -311,20 +311,46 @@ def test_a_pause_ends_in_time_while_copies_come_and_go():
     assert world.copies[0].take(1, world.clock(0))
 
 
-def test_copies_with_another_rate_are_told():
-    """As long as another copy uses the limit; after that the new rate holds."""
+def test_the_lowest_values_apply_while_copies_differ():
+    """A higher rate applies once every copy has it. A lower rate applies immediately."""
     world = World(cell_jumps=False)
-    world.send(0, 1)
-    world.arrive(0, answered=True)
-    other = Share("other", RATE * 2, BURST)
-    arguments = world.ledger, world.version, Demand(1, 1, 1), world.now
-    with pytest.raises(Differs):
-        other.plan(*arguments, clocks=world.clocks(), stamp=world.clocks())
-    world.release(0)
-    arguments = world.ledger, world.version, Demand(1, 1, 1), world.now
-    new = other.plan(*arguments, clocks=world.clocks(), stamp=world.clocks())
-    assert new is not None
-    assert new.rate == RATE * 2
+
+    def look(*copies):
+        for copy in copies:
+            world.send(copy, 1)
+            world.arrive(copy, answered=True)
+        return world.ledger.rate
+
+    world.copies[1].rate = RATE / 2
+    assert look(0) == RATE
+    world.copies[0].rate = RATE / 4
+    assert look(0, 1) == RATE / 4
+    world.copies[0].rate = RATE
+    assert look(0) == RATE / 2
+    world.copies[1].rate = RATE
+    assert look(1) == RATE
+
+
+def test_a_release_that_is_retried_loses_no_permit():
+    """Another copy writes between this copy's read and its write."""
+    copy = Share("one", 0.001, 5.0)
+    ledger = planned(copy, Ledger(0.001, 5.0, 5.0), 0, 0.0)
+    copy.applied(1, 0.0)
+    assert ledger.free == 4
+    copy.release(ledger, 1, 0.0, stamp=Mark(0.0, 0.0))
+    copy.release_refused()
+    assert copy.release(ledger, 2, 0.0, stamp=Mark(0.0, 0.0)).free == 5
+
+
+def test_the_share_of_a_crashed_copy_expires_among_short_visits():
+    """No visitor stays long enough to see that the copy is unresponsive."""
+    ledger = planned(Share("crashed", 1.0, 5.0), Ledger(1.0, 5.0, 5.0), 0, 0.0)
+    for second in range(3, 15, 3):
+        visitor = Share(f"visitor-{second}", 1.0, 5.0)
+        ledger = planned(visitor, ledger, second, second)
+        visitor.applied(second + 1, second)
+        ledger = visitor.release(ledger, second + 1, second, stamp=Mark(second, second))
+    assert not ledger.copies
 
 
 def test_the_ledger_is_read_as_it_was_written():

@@ -3,6 +3,9 @@
 The copies divide the limit among themselves (`_shares`). A call is served from the share of its copy, without asking the
 cell. Calls of one process wait in the order in which they came.
 
+A share ties up permits that other copies cannot use, which matters for a small limit such as five logins per hour. For
+such a limit a copy fetches only the permits of its waiting calls, and releases its share immediately; see `_keeps_share`.
+
 Read `Limit.take`, `_serve`, then `_keep`, which looks at the znode once a second while there are calls.
 """
 
@@ -10,8 +13,11 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import math
 from collections import deque
+from dataclasses import dataclass, field, replace
+from functools import partial
 from typing import TYPE_CHECKING, Final, Literal, get_args
 from weakref import WeakKeyDictionary, WeakValueDictionary
 
@@ -32,12 +38,15 @@ from synod.wire import Stat, validate_path
 from . import _arguments as arguments
 from ._clock import clock_here, rng_here
 from ._errors import Unavailable
-from ._shares import Differs, Ledger, Mark, Meter, Share
+from ._limit_expiry import Expiry
+from ._shares import KEEP_S, Ledger, Mark, Meter, Share
 from ._waiting import FIRST_ANSWER_S, PASSING, RETRY_PAUSE_S
 
 if TYPE_CHECKING:
     from ._blocking import BlockingCell
     from ._cell import Cell
+
+_log = logging.getLogger(__name__)
 
 WithoutCell = Literal["share", "refuse", "allow"]
 
@@ -59,17 +68,47 @@ ANSWER_S: Final = 2.0
 LEAVE_S: Final = 0.5
 """Maximum time in seconds that a client that closes takes to tell a pause, and to give back a share."""
 
+SMALL_RATE: Final = 20.0
+"""Up to this rate, in permits per second, the cell can be asked for each permit."""
+
+SMALL_BURST: Final = 10.0
+"""Below this burst, shares that several copies keep would leave too few permits for the next call."""
+
+STEADY_S: Final = 10.0
+"""Seconds of uninterrupted use after which a copy keeps a share of a small limit, so that it can survive an outage."""
+
+CLOCK_S: Final = 60.0
+"""Seconds for which a reading of the cell's clock is reused for new limits."""
+
+DIFFERS_S: Final = 60.0
+"""Seconds for which the rate or burst may differ between copies, or between callers, before a warning is logged."""
+
 _NAME_DIGITS: Final = 12
+
+
+@dataclass
+class _Client:
+    """What the limits of one client share. A limit stays in `limits` only while it is referenced or was used recently."""
+
+    limits: WeakValueDictionary[str, Limit] = field(default_factory=WeakValueDictionary)
+    expiry: Expiry = field(default_factory=Expiry)
+    cell_clock: tuple[float, float] | None = None
+    clock_read_at: float = -math.inf
+    away_at: float = -math.inf  # when a limit last found that the cell does not respond
+
+
+_clients: Final[WeakKeyDictionary[Cell, _Client]] = WeakKeyDictionary()
 
 
 class _Call:
     """A call that waits for permits."""
 
-    __slots__ = ("answer", "number")
+    __slots__ = ("answer", "is_probe", "number")
 
-    def __init__(self, number: int, answer: asyncio.Future[None]) -> None:
+    def __init__(self, number: int, answer: asyncio.Future[None], *, is_probe: bool) -> None:
         self.number = number
         self.answer = answer
+        self.is_probe = is_probe  # it waits only for one look at the znode
 
     @property
     def is_granted(self) -> bool:
@@ -85,7 +124,7 @@ class Limit:
 
     Args:
         cell: a started client.
-        path: of the znode that the copies share; it is created if it is missing.
+        path: of the znode that the copies share; it is created if it is missing, and then expires when it is unused.
         rate: permits a second.
         burst: maximum number of permits that all copies together can take at once.
         without_cell: what happens while the cell does not answer.
@@ -97,6 +136,7 @@ class Limit:
         self.burst = burst
         self.without_cell = without_cell
         self._cell = cell
+        self._client = _clients.setdefault(cell, _Client())
         self._clock = clock_here()
         self._rng = rng_here()
         self._calls: deque[_Call] = deque()
@@ -106,6 +146,17 @@ class Limit:
         self._keeper: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._cell_clock: tuple[float, float] | None = None  # bounds of how far the cell's clock is ahead of `_now`
+        if self._now() - self._client.clock_read_at < CLOCK_S:
+            self._cell_clock = self._client.cell_clock
+        self._czxid = 0  # identifies the znode, which may expire and be created again
+        self._version = -1  # of the znode after this copy's last write
+        self._kept_until = -math.inf  # when the child that extends the znode's life expires
+        self._has_overwritten = False  # a write has reached a newer znode than the one that was read
+        self._is_listed = False  # the ledger may have an entry of this copy
+        self._is_steady = False  # see `_keeps_share`
+        self._streak_since = -math.inf  # since when calls have come without a break
+        self._previous = (rate, burst)  # the values before the last change
+        self._differs_since = self._differed_at = -math.inf
         self._used_at = -math.inf
         self._looked_at = -math.inf
         self._expected = 0  # permits that the next call is expected to ask for, once one of frequent calls was refused
@@ -121,14 +172,13 @@ class Limit:
 
         Args:
             n: number of permits, such as the tokens of a request to a model.
-            timeout: seconds; None waits without limit, 0 takes only what is there.
+            timeout: seconds; None waits without limit, 0 takes only the permits that are available now.
 
         Returns:
             Whether the permits were taken; always true without a timeout.
 
         Raises:
-            BadArguments: `n` is more than the burst, or the path or the other copies do not fit to this limit; nothing
-                was taken.
+            BadArguments: `n` is more than the burst, or the path holds something else; nothing was taken.
             Unavailable: the client is closed, or, with `without_cell="refuse"`, the cell does not answer; nothing was
                 taken.
         """
@@ -137,15 +187,16 @@ class Limit:
         if number < 1:
             raise BadArguments(f"limit {self.path}: take at least one permit, not {number}; nothing was taken")
         if number > self.burst:
-            raise BadArguments(
-                f"limit {self.path}: {number} permits are more than its burst of {self.burst:g}, so they would never be "
-                "there at once; nothing was taken: take them in parts, or give the limit a larger burst in all copies"
-            )
+            raise self._too_many(number)
         self._check_client()
         now = self._now()
         self._meter.asked(number, now)
         is_frequent = now - self._used_at <= IDLE_S
         self._used_at = now
+        if not is_frequent:
+            self._is_steady, self._streak_since = False, now
+        if timeout is None or (now - self._streak_since > STEADY_S and self.rate * IDLE_S >= 1):
+            self._is_steady = True
         is_taken = (not self._calls and self._share.take(number, now)) or await self._wait(number, timeout, now)
         is_short = not is_taken or (timeout == 0 and self._expected > 0)
         self._expected = number if is_frequent and is_short else 0
@@ -156,13 +207,17 @@ class Limit:
 
     async def _wait(self, number: int, timeout: float | None, now: float) -> bool:  # noqa: ASYNC109 -- as above
         """Wait in the queue; return whether the permits were taken."""
-        if timeout is not None and (now - self._looked_at > 2 * LOOK_S or self._share.spare >= 1):
-            timeout = max(timeout, FIRST_ANSWER_S)  # there may be free permits that this copy does not have yet
-        call = _Call(number, asyncio.get_running_loop().create_future())
+        may_be_free = self._may_be_free(number, now)
+        is_probe = timeout == 0 and may_be_free and self._is_reachable() and not self._share.is_valid(now)
+        if timeout is not None and may_be_free:
+            timeout = max(timeout, ANSWER_S if is_probe else FIRST_ANSWER_S)
+        call = _Call(number, asyncio.get_running_loop().create_future(), is_probe=is_probe)
         self._calls.append(call)
         try:
+            if is_probe or (timeout != 0 and not self._keeps_share()) or self._keeper is None:
+                self._look_soon()
             self._serve()
-            if self._is_away:
+            if self._is_cell_down():
                 await asyncio.sleep(0)  # else a loop of calls that are answered at once would stop the client
             async with asyncio.timeout(timeout):
                 await call.answer
@@ -177,6 +232,29 @@ class Limit:
                 call.answer.cancel()  # it has no place in the queue any more
                 self._serve()
         return call.is_granted
+
+    def _may_be_free(self, number: int, now: float) -> bool:
+        """Whether the ledger may have free permits that this copy does not have yet."""
+        if self._keeps_share():
+            return now - self._looked_at > 2 * LOOK_S or self._share.spare >= 1
+        seen, seen_at = self._share.seen
+        is_stale = now - seen_at > LOOK_S
+        return now >= self._share.paused_until and (is_stale or seen + self.rate * (now - seen_at) >= number)
+
+    def _keeps_share(self) -> bool:
+        """Whether this copy keeps its share between calls.
+
+        It does if the limit is large, or if it is a steady user: its calls have no timeout, have come for `STEADY_S`
+        without a break, or compete with other copies that keep shares.
+        """
+        return self._is_steady or self.rate > SMALL_RATE
+
+    def _is_reachable(self) -> bool:
+        return self._silent_since is None and self._cell.state == "connected"
+
+    def _is_cell_down(self) -> bool:
+        """Whether `without_cell` applies. A limit for a new user relies on what other limits have just found."""
+        return self._is_away or (self._now() - self._client.away_at < KEEP_S and self._cell.state != "connected")
 
     def pause(self, seconds: float) -> None:
         """Take nothing for this number of seconds, in all copies: this one stops at once, the others within a second or so.
@@ -205,18 +283,57 @@ class Limit:
     def _return(self, number: int) -> None:
         self._share.give_back(number, self._now())
         self._serve()
-        if self._share.returned and self._keeper is None:
+        if self._share.returned and (self._keeper is None or not self._keeps_share()):
             self._look_soon()
+
+    def _change(self, rate: float, burst: float) -> None:
+        """Use another rate and burst from the next look on."""
+        _log.debug("limit %s: changed to rate=%g and burst=%g", self.path, rate, burst)
+        if (rate, burst) == self._previous:
+            self._note_difference(self.rate, self.burst)
+        self._previous = self.rate, self.burst
+        self.rate = self._share.rate = rate
+        self.burst = self._share.burst = burst
+        self._share.seen = math.inf, 0.0
+        self._looked_at = -math.inf
+        if self._keeper is not None:
+            # `BlockingCell.limit` runs in the caller's thread.
+            self._keeper.get_loop().call_soon_threadsafe(self._more.set)
+
+    def _note_difference(self, rate: float, burst: float) -> None:
+        """Warn once if other values stay in use for longer than a change of a setting takes."""
+        now = self._now()
+        if now - self._differed_at > KEEP_S:
+            self._differs_since = now
+        self._differed_at = now
+        if now - self._differs_since > DIFFERS_S:
+            self._differs_since = math.inf
+            _log.warning(
+                "limit %s has been used with different values for %g s, among them rate=%g and burst=%g. Unless a rollout is "
+                "in progress, use the same values everywhere, or give each limit its own path",
+                self.path,
+                DIFFERS_S,
+                rate,
+                burst,
+            )
+
+    def _too_many(self, number: int) -> BadArguments:
+        return BadArguments(
+            f"limit {self.path}: {number} permits are more than its burst of {self.burst:g}, so they would never be "
+            "there at once; nothing was taken: take them in parts, or give the limit a larger burst in all copies"
+        )
 
     # -- the queue ------------------------------------------------------------------------------------------
 
     def _serve(self) -> None:
         """Serve the calls that wait, in order, and see to it that the next one is served in time."""
-        if self._is_away:
+        if self._is_cell_down():
             self._decide_alone()
         now = self._now()
         while self._calls:
             call = self._calls[0]
+            if not call.answer.done() and call.number > self.burst:  # the burst was lowered while it waited
+                call.answer.set_exception(self._too_many(call.number))
             if not call.answer.done():
                 if not self._share.take(call.number, now):
                     break
@@ -226,6 +343,8 @@ class Limit:
             self._timer.cancel()
             self._timer = None
         if not self._calls:
+            if self._is_listed and not self._keeps_share():
+                self._more.set()  # release the share
             return
         wait = self._share.ready_in(self._calls[0].number, now)
         if wait < math.inf:
@@ -278,13 +397,17 @@ class Limit:
         try:
             while not self._cell.is_closed:
                 self._more.clear()
-                await self._try_to_look()
+                if self._has_to_look():
+                    await self._try_to_look()
                 self._serve()
                 if self._calls:
                     self._share.spare = 0.0  # this look has taken what this copy may take now
-                if not self._calls and self._now() - self._used_at > IDLE_S and not self._needs_share_alone():
-                    await self._leave()
-                    if not self._calls and not self._share.owes_pause(self._now()):
+                elif not self._needs_share_alone():
+                    is_idle = self._now() - self._used_at > IDLE_S
+                    if is_idle or not self._keeps_share():
+                        self._more.clear()
+                        await self._leave(ANSWER_S)
+                    if is_idle and not self._calls and not self._share.owes_pause(self._now()):
                         break
                 await self._rest()
         except asyncio.CancelledError:
@@ -298,13 +421,16 @@ class Limit:
         finally:
             self._keeper = None
             self._is_away = False
-            if self._share.portion.hold or self._share.returned:
-                await self._leave()
+            await self._leave(LEAVE_S)
+
+    def _has_to_look(self) -> bool:
+        has_news = self._share.returned > 0 or self._share.owes_pause(self._now())
+        return bool(self._calls) or self._keeps_share() or has_news or not self._is_reachable()
 
     async def _rest(self) -> None:
         """Wait until the next look."""
         wait = SOON_S if self._share.is_next or self._silent_since is not None else LOOK_S
-        await asyncio.sleep(AT_ONCE_S)
+        await asyncio.sleep(AT_ONCE_S if self._is_listed or self._keeps_share() else 0)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(wait * self._rng.uniform(0.9, 1.1)):  # copies that began together drift apart
                 await self._more.wait()
@@ -322,10 +448,12 @@ class Limit:
                 self._silent_since = began
             if self._now() - self._silent_since >= ANSWER_S:
                 self._is_away = True
+                self._client.away_at = self._now()
                 self._serve()
             await asyncio.sleep(RETRY_PAUSE_S)
         else:
             self._silent_since = None
+            self._client.away_at = -math.inf
             self._is_away = self._share.is_alone = False
             self._looked_at = self._now()
 
@@ -355,19 +483,36 @@ class Limit:
         while True:
             ledger, stat = await self._read()
             now = self._now()
-            first = self._calls[0].number if self._calls else 0
-            waiting = sum(call.number for call in self._calls if not call.answer.done())
-            if not first and now - self._used_at <= IDLE_S:
+            if stat.version != self._version and self.burst < SMALL_BURST:
+                self._streak_since = now  # other copies use it as well
+            calls = [call for call in self._calls if not call.answer.done()]
+            first = calls[0].number if calls else 0
+            waiting = sum(call.number for call in calls)
+            if not first and now - self._used_at <= IDLE_S and self._keeps_share():
                 first = waiting = self._expected  # else a copy whose calls do not wait never gets its turn
             demand = self._meter.read(first, waiting, now)
+            if not self._keeps_share():
+                demand = demand._replace(want=0.0)
+            if self._has_overwritten:
+                ledger = replace(ledger, free=0.0)  # the permits that were taken from the newer znode are not known
             clocks, stamp = self._clocks()
-            try:
-                new = self._share.plan(ledger, stat.version, demand, now, clocks=clocks, stamp=stamp)
-            except Differs as differs:
-                raise self._differs(differs) from None
+            new = self._share.plan(ledger, stat.version, demand, now, clocks=clocks, stamp=stamp)
+            if self._share.differing is not None:
+                self._note_difference(*self._share.differing)
             if new is None or await self._write(new, stat.version):
-                return
+                break
             await asyncio.sleep(self._rng.random() * AT_ONCE_S)
+        self._end_probes(calls)
+
+    def _end_probes(self, calls: list[_Call]) -> None:
+        """Reject the calls with `timeout=0` for which a look has found no permits."""
+        self._serve()
+        for call in calls:
+            if not call.answer.done():
+                self._is_steady = self._is_steady or self._share.is_contested
+                if call.is_probe:
+                    call.answer.set_exception(TimeoutError())
+                    self._serve()  # a smaller call behind it may fit
 
     async def _read(self) -> tuple[Ledger, Stat]:
         """Return the ledger; a copy that does not know the cell's clock writes it once, as it is, to learn the time."""
@@ -376,9 +521,15 @@ class Limit:
                 data, stat = await self._cell.get(self.path, timeout=ANSWER_S)
             except NoNode:
                 try:
-                    await self._cell.create(self.path, self._new().encode(), makepath=True, timeout=ANSWER_S)
+                    sent_at = self._now()
+                    clocks = partial(_lower_bounds, self._cell, self._client)
+                    async with asyncio.timeout(ANSWER_S):
+                        stat = await self._client.expiry.create(self._cell, self.path, self._new(), clocks)
+                    self._hear_clock(stat, sent_at)
                 except NodeExists:
                     pass
+                except TimeoutError:
+                    raise Unavailable(f"limit {self.path}: the cell did not create its znode in time") from None
                 except QuotaExceeded as full:
                     full.passes = False  # the cell answers, and without the znode no copy ever gets a share
                     raise
@@ -390,19 +541,40 @@ class Limit:
                     f"limit {self.path}: the znode holds {data[:40]!r}, which is no limit; nothing was changed or taken: "
                     "use another path"
                 ) from None
-            if self._cell_clock is not None:
-                return ledger, stat
+            self._identify(stat)
             with contextlib.suppress(BadVersion, NoNode):
-                sent_at = self._now()
-                stat = await self._cell.set(self.path, ledger.encode(), version=stat.version, timeout=ANSWER_S)
-                self._hear_clock(stat, sent_at)
+                if not data and stat.cversion:
+                    await self._client.expiry.keep(self._cell, self.path)
+                if self._cell_clock is None:
+                    stat = await self._set(ledger, stat.version)
                 return ledger, stat
+
+    async def _set(self, ledger: Ledger, version: int) -> Stat:
+        """Replace the ledger that was read last, and make sure that the znode does not expire too early.
+
+        Raises:
+            BadVersion: another copy was faster.
+        """
+        sent_at = self._now()
+        if ledger.lifetime > ledger.ttl and sent_at + ANSWER_S + ledger.lifetime > self._kept_until:
+            try:
+                async with asyncio.timeout(ANSWER_S):
+                    self._kept_until = sent_at + await self._client.expiry.extend(
+                        self._cell, self.path, ledger.lifetime
+                    )
+            except TimeoutError:
+                raise Unavailable(f"limit {self.path}: the cell did not extend its znode in time") from None
+        stat = await self._cell.set(self.path, ledger.encode(), version=version, timeout=ANSWER_S)
+        self._hear_clock(stat, sent_at)
+        self._version = stat.version
+        self._has_overwritten = stat.czxid != self._czxid
+        return stat
 
     async def _write(self, ledger: Ledger, version: int) -> bool:
         """Write the ledger; False if another copy was faster."""
-        sent_at = self._now()
+        self._is_listed = True
         try:
-            stat = await self._cell.set(self.path, ledger.encode(), version=version, timeout=ANSWER_S)
+            stat = await self._set(ledger, version)
         except (BadVersion, NoNode):
             self._share.refused(self._now())
             return False
@@ -412,8 +584,10 @@ class Limit:
         except BaseException:  # the outcome is unknown, or the client is being closed
             self._share.unknown()
             raise
+        if self._has_overwritten:
+            self._share.unknown()
+            return False
         self._share.applied(stat.version, self._now())
-        self._hear_clock(stat, sent_at)
         return True
 
     async def _tell_pause(self) -> None:
@@ -422,36 +596,40 @@ class Limit:
             with contextlib.suppress(SynodError, TimeoutError):
                 async with asyncio.timeout(LEAVE_S):
                     await self._look()
-            await self._leave()
 
-    async def _leave(self) -> None:
+    async def _leave(self, within_s: float) -> None:
         """Give the share back. If that fails, the others take it when it has not been renewed for long enough."""
+        if not self._is_listed and not self._share.returned:
+            return
         if self._cell.state != "connected" or self._cell_clock is None:  # without the clock it never had a share
             self._share.forget()
             return
         with contextlib.suppress(SynodError, TimeoutError, ValueError):  # the znode may hold no limit any more
-            async with asyncio.timeout(LEAVE_S):
+            async with asyncio.timeout(within_s):
                 while True:
                     data, stat = await self._cell.get(self.path)
                     ledger = Ledger.decode(data)
+                    self._identify(stat)
                     new = self._share.release(ledger, stat.version, self._now(), stamp=self._clocks()[1])
-                    if new is None:
-                        return
-                    with contextlib.suppress(BadVersion):
-                        await self._cell.set(self.path, new.encode(), version=stat.version)
+                    try:
+                        if new is not None:
+                            await self._set(new, stat.version)
+                    except BadVersion:
+                        self._share.release_refused()
+                    else:
+                        self._is_listed = False
                         return
         self._share.forget()
 
-    def _new(self) -> Ledger:
-        return Ledger(self.rate, self.burst, free=self.burst)
+    def _identify(self, stat: Stat) -> None:
+        """Notice that the znode has expired and was created again."""
+        if stat.czxid != self._czxid:
+            self._czxid, self._kept_until = stat.czxid, -math.inf
+            self._share.start_over()
 
-    def _differs(self, differs: Differs) -> BadArguments:
-        theirs = differs.ledger
-        return BadArguments(
-            f"limit {self.path}: {differs.others} other copies use it with rate={theirs.rate:g} and burst={theirs.burst:g}, "
-            f"and this one with rate={self.rate:g} and burst={self.burst:g}; nothing was taken: use the same in all copies, "
-            "or another path for the new limit"
-        )
+    def _new(self) -> Ledger:
+        ledger = Ledger(self.rate, self.burst, free=self.burst)
+        return replace(ledger, ttl=ledger.lifetime)
 
     # -- clocks ---------------------------------------------------------------------------------------------
 
@@ -459,6 +637,7 @@ class Limit:
         """Learn the cell's clock from the answer to a write."""
         written_at = stat.mtime / 1_000
         self._cell_clock = written_at - self._now(), written_at - sent_at
+        self._client.cell_clock, self._client.clock_read_at = self._cell_clock, self._now()
 
     def _clocks(self) -> tuple[Mark, Mark]:
         """Return this copy's and the cell's wall clock, as a lower and as an upper bound."""
@@ -468,15 +647,17 @@ class Limit:
         return Mark(own, now + late), Mark(own, now + early)
 
 
-_limits: Final[WeakKeyDictionary[Cell, WeakValueDictionary[str, Limit]]] = WeakKeyDictionary()
-"""The limits of each client, so that all callers of one path wait in one queue."""
+def _lower_bounds(cell: Cell, client: _Client) -> Mark:
+    """Return lower bounds of this client's and the cell's wall clock."""
+    ahead = client.cell_clock[0] if client.cell_clock else -math.inf
+    return Mark(clock_here().wall_ms() / 1_000, cell.now() / SECOND + ahead)
 
 
 def limit_of(cell: Cell, path: str, *, rate: float, burst: float | None, without_cell: WithoutCell) -> Limit:
-    """Return the limit of this client at a path. All callers get the same object.
+    """Return the limit of this client at a path. All callers get the same object, with the latest rate and burst.
 
     Raises:
-        BadArguments: a wrong argument, or one that differs from an earlier call for the same path; nothing was done.
+        BadArguments: a wrong argument, or a `without_cell` that differs from an earlier call for the same path; nothing was done.
     """
     validate_path(path)
     rate = _number(rate, "a limit's rate")
@@ -489,15 +670,17 @@ def limit_of(cell: Cell, path: str, *, rate: float, burst: float | None, without
         raise BadArguments(
             f"limit {path}: without_cell is 'share', 'refuse' or 'allow', not {without_cell!r}; nothing was done"
         )
-    known = _limits.setdefault(cell, WeakValueDictionary())
+    known = _clients.setdefault(cell, _Client()).limits
     limit = known.get(path)
     if limit is None:
         limit = known[path] = Limit(cell, path, rate=rate, burst=burst, without_cell=without_cell)
-    elif (limit.rate, limit.burst, limit.without_cell) != (rate, burst, without_cell):
+    elif limit.without_cell != without_cell:
         raise BadArguments(
-            f"limit {path}: this client uses it with rate={limit.rate:g}, burst={limit.burst:g} and "
-            f"without_cell={limit.without_cell!r} already; nothing was done: use the same everywhere, or another path"
+            f"limit {path}: this client already uses it with without_cell={limit.without_cell!r}; nothing was done: use the "
+            "same value everywhere, or another path"
         )
+    elif (limit.rate, limit.burst) != (rate, burst):
+        limit._change(rate, burst)  # noqa: SLF001 -- callers change a limit through `Cell.limit`
     return limit
 
 

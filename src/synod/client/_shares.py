@@ -11,6 +11,9 @@ sends the write that says so, and uses a larger share only after the answer.
 
 A copy that is silent loses its share: to others after `KEEP_S` on their clocks, to itself a little earlier on its own.
 
+The rate and the burst can change. Each copy records the values that it was given, its `Terms`, and the lowest values
+apply. Copies of release 0.2 record no terms and reject other values, so the ledger keeps its values while one is listed.
+
 Read `divide`, then `Share.plan`. `_limit` reads and writes the znode.
 Ref: Bertsekas & Gallager 1992 s6.5.2 (max-min fairness); Gray & Cheriton 1989 (leases).
 """
@@ -56,6 +59,9 @@ GROWTH: Final = 1.5
 CHANGE: Final = 0.05
 """A share is written again when it changes by more than this part of itself."""
 
+DRIFT: Final = 1.01
+"""Factor on the lifetime of a znode, for a cell whose clock runs faster than the clocks of its clients."""
+
 
 class Portion(NamedTuple):
     """What one copy has of the limit, and what it wants.
@@ -91,6 +97,15 @@ class Pause(NamedTuple):
     left: float = 0.0
 
 
+class Terms(NamedTuple):
+    """The rate and burst that one copy was given, and the two clocks of a `Mark` at that copy's last write."""
+
+    rate: float
+    burst: float
+    own: float
+    cell: float
+
+
 NO_PAUSE: Final = Pause()
 
 
@@ -106,6 +121,9 @@ class Ledger:
         line: the highest place that was ever given in the line.
         pause: the last pause.
         copies: by the name of the copy.
+        terms: by the name of the copy. A write by release 0.2 drops them, and the following attributes as well.
+        ttl: seconds for which the znode is known to outlive a write.
+        is_swept: whether clients may delete the znode, because it was created without the time to live that it should have.
     """
 
     rate: float
@@ -115,6 +133,14 @@ class Ledger:
     line: int = 0
     pause: Pause = NO_PAUSE
     copies: Mapping[str, Portion] = field(default_factory=dict)
+    terms: Mapping[str, Terms] = field(default_factory=dict)
+    ttl: float = 0.0
+    is_swept: bool = False
+
+    @property
+    def lifetime(self) -> float:
+        """Seconds without a write after which no share is valid, no pause lasts, and the limit is full again."""
+        return _lifetime(self.rate, self.burst, self.pause.left)
 
     def aged(self, seconds: float) -> Ledger:
         """Return it with the free permits that have come in this time: the part of the rate that no copy has."""
@@ -131,6 +157,9 @@ class Ledger:
             "line": self.line,
             "pause": [self.pause.number, round(self.pause.left, 3)],
             "copies": {name: [_down(number) for number in portion] for name, portion in self.copies.items()},
+            "terms": {name: terms for name, terms in self.terms.items() if name in self.copies},
+            "ttl": self.ttl,
+            "swept": self.is_swept,
         }
         return json.dumps(document, separators=(",", ":")).encode()
 
@@ -156,9 +185,16 @@ class Ledger:
                     str(name): Portion(float(a), float(b), float(c), float(d), int(place), int(serial))
                     for name, (a, b, c, d, place, serial) in document["copies"].items()
                 },
+                terms={name: Terms(*map(float, terms)) for name, terms in document.get("terms", {}).items()},
+                ttl=float(document.get("ttl", _lifetime(rate, burst, 0.0))),
+                is_swept=document.get("swept") is True,
             )
-        except (KeyError, TypeError, AttributeError) as error:
+        except (KeyError, TypeError, AttributeError, ZeroDivisionError) as error:
             raise ValueError(f"not a limit: {error!r}") from None
+
+
+def _lifetime(rate: float, burst: float, pause: float) -> float:
+    return max(KEEP_S + DRIFT * burst / rate, DRIFT * pause + 1.0)
 
 
 def _down(number: float) -> float:
@@ -167,7 +203,7 @@ def _down(number: float) -> float:
 
 
 def divide(total: float, wants: Mapping[str, float]) -> dict[str, float]:
-    """Divide `total` max-min fair; what is left over is added in equal parts, as it would be lost otherwise."""
+    """Divide `total` max-min fair. The remainder is added in equal parts, as it would be lost otherwise."""
     parts: dict[str, float] = {}
     left = total
     for number, (name, want) in enumerate(sorted(wants.items(), key=lambda item: (item[1], item[0]))):
@@ -180,7 +216,7 @@ class Demand(NamedTuple):
     """What the calls of one copy ask for.
 
     Attributes:
-        want: permits a second that it would use.
+        want: permits a second that it would use; 0 if it only fetches the permits for its waiting calls.
         need: permits that the first waiting call asks for; 0 if none waits.
         waiting: permits that all waiting calls ask for.
     """
@@ -225,20 +261,6 @@ class Meter:
         return Demand(want, need, waiting)
 
 
-class Differs(Exception):
-    """Other copies use the limit with another rate or burst.
-
-    Args:
-        ledger: with their rate and burst.
-        others: how many they are.
-    """
-
-    def __init__(self, ledger: Ledger, others: int) -> None:
-        super().__init__()
-        self.ledger = ledger
-        self.others = others
-
-
 class _Promise(NamedTuple):
     """What a write that was sent changes when it is applied, and when it is refused."""
 
@@ -269,6 +291,12 @@ class Share:
         """Whether it waits for a share, and is among the first that get one."""
         self.spare = 0.0
         """Free permits in the ledger, when this copy saw it last."""
+        self.seen = (math.inf, 0.0)
+        """An upper bound of the permits that all copies together had left, and when."""
+        self.is_contested = False
+        """Whether other copies keep shares, so that this copy needs a share of its own to get a fair part."""
+        self.differing: tuple[float, float] | None = None
+        """The rate and burst of the ledger or of another copy, if they differed from this copy's values."""
         self.portion = Portion()
         self.paused_until = -math.inf
         self.is_alone = False
@@ -285,6 +313,7 @@ class Share:
         self._tells_pause = False  # it has a pause that the others do not know of
         self._others: dict[str, tuple[int, float]] = {}  # the serial of each, and when it was first seen
         self._version = (-1, 0.0)  # of the ledger, and when it was first seen
+        self._released = 0.0  # permits in the last write of `release`
         self._is_new = True  # it does not know how long the others have been silent
         self._written_at = -math.inf
 
@@ -319,6 +348,7 @@ class Share:
         kept = min(number, self.portion.hold - self.unused(now)) if self.is_valid(now) else 0.0
         self._unused += kept
         self.returned += number - kept
+        self.seen = self.seen[0] + number, self.seen[1]
 
     def ready_in(self, number: int, now: float) -> float:
         """Return the seconds until there are so many permits; infinite if this share never has them."""
@@ -354,17 +384,14 @@ class Share:
             now: the time.
             clocks: the two clocks that tell a new copy how old the ledger is; they may be late.
             stamp: the same clocks for the next new copy; they may be early.
-
-        Raises:
-            Differs: other copies use the limit with another rate or burst.
         """
         age = self._age(ledger, version, now, clocks)
         self._hear_pause(ledger.pause, now, age)
-        others = self._living(ledger, now, age if self._is_new else 0.0)
-        if (ledger.rate, ledger.burst) != (self.rate, self.burst):
-            if others:
-                raise Differs(ledger, len(others))
-            ledger = replace(ledger, rate=self.rate, burst=self.burst, free=min(ledger.free, self.burst), copies={})
+        others = self._living(ledger, now, age if self._is_new else 0.0, clocks)
+        self.is_contested = any(other.want for other in others.values())
+        ledger, has_new_terms = self._with_terms(ledger, others, stamp)
+        if demand.need > ledger.burst:
+            demand = Demand(demand.want)  # the call must not block the line while another copy has a lower burst
         mine = ledger.copies.get(self.name)
         if mine is None:
             self.forget()
@@ -375,8 +402,9 @@ class Share:
         if any(portion.rate or portion.hold for portion in silent):
             age = max(0.0, age - KEEP_S)  # until then the shares of the silent copies were theirs
         ledger = replace(ledger, copies={**others, self.name: mine}).aged(age)
-        room = ledger.burst - sum(other.hold for other in others.values())
+        room = max(0.0, ledger.burst - sum(other.hold for other in others.values()))  # the burst may have been lowered
         pool = min(room, ledger.free + unused + self.returned)
+        self.seen = pool + ledger.burst - room, now
         line = sorted((o.place, o.need) for o in others.values() if o.place)
         self._serial += 1
         new = self._portion(ledger, others, mine, demand, room, pool, line)
@@ -388,6 +416,7 @@ class Share:
         serves = unused < demand.need <= keep
         if (
             not serves
+            and not has_new_terms
             and not self._tells_pause
             and not self.returned
             and not self._is_worth_a_write(mine, new, keep - unused, free - ledger.free, now)
@@ -404,6 +433,16 @@ class Share:
             pause=pause,
             copies={**others, self.name: new},
         )
+
+    def _with_terms(self, ledger: Ledger, others: Mapping[str, Portion], stamp: Mark) -> tuple[Ledger, bool]:
+        """Return the ledger with this copy's terms and the rate and burst that apply, and whether that needs a write."""
+        own, stored = (self.rate, self.burst), (ledger.rate, ledger.burst)
+        theirs = [ledger.terms[name][:2] for name in others if name in ledger.terms]
+        self.differing = next((values for values in (*theirs, stored) if values != own), None)
+        rate, burst = stored if len(theirs) < len(others) else map(min, zip(own, *theirs, strict=True))
+        is_new = (rate, burst) != stored or ledger.terms.get(self.name, own)[:2] != own
+        terms = {**ledger.terms, self.name: Terms(*own, round(stamp.own, 3), round(stamp.cell, 3))}
+        return replace(ledger, rate=rate, burst=burst, free=min(ledger.free, burst), terms=terms), is_new
 
     def _portion(
         self,
@@ -436,6 +475,8 @@ class Share:
         fair = divide(ledger.rate, {**wants, self.name: demand.want})[self.name]
         rate = max(0.0, min(fair, ledger.rate - sum(other.rate for other in others.values())))
         usual = rate * min(HOLD_S, ledger.burst / 2 / ledger.rate)  # all together leave half of the burst to new copies
+        if not demand.want:
+            usual = 0.0
         return new._replace(rate=_down(rate), hold=_down(min(room, max(need, usual, min(demand.waiting, pool)))))
 
     def _is_worth_a_write(self, old: Portion, new: Portion, taken: float, freed: float, now: float) -> bool:
@@ -463,8 +504,19 @@ class Share:
         others = {name: portion for name, portion in ledger.copies.items() if name != self.name}
         pause = Pause(ledger.pause.number + self._tells_pause, max(0.0, self.paused_until - now))
         room = ledger.burst - sum(other.hold for other in others.values())
-        free = min(room, ledger.free + returned + (min(unused, mine.hold) if mine else 0.0))
+        self._released = returned + (min(unused, mine.hold) if mine else 0.0)
+        free = max(0.0, min(room, ledger.free + self._released))
         return replace(ledger, free=free, mark=stamp, pause=pause, copies=others)
+
+    def release_refused(self) -> None:
+        """The write of `release` was not applied: the next write returns its permits."""
+        self.returned += self._released
+        self._released = 0.0
+
+    def start_over(self) -> None:
+        """The znode has expired and was created again, so its versions and the numbers of its pauses start over."""
+        self._version = (-1, 0.0)
+        self._pause = 0
 
     def _age(self, ledger: Ledger, version: int, now: float, clocks: Mark) -> float:
         """Return for how many seconds the ledger has not changed, at least."""
@@ -481,7 +533,7 @@ class Share:
             self._pause = pause.number
             self.paused_until = max(self.paused_until, now + pause.left - age)
 
-    def _living(self, ledger: Ledger, now: float, age: float) -> dict[str, Portion]:
+    def _living(self, ledger: Ledger, now: float, age: float, clocks: Mark) -> dict[str, Portion]:
         """Return the other copies, without those that were silent for too long."""
         known, self._others = self._others, {}
         living: dict[str, Portion] = {}
@@ -491,6 +543,9 @@ class Share:
             serial, since = known.get(name, (-1, 0.0))
             if serial != portion.serial:
                 since = now - age
+                if self._is_new and (terms := ledger.terms.get(name)) is not None:
+                    # Otherwise short visits by other copies would keep the share of a crashed copy alive forever.
+                    since = min(since, now - min(clocks.own - terms.own, clocks.cell - terms.cell))
             self._others[name] = portion.serial, since
             if now - since < (LINE_S if portion.place else KEEP_S):
                 living[name] = portion
