@@ -10,3 +10,6 @@ class Invalid(UserError):
 
     fields: frozenset[str] = frozenset()
     """The fields whose values were rejected, if they are known."""
+
+    variables: tuple[str, ...] = ()
+    """The environment variables that these values came from."""

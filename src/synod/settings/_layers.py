@@ -40,10 +40,6 @@ class Merged(Generic[T]):
     values: Mapping[str, Any]
 
 
-class InvalidVariable(Invalid):
-    """The class rejects the value of an environment variable."""
-
-
 def variable(path: str, name: str) -> str:
     """Return the environment variable that overrides a field."""
     return re.sub(r"\W", "_", f"{path.rpartition('/')[2]}_{name}").upper()
@@ -74,9 +70,11 @@ def merge(model: Model[T], path: str, version: Version, environment: str, enviro
             if is_link
             else "Correct or unset it"
         )
-        raise InvalidVariable(
+        named = Invalid(
             f"the environment variable {' and '.join(wrong)} overrides a setting of {path}, and {refusal}. {cure}"
-        ) from refusal
+        )
+        named.fields, named.variables = refusal.fields, tuple(wrong)
+        raise named from refusal
 
 
 class Override(Generic[T]):

@@ -22,7 +22,7 @@ from ._document import Version
 from ._errors import Invalid
 from ._input import Reader
 from ._kept import Kept
-from ._layers import InvalidVariable, Merged, Override, merge, try_everywhere
+from ._layers import Merged, Override, merge, try_everywhere
 from ._model import Model
 from ._publish import Editor
 from ._trials import Instance
@@ -365,7 +365,7 @@ class Settings(Generic[T]):
         for version in await Editor(cell, self._path).history():
             with contextlib.suppress(Invalid):
                 return self._merge(version)
-        if isinstance(refusal, InvalidVariable):
+        if isinstance(refusal, Invalid) and refusal.variables:
             raise refusal
         raise Invalid(f"the settings of {self._path} cannot be used, nor any version before: {refusal}") from refusal
 
