@@ -16,9 +16,9 @@ Ref: Burrows 2006 s2.4 (sequencers).
 from __future__ import annotations
 
 import asyncio
-import contextlib
 import math
 import os
+import shlex
 import socket
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -42,11 +42,14 @@ from synod.wire import CREATE_EPHEMERAL, Change, Create, Delete, SetData, Stat, 
 
 from . import _arguments as arguments
 from ._clock import clock_here, is_simulated
+from ._environment import current_environment, wrong_environment
 from ._ephemerals import delete_made
 from ._errors import Unavailable
 from ._leftover import Leftover
 from ._record import JobRecord
-from ._waiting import PASSING, ask_again, child_of, watch_over
+from ._sweep import KEEP_S as KEEP_S
+from ._sweep import sweep_sometimes
+from ._waiting import PASSING, ask_again, child_of, parent_of, watch_over
 
 if TYPE_CHECKING:
     from ._cell import Cell
@@ -69,7 +72,7 @@ class Known(NamedTuple):
 
 
 class Tick(NamedTuple):
-    """What a caller wants to run; see `Cell.claim` for the fields."""
+    """What a caller wants to run; see `Cell.claim` and `JobRecord` for the fields."""
 
     due: float
     apart: float = 0.0
@@ -77,6 +80,8 @@ class Tick(NamedTuple):
     by: str = ""
     schedule: str | None = None
     revision: str | None = None
+    environment: str = ""
+    forget_after: float = 0.0
 
 
 def tick_of(
@@ -101,6 +106,9 @@ def tick_of(
         arguments.text(by, "`by`") or process_name(),
         None if schedule is None else arguments.text(schedule, "a schedule"),
         revision,
+        current_environment(),
+        # A caller that passes `due` may ask for an old tick at any time, so only the record of "now" expires.
+        apart + KEEP_S if due is None and revision is None else 0.0,
     )
 
 
@@ -114,6 +122,50 @@ def check_name(name: str, what: str) -> None:
         raise BadArguments(f"{what} has no '/' and does not begin with a dot, unlike {name!r}; nothing was done")
     if problem := path_problem(f"/{name}"):
         raise BadArguments(f"{what} is part of a path, and {problem}: {name!r}; nothing was done")
+
+
+def check_owner(record: JobRecord, path: str, environment: str) -> None:
+    """Check that a job's record has no owner, or belongs to this environment.
+
+    Raises:
+        WrongEnvironment: the record belongs to another environment.
+    """
+    if record.environment not in (None, environment):
+        app = shlex.quote(parent_of(path).rpartition("/")[2])
+        command = f"SYNOD_ENV={shlex.quote(environment)} synod jobs adopt --app {app}"
+        takeover = f"run `{command}`" if parent_of(parent_of(path)) == "/jobs" else "delete that znode"
+        raise wrong_environment(f"the job {path}", owner=str(record.environment), own=environment, takeover=takeover)
+
+
+async def own_record(cell: Cell, path: str, environment: str) -> None:
+    """Record this environment as the owner of a job, unless the job has an owner. A missing record is created.
+
+    Raises:
+        WrongEnvironment: the record belongs to another environment.
+    """
+    while True:
+        try:
+            data, stat = await cell.get(path)
+            record = JobRecord.decode(data, path)
+            check_owner(record, path, environment)
+            if record.environment is None:
+                await cell.set(path, replace(record, environment=environment).encode(), version=stat.version)
+        except NoNode:
+            await cell.ensure_path(path)
+        except BadVersion:
+            continue
+        else:
+            return
+
+
+async def create_record(cell: Cell, path: str, record: JobRecord | None = None) -> bool:
+    """Create a job's record, and start the cleanup of expired records next to it. Return False if it exists."""
+    try:
+        await cell.create(path, b"" if record is None else record.encode(), makepath=True)
+    except NodeExists:
+        return False
+    cell.run_in_background(sweep_sometimes(cell, path))
+    return True
 
 
 def process_name() -> str:
@@ -194,8 +246,13 @@ class _Attempt:
                     if run is not None:
                         return self._claimed(Known(record, version), run.czxid, run.ephemeral_owner)
                     record = record.withdraw()  # its session ended before the caller heard of it
+                check_owner(record, self._path, self._tick.environment)
                 new = self._next(record)
                 if new is None:
+                    if (
+                        record.environment is None
+                    ):  # written by an earlier release: the next environment must be refused
+                        await own_record(self._cell, self._path, self._tick.environment)
                     return None
                 if self._cell.state != "connected":  # as in `Contender.join`
                     await self._cell.wait_connected()
@@ -224,6 +281,7 @@ class _Attempt:
             return None
         schedule = new.schedule if tick.schedule is None else tick.schedule
         began = clock_here().wall_ms() / 1_000
+        new = replace(new, environment=tick.environment, forget_after=tick.forget_after)
         return replace(new, claim=self._id, by=tick.by, began=began, schedule=schedule)
 
     async def _read(self) -> Known:
@@ -231,8 +289,7 @@ class _Attempt:
             try:
                 data, stat = await self._cell.get(self._path)
             except NoNode:
-                with contextlib.suppress(NodeExists):
-                    await self._cell.create(self._path, makepath=True)
+                await create_record(self._cell, self._path)
             else:
                 return Known(JobRecord.decode(data, self._path), stat.version)
 

@@ -60,6 +60,8 @@ class JobRecord:
         revisions: the last revisions that were done.
         last: the last outcomes, the newest last.
         claim: identifies the claim, to find it after a lost reply.
+        environment: the `SYNOD_ENV` that owns the job; None if no owner is recorded yet.
+        forget_after: seconds without a change after which the record may be deleted; 0 keeps it forever.
         more: fields that another release of synod has written.
     """
 
@@ -77,6 +79,8 @@ class JobRecord:
     revisions: tuple[str, ...] = ()
     last: tuple[Outcome, ...] = ()
     claim: str = ""
+    environment: str | None = None
+    forget_after: float = 0.0
     more: Mapping[str, Any] = field(default_factory=dict)
 
     @classmethod
@@ -97,6 +101,7 @@ class JobRecord:
             if (
                 record.due + record.starts + record.stops + record.began + record.took + record.since < math.inf
                 and record.state in _STATES
+                and record.forget_after >= 0
             ):
                 return record
         except (ValueError, TypeError):
@@ -121,6 +126,10 @@ class JobRecord:
     def is_given_up(self) -> bool:
         """Whether an interrupted run must not begin again. An update that stops each process is not the job's fault."""
         return self.starts - self.stops >= DEATHS_MAX
+
+    def is_expired(self, idle: float) -> bool:
+        """Whether the record may be deleted after this many seconds without a change. Finished revisions never expire."""
+        return 0 < self.forget_after < idle and not self.revisions
 
     def begin(
         self, due: float, *, apart: float = 0.0, again: bool = False, revision: str | None = None

@@ -11,17 +11,21 @@ import logging
 import os
 import signal
 from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
+from dataclasses import replace
 from types import ModuleType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
+from synod._platform import add_signal_handler, remove_signal_handler
 from synod.base import LocalProtocolError, UserError
-from synod.client import Cell, GivenCell, arguments, claims, threads
+from synod.client import Cell, GivenCell, arguments, claims, current_environment, threads
 
 from ._leader import lead
 from ._marks import Job, jobs_of
 from ._once import do_once
+from ._owners import check_owners
 from ._run import STOP_S, Caller
 from ._scheduler import Scheduler
+from ._zone import is_utc
 
 if TYPE_CHECKING:
     from synod.embedded import LocalCell
@@ -30,6 +34,9 @@ _log = logging.getLogger(__name__)
 
 PATH: Final = "/jobs"
 """The znode below which each application has its own."""
+
+COMMON_APP_NAMES: Final = frozenset({"app", "conf", "config", "core", "django", "project", "settings"})
+"""Package names that do not tell one project from another, and are therefore poor defaults for an application's name."""
 
 
 class Jobs:
@@ -52,6 +59,8 @@ class Jobs:
             closed at the end.
         grace: seconds that runs may go on when the process stops, after which they are cancelled. The functions of
             `leader` and `once` are cancelled at once. The end of the block waits for plain functions.
+        environment: such as "staging"; None takes it from `SYNOD_ENV`. The jobs refuse to start if their records belong to
+            another environment.
 
     Raises:
         UserError: a function is not marked, or two jobs have one name.
@@ -63,20 +72,32 @@ class Jobs:
         *jobs: Callable[..., Any] | ModuleType,
         cell: str | Cell | LocalCell | None = None,
         grace: float = 10.0,
+        environment: str | None = None,
     ) -> None:
         claims.check_name(app, "an application's name")
-        GivenCell(cell, _local)  # refuses what is no cell at once
+        GivenCell(cell)  # refuses what is no cell at once
         self._grace = arguments.seconds(grace, "grace")
         self._jobs = jobs_of(jobs)
         if not self._jobs:
             raise UserError("Jobs needs functions or modules; nothing was started: write Jobs('shop', nightly_report)")
         self._path = f"{PATH}/{app}"
         self._hosts = cell
+        self._variables = {} if environment is None else {"SYNOD_ENV": arguments.text(environment, "an environment")}
         self._started: _Started | None = None
         self._runner: threads.LoopThread | None = None
 
     def _of(self, kind: str) -> Sequence[Job]:
         return [job for job in self._jobs if job.mark.kind == kind]
+
+    def _warn_of_assumed_zone(self) -> None:
+        """Warn if `TZ` suggests that the schedules were meant in local time."""
+        zone = os.environ.get("TZ", "")
+        if not is_utc(zone) and (names := [job.name for job in self._jobs if job.mark.is_zone_assumed]):
+            _log.warning(
+                "TZ is %s, but schedules without tz= are in UTC (%s): pass tz= to @synod.cron, with that zone or 'UTC'",
+                zone,
+                ", ".join(names[:5]) + (", ..." if len(names) > 5 else ""),
+            )
 
     # -- with asyncio ----------------------------------------------------------------------------------
 
@@ -91,14 +112,21 @@ class Jobs:
 
         Raises:
             Unavailable: the cell cannot be reached.
+            WrongEnvironment: the records of these jobs belong to another value of `SYNOD_ENV`.
             JobFailed: the work of `once` failed in another process.
             Exception: it failed in this one.
         """
         if self._started is not None and self._started.pid == os.getpid():
             raise LocalProtocolError("these jobs run already in this process; nothing was started: use one block")
         started = self._started = _Started(self._hosts)
+        environment = current_environment({**os.environ, **self._variables})
+        self._jobs = [replace(job, environment=environment) for job in self._jobs]
+        self._warn_of_assumed_zone()
         try:
             cell = await started.cell.start()
+            if cell.is_in_process:
+                _log.warning("the jobs use a cell inside this process: other processes run them as well")
+            await check_owners(cell, self._path, self._jobs)
             for job in self._of("once"):
                 await do_once(cell, self._path, job, started.caller, started.by)
             scheduled = self._of("schedule")
@@ -146,13 +174,13 @@ class Jobs:
         handled: list[signal.Signals] = []
         for number in (signal.SIGTERM, signal.SIGINT):
             with contextlib.suppress(NotImplementedError, RuntimeError, ValueError):  # not in the main thread
-                loop.add_signal_handler(number, stopped.set)
+                add_signal_handler(loop, number, stopped.set)
                 handled.append(number)
 
         def unhandle() -> None:
             """Let a signal end the process, also if a job's thread never ends."""
             while handled:
-                loop.remove_signal_handler(handled.pop())
+                remove_signal_handler(loop, handled.pop())
 
         stopping = asyncio.ensure_future(stopped.wait())
         stopping.add_done_callback(lambda _: loop.call_later(self._grace + 2 * STOP_S, unhandle))
@@ -171,13 +199,6 @@ class Jobs:
             unhandle()
 
 
-def _local() -> LocalCell:
-    from synod.embedded import local  # only here: a server is heavy
-
-    _log.warning("the jobs use a cell inside this process: other processes run them as well")
-    return local()
-
-
 class _Started:
     """What runs between the begin and the end of a block.
 
@@ -191,7 +212,7 @@ class _Started:
         self.by = claims.process_name()
         self.caller = Caller()
         self.scheduler: Scheduler | None = None
-        self.cell = GivenCell(cell, _local)
+        self.cell = GivenCell(cell)
         self._leaders: set[asyncio.Task[None]] = set()
 
     def lead(self, work: Coroutine[Any, Any, None]) -> None:

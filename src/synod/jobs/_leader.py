@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import logging
+from dataclasses import replace
 from typing import TYPE_CHECKING, Final
 
 from synod.base import LockLost, SynodError
@@ -44,6 +45,7 @@ async def lead(cell: Cell, path: str, job: Job, caller: Caller, by: str) -> None
     path = f"{path}/{job.name}"
     while True:
         try:
+            await claims.own_record(cell, path, job.environment)
             async with Election(cell, f"{path}/{ELECTION}", identifier=by) as leadership:
                 _log.info("job %s: this process leads", job.name)
                 await _work(cell, path, job, caller, by, leadership)
@@ -63,6 +65,7 @@ async def _work(cell: Cell, path: str, job: Job, caller: Caller, by: str, leader
         start += 1
         began, wall = now(), clock_here().wall_ms() / 1_000
         record = JobRecord(due=wall, state="running", starts=start, by=by, began=wall, schedule=job.text)
+        record = replace(record, environment=job.environment)
         await _note(cell, path, record)
         error: BaseException | None = None
         try:

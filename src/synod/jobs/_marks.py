@@ -12,7 +12,7 @@ import inspect
 import math
 import sys
 from collections.abc import Callable, Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import timedelta
 from pathlib import Path
 from types import ModuleType
@@ -38,6 +38,15 @@ the one whose turn it was has died."""
 _MARK: Final = "__synod_job__"
 
 
+class _Default(str):
+    """A default value that can be told apart from the same string passed by the caller."""
+
+    __slots__ = ()
+
+
+_UTC: Final = _Default("UTC")
+
+
 @dataclass(frozen=True, kw_only=True)
 class Mark:
     """What a decorator has noted about a function; see `cron` for the fields.
@@ -46,6 +55,7 @@ class Mark:
         kind: the decorator.
         name: None uses the module and the name of the function.
         schedule: makes the schedule from the job's name; None for work without one.
+        is_zone_assumed: whether the schedule depends on the time zone, and the caller has not chosen one.
     """
 
     kind: Literal["schedule", "once", "leader"]
@@ -56,6 +66,7 @@ class Mark:
     interrupted: Interrupted = "skip"
     timeout: float | None = None
     revision: str = ""
+    is_zone_assumed: bool = False
 
 
 @dataclass(frozen=True)
@@ -68,6 +79,7 @@ class Job:
     schedule: Schedule | None
     takes_run: bool
     is_coroutine: bool
+    environment: str = ""
 
     @property
     def text(self) -> str:
@@ -78,7 +90,7 @@ class Job:
 def cron(
     expression: str,
     *,
-    tz: str = "UTC",
+    tz: str = _UTC,
     name: str | None = None,
     missed: Missed = "latest",
     late: float | None = None,
@@ -89,7 +101,7 @@ def cron(
 
     Args:
         expression: minute, hour, day, month and weekday, as in "0 3 * * *"; with six fields the first one is the second.
-        tz: the time zone in which these are meant.
+        tz: the time zone of the expression. The default is UTC, whatever the machine's zone or `TZ`.
         name: names the job in the cell; without it, the module and the name of the function. With it the function can
             move.
         missed: what to do about ticks at which no process was up: run the `latest`, `all` of them in order, or `skip`.
@@ -99,8 +111,9 @@ def cron(
             three processes have died in it.
         timeout: seconds after which a run is stopped.
     """
-    schedule = cron_schedule(expression, tz)
-    return _scheduled(lambda _: schedule, name, missed, late, interrupted, timeout)
+    schedule = cron_schedule(expression, "UTC" if tz is _UTC else tz)
+    mark = _scheduled(lambda _: schedule, name, missed, late, interrupted, timeout)
+    return _marked(replace(mark, is_zone_assumed=tz is _UTC and schedule.depends_on_zone))
 
 
 def every(
@@ -126,7 +139,7 @@ def every(
         timeout: see `cron`.
     """
     every_schedule(period, "")  # refuse a wrong period here
-    return _scheduled(lambda job: every_schedule(period, job), name, missed, late, interrupted, timeout)
+    return _marked(_scheduled(lambda job: every_schedule(period, job), name, missed, late, interrupted, timeout))
 
 
 def once(*, revision: str, name: str | None = None, timeout: float | None = None) -> Callable[[Function], Function]:
@@ -165,7 +178,7 @@ def _scheduled(
     late: float | None,
     interrupted: Interrupted,
     timeout: float | None,
-) -> Callable[[Function], Function]:
+) -> Mark:
     for what, value, kinds in (("missed", missed, Missed), ("interrupted", interrupted, Interrupted)):
         if value not in get_args(kinds):
             raise BadArguments(f"{what} is one of {', '.join(get_args(kinds))}, not {value!r}; nothing was done")
@@ -174,16 +187,14 @@ def _scheduled(
         limit = math.inf if missed == "all" else LATE_S
     if missed == "skip":
         limit = min(limit, MISSED_AFTER_S)
-    return _marked(
-        Mark(
-            kind="schedule",
-            name=_name(name),
-            schedule=schedule,
-            missed=missed,
-            late=limit,
-            interrupted=interrupted,
-            timeout=_positive(timeout, "timeout"),
-        )
+    return Mark(
+        kind="schedule",
+        name=_name(name),
+        schedule=schedule,
+        missed=missed,
+        late=limit,
+        interrupted=interrupted,
+        timeout=_positive(timeout, "timeout"),
     )
 
 

@@ -17,7 +17,8 @@ from synod.base import LockLost, NotApplied
 from synod.client import JobRecord, claims, clock_here, waiting
 
 from ._marks import Job
-from ._run import Caller, JobRun
+from ._overdue import overdue
+from ._run import STOP_S, Caller, JobRun
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -41,14 +42,26 @@ async def do_once(cell: Cell, path: str, job: Job, caller: Caller, by: str) -> N
     """
     path = f"{path}/{job.name}"
     revision = job.mark.revision
+
+    def report(elapsed: float) -> None:
+        _log.warning(
+            "job %s: the work for revision %s is still running after %.0f s, and no process of this revision starts until it "
+            "ends. If it hangs, give the job a time limit with timeout=",
+            job.name,
+            revision,
+            elapsed,
+        )
+
     while True:
         tick = claims.Tick(clock_here().wall_ms() / 1_000, by=by, schedule=job.text, revision=revision)
-        run = await claims.claim(cell, path, tick, limit=None)
+        run = await claims.claim(cell, path, tick._replace(environment=job.environment), limit=None)
         if run is not None:
             _log.info("job %s: the work for revision %s begins", job.name, revision)
             try:
                 async with run:
-                    await caller.call(job, JobRun(job.name, run, start=run.start, fencing_token=run.fencing_token))
+                    told = JobRun(job.name, run, start=run.start, fencing_token=run.fencing_token)
+                    with overdue(TELL_EVERY_S if job.mark.timeout is None else job.mark.timeout + STOP_S, report):
+                        await caller.call(job, told)
             except LockLost as error:
                 if run.is_valid:
                     raise  # another lock's, in the job's function

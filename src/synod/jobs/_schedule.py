@@ -25,6 +25,8 @@ import xxhash
 from synod.base import BadArguments
 from synod.client import arguments
 
+from ._dialects import advice, standard_fields
+
 NAMED: Final = {
     "@hourly": "0 * * * *",
     "@daily": "0 0 * * *",
@@ -41,6 +43,10 @@ _STEP_S: Final = 864_000.0
 
 _EVERY: Final = "@every "
 _ZONE: Final = "CRON_TZ="
+
+
+class NeverDue(BadArguments):
+    """A schedule names a day that does not exist, such as February 31."""
 
 
 class Schedule(Protocol):
@@ -62,6 +68,11 @@ class Cron:
     def tz(self) -> tzinfo:
         """The time zone."""
         return UTC if self.zone == "UTC" else ZoneInfo(self.zone)
+
+    @property
+    def depends_on_zone(self) -> bool:
+        """Whether the schedule restricts the hour or the day, so that it means other times in another zone."""
+        return any(field not in ("*", "*/1") for field in self.expression.split()[-4:])
 
     @property
     def _follows_real_time(self) -> bool:
@@ -174,7 +185,7 @@ def cron_schedule(expression: str, tz: str = "UTC") -> Cron:
     from cronsim import CronSimError
 
     words = arguments.text(expression, "a schedule").split()
-    text = NAMED.get(" ".join(words), " ".join(words))
+    text = NAMED.get(" ".join(words).lower()) or " ".join(standard_fields(words))
     try:
         schedule = Cron(text, arguments.text(tz, "a time zone"))
         schedule.tz  # noqa: B018 -- look it up
@@ -186,13 +197,27 @@ def cron_schedule(expression: str, tz: str = "UTC") -> Cron:
     try:
         is_due = schedule.after(0.0) < math.inf
     except CronSimError as error:
-        raise BadArguments(
-            f"{expression!r} is no schedule ({error}); nothing was done: write minute, hour, day, month and weekday, as in "
-            "'0 3 * * *'"
-        ) from None
+        if not _has_impossible_day(text.split()):
+            raise BadArguments(f"{expression!r} is no schedule ({error}); nothing was done: {advice(words)}") from None
+        is_due = False
     if not is_due:
-        raise BadArguments(f"the schedule {expression!r} is never due; nothing was done")
+        raise NeverDue(
+            f"the schedule {expression!r} is never due, because that day does not exist; nothing was done: correct the day, "
+            "or remove the job to disable it"
+        )
     return schedule
+
+
+def _has_impossible_day(fields: list[str]) -> bool:
+    """Whether a rejected expression is valid for every month and valid for every day, so that only the two conflict."""
+    from cronsim import CronSimError
+
+    try:
+        for place in (-3, -2):
+            Cron(" ".join([*fields[:place], "*", *fields[place + 1 :]])).after(0.0)
+    except CronSimError:
+        return False
+    return True
 
 
 def every_schedule(period: float | timedelta, name: str) -> Every:

@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 import xxhash
 
-from synod.base import BadVersion, LockLost, NodeExists, NoNode, SynodError, measure
+from synod.base import BadVersion, LockLost, NoNode, SynodError, measure
 from synod.client import DEATHS_MAX, JobRecord, claims, clock_here, set_when_clock_moves, waiting
 
 from ._clock import APART_MAX_S, MOVED_S, TOLD_S, WallClock
@@ -27,9 +27,11 @@ from ._compare import compare
 from ._marks import Job
 from ._measured import count, measured
 from ._members import Members
+from ._overdue import overdue
+from ._owners import ignoring_cell_errors
 from ._patience import pause_after
 from ._planner import Action, Claim, Look, Planner, Rules, Wait
-from ._run import Caller, JobRun
+from ._run import STOP_S, Caller, JobRun
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -45,6 +47,9 @@ client must still answer its session's pings."""
 
 REFUSED_S: Final = 0.2
 """Pause before the record of a job is read after its tick went to another process."""
+
+LONG_RUN_S: Final = 3_600.0
+"""Seconds after which a run without a timeout is reported, even if its next tick is still far away."""
 
 
 class Scheduler:
@@ -82,12 +87,30 @@ class Scheduler:
         """Create the records of new jobs, so that these begin with the first tick after the start of the application.
 
         After an error, `_look` creates them later.
+
+        Raises:
+            WrongEnvironment: a process of another environment has just created one of them.
         """
-        with contextlib.suppress(SynodError):
+        with ignoring_cell_errors():
             await self._cell.ensure_path(self._path)
             for name in self._jobs.keys() - set(await self._cell.children(self._path)):
-                with contextlib.suppress(NodeExists):
-                    await self._cell.create(f"{self._path}/{name}", JobRecord(schedule=self._jobs[name].text).encode())
+                job, path = self._jobs[name], f"{self._path}/{name}"
+                if not await claims.create_record(self._cell, path, self._new_record(job)):
+                    await claims.own_record(self._cell, path, job.environment)
+
+    def _new_record(self, job: Job) -> JobRecord:
+        return JobRecord(schedule=job.text, environment=job.environment, forget_after=self._forget_after(job))
+
+    def _until_next_tick(self, job: Job) -> float:
+        assert job.schedule is not None
+        now = self._clock.now()
+        return job.schedule.after(now) - now
+
+    def _forget_after(self, job: Job) -> float:
+        """Return how long an unchanged record is kept: well past the next tick, or forever if old ticks stay owed."""
+        seconds = self._until_next_tick(job) + job.mark.late + claims.KEEP_S
+        is_needed = job.mark.missed == "all" or job.mark.interrupted == "again" or math.isinf(seconds)
+        return 0.0 if is_needed else round(seconds)
 
     def start(self) -> None:
         """Begin to claim ticks, in the background."""
@@ -222,10 +245,10 @@ class Scheduler:
             try:
                 data, stat = await self._cell.get(path)
             except NoNode:
-                with contextlib.suppress(NodeExists):
-                    await self._cell.create(path, JobRecord(schedule=job.text).encode())
+                await claims.create_record(self._cell, path, self._new_record(job))
                 continue
             record = JobRecord.decode(data, path)
+            claims.check_owner(record, path, job.environment)
             if record.due == -math.inf:
                 record = replace(record, due=stat.ctime / 1_000 + self._clock.offset)
             elif record.due > self._clock.now() + 2 * APART_MAX_S:
@@ -240,6 +263,7 @@ class Scheduler:
             if record.schedule != job.text and record.state != "running" and record.since <= self._planner.since:
                 # The youngest process notes its schedule, so that a restart does not forget the first new tick.
                 record = replace(record, schedule=job.text, since=self._planner.since)
+                record = replace(record, forget_after=self._forget_after(job))
                 try:
                     stat = await self._cell.set(path, record.encode(), version=stat.version)
                 except BadVersion:
@@ -249,6 +273,7 @@ class Scheduler:
     async def _claim(self, job: Job, action: Claim) -> claims.Known | None:
         """Claim a tick and run it; return the record after that, or None if it must be read."""
         tick = claims.Tick(action.due, again=job.mark.interrupted == "again", by=self._by, schedule=job.text)
+        tick = tick._replace(environment=job.environment, forget_after=self._forget_after(job))
         path = f"{self._path}/{job.name}"
         async with self._places:
             if self._stopping.is_set():
@@ -267,7 +292,7 @@ class Scheduler:
                 due = run.due.astimezone(_zone(job))
                 told = JobRun(job.name, run, due=due, start=run.start, fencing_token=run.fencing_token)
                 try:
-                    with measured(job.name, run, self._clock.now()):
+                    with measured(job.name, run, self._clock.now()), self._watched(job, due):
                         await self._caller.call(job, told)
                     is_done = True
                 except asyncio.CancelledError as error:
@@ -293,6 +318,26 @@ class Scheduler:
             else:
                 _log.exception("job %s: the run of %s failed", job.name, run.due)
         return run.known if run.is_recorded else None
+
+    def _watched(self, job: Job, due: datetime) -> contextlib.AbstractContextManager[None]:
+        """Log a warning while the block outlasts the job's next tick, its timeout, or `LONG_RUN_S`."""
+        limit = LONG_RUN_S if job.mark.timeout is None else job.mark.timeout + STOP_S
+        if job.mark.missed == "all":  # a run that catches up may cross a tick, and drops nothing
+            assert job.schedule is not None
+            blocks_after = job.schedule.after(due.timestamp()) - due.timestamp()
+        else:
+            blocks_after = self._until_next_tick(job)
+
+        def report(elapsed: float) -> None:
+            _log.warning(
+                "job %s: the run of %s is still running after %.0f s, and no later run can start in any process until it ends. "
+                "If it hangs, give the job a time limit: timeout= in Python, --time-limit for a command",
+                job.name,
+                due,
+                elapsed,
+            )
+
+        return overdue(min(limit, blocks_after + 1.0), report)
 
     def _tell_interrupted(self, job: Job, record: JobRecord) -> None:
         if record.is_interrupted and record.starts:
