@@ -106,6 +106,7 @@ def test_a_command_that_cannot_be_run_leaves_the_turn_to_others(run: Run, app: s
         ("once --within 1w -- true", "--within"),
         ("cron", "wants a SCHEDULE and a COMMAND"),
         ("cron @daily", "there is no COMMAND"),
+        ("cron @reboot -- true", "from the host's own crontab"),
         ("cron @never -- true", "'@never' is no schedule"),
         ("cron @daily --tz Mars -- true", "tz='Mars' is no time zone"),
         ("cron @daily --file x -- true", "leave out the others"),

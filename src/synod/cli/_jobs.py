@@ -6,13 +6,14 @@ Each job has a record, from which everything here follows; no process is asked. 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import math
 import time
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from synod.base import BadArguments, NoNode, NotEmpty, UserError
+from synod.base import BadArguments, BadVersion, NoNode, NotEmpty, UserError
 from synod.client import Cell, Delete, JobRecord, Stat
 from synod.jobs import parse_schedule
 
@@ -170,6 +171,37 @@ def _document(job: Known, now: float) -> dict[str, Any]:
 
 def _utc(moment: float | None) -> str | None:
     return None if moment is None else datetime.fromtimestamp(moment, UTC).isoformat()
+
+
+async def adopt(cell: Cell, app: str, name: str | None, environment: str) -> list[str]:
+    """Make an environment the owner of an application's jobs, or of one of them, and return their names.
+
+    Raises:
+        NoNode: there is no such job.
+        NotEmpty: a process of another environment is running one of them; nothing was changed.
+    """
+    found = [job for job in await find_jobs(cell, app) if name in (None, job.name, job.znode, f"{app}/{job.name}")]
+    if not found:
+        raise NoNode(f"{app} has no such job; nothing was changed: `synod jobs` lists them")
+    for job in found:
+        if job.is_running and job.record.environment not in (None, environment):  # its outcome would restore the owner
+            raise NotEmpty(f"{job.record.by} is running {job.name!r}; nothing was changed: stop that process first")
+    for job in found:
+        await _set_environment(cell, job.path, environment)
+    if name is None:
+        with contextlib.suppress(NoNode):  # only Celery beat owns a whole directory
+            await cell.set(f"{JOBS}/{app}/.environment", environment.encode(errors="surrogateescape"))
+    return [job.name for job in found]
+
+
+async def _set_environment(cell: Cell, path: str, environment: str) -> None:
+    while True:
+        with contextlib.suppress(BadVersion):
+            data, stat = await cell.get(path)
+            await cell.set(
+                path, replace(JobRecord.decode(data, path), environment=environment).encode(), version=stat.version
+            )
+            return
 
 
 async def forget(cell: Cell, name: str, app: str | None) -> Known:

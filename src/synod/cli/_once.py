@@ -11,11 +11,12 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import sys
-from typing import Any, Final
+from functools import partial
+from typing import Any, Final, Literal
 
 from synod.base import LockLost, NotApplied, SynodError
-from synod.client import Cell, Claim, JobRecord, clock_here, connect, waiting
-from synod.jobs import CheckedClock, JobFailed, wait_done
+from synod.client import Cell, Claim, JobRecord, claims, clock_here, connect, waiting
+from synod.jobs import CheckedClock, JobFailed, overdue, wait_done
 
 from ._command import Ended, outcome_of, run_command
 from ._job_log import printed
@@ -24,6 +25,7 @@ from ._locked import CONNECT_S, LEAVE_LOST_S, LEAVE_S, REACH_S
 from ._output import DONE, REFUSED, USER, exit_code, print_error
 from ._run import explain_delay
 from ._signals import Signals
+from ._time_limit import TIMED_OUT, run_limited
 
 ONCE: Final = "once"
 """The schedule in the record of work that is done for each revision, as `synod.once` writes it."""
@@ -32,6 +34,8 @@ ONCE: Final = "once"
 CLOCK_MIN_S: Final = 60.0
 """With a shorter `--within`, this host's clock may still differ from the cell's by this time in seconds."""
 
+REPORT_AFTER_S: Final = 60.0
+"""Minimum time in seconds before a command without a time limit is reported as still running."""
 
 _UNITS: Final = (("d", 86_400), ("h", 3_600), ("m", 60))
 
@@ -96,7 +100,12 @@ class _Once:
                         f"{record.by} began it {_about(-ago)} in the future, by its clock; nothing will run until then: set "
                         "that clock, and use `synod jobs forget`"
                     )
-                if sys.stderr.isatty():  # cron sends everything that is printed by mail
+                if stat.children_count and ago > self._within:
+                    print_error(
+                        f"{self._name} was not run, because the run that {record.by} began {_about(ago)} ago is still "
+                        "running. If it hangs, stop it there, and add --time-limit"
+                    )
+                elif sys.stderr.isatty():  # cron sends everything that is printed by mail
                     print_error(f"{record.by} began {self._name} {_about(max(0.0, ago))} ago; nothing was run here")
                 return None
             if stat.children_count:
@@ -126,17 +135,32 @@ class _Once:
                 "again"
             )
 
-    async def run(self, claim: Claim, command: list[str], signals: Signals) -> Ended:
+    async def run(self, claim: Claim, command: list[str], signals: Signals, time_limit: float | None) -> Ended:
         """Run the command, and write its outcome into the record."""
+
+        def report(elapsed: float) -> None:
+            print_error(
+                f"{self._name} is still running after {_about(elapsed)}, and no host can run it again until it ends. If it "
+                "hangs, add --time-limit"
+            )
+
         ended = Ended(DONE, is_lost=True)
         with contextlib.suppress(LockLost):  # the command was killed, which `run_command` has told
             async with claim:
-                ended = await run_command(self._cell, claim, command, signals, name=self.path)
-                await self._note(claim, ended, signals)
+                start = partial(run_command, self._cell, claim, command, name=self.path)
+                try:
+                    with contextlib.nullcontext() if time_limit else overdue(max(self._within, REPORT_AFTER_S), report):
+                        ended = await run_limited(start, signals, time_limit, name=self._name)
+                except TimeoutError as late:
+                    ended = Ended(TIMED_OUT)
+                    await self._note(claim, ended, "failed", claims.error_text(late))
+                else:
+                    await self._note(claim, ended, *outcome_of(ended, signals))
         return ended
 
-    async def _note(self, claim: Claim, ended: Ended, signals: Signals) -> None:
-        outcome, error = outcome_of(ended, signals)
+    async def _note(
+        self, claim: Claim, ended: Ended, outcome: Literal["done", "failed", "interrupted"], error: str
+    ) -> None:
         try:
             async with asyncio.timeout(LEAVE_LOST_S if ended.is_lost else LEAVE_S):
                 if ended.has_run:
@@ -161,6 +185,7 @@ async def run_once(
     timeout: float | None,  # noqa: ASYNC109 -- a user's option
     failure_code: int,
     session_timeout_ms: int,
+    time_limit: float | None = None,
 ) -> int:
     """Run the command if it is this host's turn, and return the exit code of `synod once`."""
     signals = Signals()
@@ -196,7 +221,7 @@ async def run_once(
             return failure_code
         if claim is None:
             return DONE
-        ended = await once.run(claim, command, signals)
+        ended = await once.run(claim, command, signals, time_limit)
         return failure_code if ended.is_lost else ended.code
     finally:
         beginning.cancel()

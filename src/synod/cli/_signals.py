@@ -30,16 +30,37 @@ class Signals:
     The handlers are installed at the very beginning. Otherwise a signal that arrives just after the start of the
     command would end this process, and the command would run on without a lock.
 
+    Args:
+        is_of_process: False only for `for_one_command`, whose signals come from the object that created it.
+
     Attributes:
         received: the first signal that tells this process to end.
     """
 
-    def __init__(self) -> None:
+    def __init__(self, *, is_of_process: bool = True) -> None:
         self._loop = asyncio.get_running_loop()
         self._started: list[_guard.Started] = []
         self.received: asyncio.Future[int] = self._loop.create_future()
-        for number in (signal.SIGTERM, signal.SIGINT, *not_ignored(signal.SIGHUP, signal.SIGQUIT)):
-            self._loop.add_signal_handler(number, self._receive, number)
+        self._parts: list[Signals] = []
+        if is_of_process:
+            for number in (signal.SIGTERM, signal.SIGINT, *not_ignored(signal.SIGHUP, signal.SIGQUIT)):
+                self._loop.add_signal_handler(number, self._receive, number)
+
+    @contextmanager
+    def for_one_command(self) -> Iterator[Signals]:
+        """Yield an object that receives all these signals, and whose `terminate` affects no other command."""
+        part = Signals(is_of_process=False)
+        if self.received.done():
+            part.received.set_result(self.received.result())
+        self._parts.append(part)
+        try:
+            yield part
+        finally:
+            self._parts.remove(part)
+
+    def terminate(self) -> None:
+        """Act as if SIGTERM had arrived."""
+        self._receive(signal.SIGTERM)
 
     @property
     def was_interrupted(self) -> bool:
@@ -51,6 +72,8 @@ class Signals:
             self.received.set_result(number)
         for started in self._started:
             self._forward(number, started)
+        for part in self._parts:
+            part._receive(number)  # noqa: SLF001 -- the same class
 
     def _forward(self, number: int, started: _guard.Started) -> None:
         started.signal_group(number)  # the command passes it on: `timeout` and `synod lock` below this one do
