@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import itertools
 import queue
 import subprocess
@@ -25,10 +26,12 @@ from apscheduler.triggers.calendarinterval import CalendarIntervalTrigger
 from apscheduler.triggers.combining import OrTrigger
 from apscheduler.triggers.interval import IntervalTrigger
 
+from _cells import wait_for
 from client.client_systems import PATIENCE_S, wait_until
 from synod.apscheduler import SKIPPED, Once
 from synod.apscheduler._once import _distance
 from synod.base import BadArguments, UserError
+from synod.client import JobRecord, WrongEnvironment
 from synod.testing import CellFixture
 
 TESTS = Path(__file__).parents[1]
@@ -271,3 +274,69 @@ def test_a_trigger_of_the_program_may_have_days() -> None:
             return now
 
     assert _distance(Workdays()) == 0.0
+
+
+def hourly(results: queue.Queue[object]) -> BackgroundScheduler:
+    """Start a scheduler whose hourly job is due now, and that reports each result or error."""
+    executors = {"default": Once(ThreadPoolExecutor())}
+    scheduler = BackgroundScheduler(executors=executors, job_defaults={"max_instances": 2}, timezone="UTC")
+    scheduler.add_listener(lambda e: results.put(e.exception or e.retval), EVENT_JOB_EXECUTED | EVENT_JOB_ERROR)
+    scheduler.add_job(report, "interval", hours=1, id="report", next_run_time=datetime.now(UTC), misfire_grace_time=600)
+    scheduler.start()
+    return scheduler
+
+
+@pytest.mark.usefixtures("synod_cell")
+def test_a_requested_run_is_not_skipped() -> None:
+    """`modify_job(next_run_time=now)` runs within the interval; the start of another process does not."""
+    results: queue.Queue[object] = queue.Queue()
+    with contextlib.ExitStack() as stack:
+        stack.callback(hourly(results).shutdown)
+        assert results.get(timeout=PATIENCE_S) == "sent"
+        second = hourly(results)
+        stack.callback(second.shutdown)
+        assert results.get(timeout=PATIENCE_S) is SKIPPED
+        second.modify_job("report", next_run_time=datetime.now(UTC))
+        assert results.get(timeout=PATIENCE_S) == "sent"
+
+
+def test_a_request_in_startup_code_runs_once_and_says_so(
+    synod_cell: CellFixture, caplog: pytest.LogCaptureFixture
+) -> None:
+    """Every process makes that request."""
+    with synod_cell.connect_blocking().claim("/jobs/apscheduler/report", due=datetime.now(UTC) - timedelta(minutes=1)):
+        pass
+    scheduler = BackgroundScheduler(executors={"default": Once(ThreadPoolExecutor())}, timezone="UTC")
+    scheduler.add_job(report, "interval", hours=1, id="report", misfire_grace_time=600)
+    scheduler.start()
+    try:
+        scheduler.modify_job("report", next_run_time=datetime.now(UTC))
+        wait_for(lambda: "skipped" in caplog.text, "the warning")
+    finally:
+        scheduler.shutdown()
+
+
+@pytest.mark.usefixtures("synod_cell")
+def test_another_environment_gets_an_error(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Instead of skipping the run that staging has taken."""
+    results: queue.Queue[object] = queue.Queue()
+    seen = []
+    for environment in ("staging", "production"):
+        monkeypatch.setenv("SYNOD_ENV", environment)
+        scheduler = hourly(results)
+        seen.append(results.get(timeout=PATIENCE_S))
+        scheduler.shutdown()
+    assert (seen[0], type(seen[1])) == ("sent", WrongEnvironment)
+
+
+@pytest.mark.parametrize(("grace", "seconds"), [(600, 4_200), (None, 0)])
+def test_the_record_of_a_single_run_expires(synod_cell: CellFixture, grace: int | None, seconds: int) -> None:
+    """Jobs for each user do not fill the cell, unless APScheduler could still run their date at any later time."""
+    done = threading.Event()
+    scheduler = BackgroundScheduler(executors={"default": Once(ThreadPoolExecutor())}, timezone="UTC")
+    scheduler.add_job(done.set, "date", id="remind-7", misfire_grace_time=grace)
+    scheduler.start()
+    assert done.wait(PATIENCE_S)
+    scheduler.shutdown()
+    data, _ = synod_cell.connect_blocking().get("/jobs/apscheduler/remind-7")
+    assert JobRecord.decode(data, "remind-7").forget_after == seconds

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import subprocess
@@ -19,6 +20,7 @@ from celery.schedules import crontab
 
 from client.client_systems import PATIENCE_S, wait_until
 from synod.celery import Scheduler
+from synod.client import WrongEnvironment
 from synod.testing import CellFixture
 
 TESTS = Path(__file__).parents[1]
@@ -259,3 +261,22 @@ def test_an_entry_keeps_the_zone_of_its_nowfun(synod_cell: CellFixture) -> None:
     beat.tick()
     beat.close()
     assert beat.schedule["report"].last_run_at.utcoffset() == timedelta(hours=9)
+
+
+def test_a_beat_of_another_environment_exits(synod_cell: CellFixture, monkeypatch: pytest.MonkeyPatch) -> None:
+    """It would otherwise wait behind staging's beat forever, and send nothing."""
+    monkeypatch.setenv("SYNOD_ENV", "staging")
+    with contextlib.closing(Beat(synod_cell)) as staging, contextlib.closing(Beat(synod_cell)) as production:
+        staging.tick()
+        monkeypatch.setenv("SYNOD_ENV", "production")
+        with pytest.raises(WrongEnvironment, match="chroot"):
+            production.tick()
+
+
+@pytest.mark.parametrize("chosen", [None, "shop"])
+def test_a_common_application_name_gets_a_warning(caplog: pytest.LogCaptureFixture, chosen: str | None) -> None:
+    """Many Django projects are called `config`; a setting names this one."""
+    app = Celery("config", broker="memory://")
+    app.config_from_object({"CELERY_SYNOD_APP": chosen}, namespace="CELERY")
+    Scheduler(app).close()
+    assert ("set synod_app" in caplog.text) == (chosen is None)

@@ -192,3 +192,40 @@ def test_a_coroutine_does_not_close_the_connection_of_another(tmp_path: Path) ->
     command = [sys.executable, "-c", TWO_COROUTINES, str(tmp_path)]
     ended = subprocess.run(command, cwd=TESTS, capture_output=True, text=True, timeout=PATIENCE_S, check=False)
     assert ended.stdout == "[(1,), (2,)]\n", ended.stderr
+
+
+FROM_SETTINGS = """
+import django, synod
+from django.core.management import call_command
+django.setup()
+synod.process_cell().create("/seen")
+call_command("synod_jobs")
+"""
+
+STOPS = """
+import os, signal, synod
+
+@synod.every(1, name="stop")
+def stop():
+    os.kill(os.getpid(), signal.SIGTERM)
+"""
+
+
+def test_the_settings_name_the_cell_and_the_project(tmp_path: Path, synod_cell: CellFixture) -> None:
+    """For every API, in a project called `config`. What a parent process exported from older settings does not count."""
+    (tmp_path / "config").mkdir()
+    (tmp_path / "config" / "jobs.py").write_text(STOPS)
+    (tmp_path / "config" / "settings.py").write_text(
+        "INSTALLED_APPS = ['synod.django', 'config']\n"
+        f"SYNOD_CELL, SYNOD_APP, SYNOD_ENV = '{synod_cell.hosts}/team', 'shop', 'staging'\n"
+    )
+    variables = {
+        **os.environ,
+        "DJANGO_SETTINGS_MODULE": "config.settings",
+        "SYNOD_CELL": "local",
+        "SYNOD_FROM_DJANGO": '{"SYNOD_CELL": "local"}',
+    }
+    subprocess.run([sys.executable, "-c", FROM_SETTINGS], cwd=tmp_path, env=variables, timeout=PATIENCE_S, check=True)
+    cell = synod_cell.connect_blocking()
+    assert cell.exists("/team/seen")
+    assert b'"environment":"staging"' in cell.get("/team/jobs/shop/stop")[0]

@@ -10,22 +10,37 @@ tick first, unless this machine's clock is far ahead. Read `Once.submit_job`.
 
 from __future__ import annotations
 
+import contextlib
+import logging
 import re
-from collections.abc import Callable, Iterable, Iterator
-from datetime import datetime
+from collections.abc import Callable, Coroutine, Iterable, Iterator
+from datetime import UTC, datetime
 from functools import partial
 from typing import Any, Final
 
 from apscheduler.events import EVENT_ALL_JOBS_REMOVED, EVENT_JOB_ADDED, EVENT_JOB_REMOVED
 from apscheduler.executors.base import BaseExecutor
 from apscheduler.executors.pool import ProcessPoolExecutor
+from apscheduler.triggers.cron import CronTrigger
+from apscheduler.triggers.date import DateTrigger
 from apscheduler.util import get_callable_name, iscoroutinefunction_partial
 
-from synod.base import BadArguments, UserError
-from synod.client import arguments, job_path, process_cell
+from synod.base import BadArguments, SynodError, UserError
+from synod.client import (
+    BlockingClaim,
+    Cell,
+    Claim,
+    JobRecord,
+    arguments,
+    claims,
+    current_environment,
+    job_path,
+    process_cell,
+)
 from synod.jobs import CheckedClock
 
 from ._client import SharedClient
+from ._requested import Requests
 
 _DRAWN: Final = re.compile("[0-9a-f]{12}4[0-9a-f]{3}[89ab][0-9a-f]{15}")
 """The form of `uuid4().hex`, which APScheduler draws for a job without an id. It differs in each copy of a program.
@@ -43,6 +58,14 @@ _SHORTER_DAYS: Final = 2.5
 _CHANGE_S: Final = 7_200.0
 """A day may be shorter by this time in seconds when the clocks change."""
 
+_SAME_S: Final = 0.001
+"""Times that differ by less than this number of seconds are the same tick."""
+
+_CLAIM_DELAY_S: Final = 3_600.0
+"""Seconds by which another process may claim a run after its `misfire_grace_time`, because of a slow cell or clock."""
+
+_Claims = Callable[[Cell], Coroutine[Any, Any, Claim | None]]
+
 
 class _Skipped:
     def __repr__(self) -> str:
@@ -58,7 +81,8 @@ class Once(BaseExecutor):
 
     Times of `cron` and `date` are the same in all copies, so each of them is run once. With `interval`, every copy counts
     from its own start. There, a run begins only if the last one in any copy was an interval ago. A job without a trigger is
-    due when a copy adds it, which is another time in each, so it may run in several of them.
+    due when a copy adds it, which is another time in each, so it may run in several of them. A run that is
+    requested with `modify_job(next_run_time=...)` starts even if the last one was less than an interval ago.
 
     A run whose process dies is not repeated. A run that cannot be claimed, because the cell does not answer, does not
     begin, and APScheduler logs the error.
@@ -87,6 +111,7 @@ class Once(BaseExecutor):
         self._app = app
         self._users: dict[str, str | None] = {}  # for each function the id of its only job; None if there are several
         self._dated: set[str] = set()  # those of them whose job was due at a single date
+        self._requests = Requests()
         self._client = SharedClient()
         self._clock = CheckedClock()
         self._directory = f"/jobs/{app}"
@@ -105,6 +130,7 @@ class Once(BaseExecutor):
         self._scheduler.remove_listener(self._look_at_new)
         self._scheduler.remove_listener(self._forget)
         self._users.clear()  # the scheduler forgets its jobs as well
+        self._requests.removed(None)
         self._executor.shutdown(wait)
         self._client.close_soon()
 
@@ -115,19 +141,39 @@ class Once(BaseExecutor):
             UserError: the copies cannot know that they mean the same job. APScheduler logs it.
         """
         times = _Times(run_times)
-        claim = {"path": self._path_of(job), "apart": _distance(job.trigger), "schedule": str(job.trigger)}
-        run = self._coroutine(job.func, times, claim) if _is_async(job) else self._function(job.func, times, claim)
+        path, apart = self._path_of(job), _distance(job.trigger)
+        cause = self._requests.cause_of(job, times.all) if apart else "trigger"
+        tick = claims.Tick(
+            0.0,
+            apart,
+            by=claims.process_name(),
+            schedule=str(job.trigger),
+            environment=current_environment(),
+            forget_after=_forget_after(job, apart, times.all),
+        )
+
+        async def claim(cell: Cell) -> Claim | None:
+            await self._clock.check(cell, self._directory, times.present)
+            due = times.present or datetime.now(UTC)
+            is_first = due in times.all[:1]  # only the first time can be a requested one
+            present = tick._replace(
+                due=round(due.timestamp(), 3), apart=0.0 if is_first and cause == "request" else apart
+            )
+            claimed = await claims.claim(cell, path, present, limit=None)
+            if claimed is None:
+                await self._log_skipped(cell, job, path, due, is_requested=is_first and cause != "trigger")
+            return claimed
+
+        run = self._coroutine(job.func, claim) if _is_async(job) else self._function(job.func, claim)
         self._executor.submit_job(_Guarded(job, run), times)
 
     def _do_submit_job(self, job: Any, run_times: Any) -> None:  # noqa: ANN401 -- as above
         raise NotImplementedError  # abstract in APScheduler; only its own `submit_job` calls it
 
-    def _coroutine(self, function: Callable[..., Any], times: _Times, claim: dict[str, Any]) -> Callable[..., Any]:
+    def _coroutine(self, function: Callable[..., Any], claim: _Claims) -> Callable[..., Any]:
         async def run(*args: object, **kwargs: object) -> object:
             with self._client.in_use():
-                cell = await self._client.get()
-                await self._clock.check(cell, self._directory, times.present)
-                claimed = await cell.claim(due=times.present, **claim)
+                claimed = await claim(await self._client.get())
                 if claimed is None:
                     return SKIPPED
                 async with claimed:
@@ -135,17 +181,34 @@ class Once(BaseExecutor):
 
         return run
 
-    def _function(self, function: Callable[..., Any], times: _Times, claim: dict[str, Any]) -> Callable[..., Any]:
+    def _function(self, function: Callable[..., Any], claim: _Claims) -> Callable[..., Any]:
         def run(*args: object, **kwargs: object) -> object:
             cell = process_cell()
-            cell.run(self._clock.check(cell.cell, self._directory, times.present))
-            claimed = cell.claim(due=times.present, **claim)
+            claimed = cell.run(claim(cell.cell))
             if claimed is None:
                 return SKIPPED
-            with claimed:
+            with BlockingClaim(cell, claimed):
                 return function(*args, **kwargs)
 
         return run
+
+    async def _log_skipped(self, cell: Cell, job: Any, path: str, due: datetime, *, is_requested: bool) -> None:  # noqa: ANN401 -- as above
+        """Log why a run is skipped, because APScheduler only logs that it was executed successfully."""
+        with contextlib.suppress(SynodError):
+            data, stat = await cell.get(path)
+            record = JobRecord.decode(data, path)
+            began = datetime.fromtimestamp(record.began, due.tzinfo)
+            if stat.children_count and due.timestamp() > record.due + _distance(job.trigger) + _SAME_S:
+                self._logger.warning(
+                    'Run of job "%s" (id %s) at %s skipped: the run that %s began at %s is still running',
+                    *(job, job.id, due, record.by, began),
+                )
+            else:
+                self._logger.log(
+                    logging.WARNING if is_requested else logging.INFO,
+                    'Run of job "%s" (id %s) at %s skipped: %s began a run at %s',
+                    *(job, job.id, due, record.by, began),
+                )
 
     def _path_of(self, job: Any) -> str:  # noqa: ANN401 -- as above
         """Return the path of a job's record, the same in all copies."""
@@ -170,6 +233,7 @@ class Once(BaseExecutor):
         Not after a single date: the next job with this function is another one, such as the mail to another person.
         """
         removed = getattr(event, "job_id", None)  # None stands for all jobs
+        self._requests.removed(removed)
         for function, user in tuple(self._users.items()):
             if user is not None and function not in self._dated and removed in (None, user):
                 self._users.pop(function, None)
@@ -180,7 +244,8 @@ class Once(BaseExecutor):
         if job is not None and job.executor == self._alias:
             try:
                 self._path_of(job)
-                _distance(job.trigger)
+                if _distance(job.trigger):
+                    self._requests.added(job)
             except UserError as error:
                 self._logger.error("%s", error)  # noqa: TRY400 -- the traceback says nothing
 
@@ -194,6 +259,17 @@ def _reference(function: Callable[..., Any]) -> str:
 
 def _is_async(job: Any) -> bool:  # noqa: ANN401 -- as above
     return bool(iscoroutinefunction_partial(job.func))
+
+
+def _forget_after(job: Any, apart: float, times: list[datetime]) -> float:  # noqa: ANN401 -- as above
+    """Return the seconds after which no process can run these times any more, so that the record may go; 0 for never."""
+    if not (apart or isinstance(job.trigger, CronTrigger | DateTrigger)):
+        return 0.0  # a custom trigger may have state, so only APScheduler asks it for the next time
+    grace: float | None = job.misfire_grace_time
+    following: datetime | None = job.trigger.get_next_fire_time(times[-1], times[-1]) if times else None
+    if following is None:  # without a grace time, a process that starts next year would run a past date again
+        return 0.0 if grace is None else apart + grace + _CLAIM_DELAY_S
+    return round(max((following - times[-1]).total_seconds(), apart) + (grace or 0) + claims.KEEP_S)
 
 
 def _distance(trigger: Any) -> float:  # noqa: ANN401 -- as above
@@ -235,11 +311,11 @@ class _Times:
     """
 
     def __init__(self, times: Iterable[datetime]) -> None:
-        self._times = times
+        self.all = list(times)
         self.present: datetime | None = None
 
     def __iter__(self) -> Iterator[datetime]:
-        for time in self._times:
+        for time in self.all:
             self.present = time
             yield time
 

@@ -28,8 +28,8 @@ from celery.exceptions import OperationalError
 from celery.utils.log import get_logger
 
 from synod.base import NotApplied, SessionExpired, SynodError, UserError
-from synod.client import BlockingCell, BlockingElection, waiting
-from synod.jobs import CheckedClock
+from synod.client import BlockingCell, BlockingElection, check_environment, waiting
+from synod.jobs import COMMON_APP_NAMES, CheckedClock
 
 from ._sent import SentTimes
 
@@ -54,7 +54,8 @@ class Scheduler(beat.Scheduler):
     The schedule is `beat_schedule`, as always, and must be the same on all hosts. A new entry, or one with a new schedule,
     begins with its next time.
     The cell is the one that `SYNOD_CELL` or `client.toml` names. The records are in `/jobs/APP`, where APP is the name of
-    the Celery application, so two applications that use one cell need different names.
+    the Celery application, or its setting `synod_app`. Two applications that use one cell need different names. Beat exits if
+    the name belongs to another value of `SYNOD_ENV`.
     """
 
     session_timeout_ms: ClassVar[int] = 10_000
@@ -71,6 +72,14 @@ class Scheduler(beat.Scheduler):
         """Take the schedule from the configuration; Celery calls this."""
         self.merge_inplace(self.app.conf.beat_schedule)
         self.install_default_entries(self.schedule)
+        if not self.app.conf.get("synod_app") and self._app_name in (*COMMON_APP_NAMES, "celery", "__main__"):
+            _log.warning(
+                "many Celery applications are called %r, and of those that share a cell only one would send its tasks: set "
+                "synod_app (CELERY_SYNOD_APP in Django) to a name of this project, and restart all its beats together. "
+                "To keep the current name, set it to %r",
+                self._app_name,
+                self._app_name,
+            )
 
     def tick(self, *arguments: Any, **options: Any) -> float:  # noqa: ANN401 -- those of Celery
         """Send what is due if this process leads, else wait to lead; return the seconds until the next call."""
@@ -118,7 +127,7 @@ class Scheduler(beat.Scheduler):
 
     @property
     def _app_name(self) -> str:
-        return (self.app.main or "celery").replace("/", ".")
+        return str(self.app.conf.get("synod_app") or self.app.main or "celery").replace("/", ".")
 
     def _leads(self) -> bool:
         """Whether this process leads. If not, wait for it, and return in time for Celery to look whether it must stop."""
@@ -133,6 +142,8 @@ class Scheduler(beat.Scheduler):
             self._stand_down(self._election)
             raise
         if not self._election.held:
+            what = f"the Celery application {self._app_name}"
+            self._cell.run(check_environment(self._cell.cell, f"/jobs/{self._app_name}", what))
             if self._sent is not None:
                 _log.warning("beat has lost the lead, and waits for it")
                 self._sent = None

@@ -12,21 +12,19 @@ import functools
 import inspect
 from collections.abc import Callable, Iterator
 from importlib import import_module
-from typing import Any, Final
+from typing import Any
 
 from asgiref.sync import ThreadSensitiveContext, sync_to_async
 from django.apps import apps
+from django.conf import settings
 from django.core.management.base import BaseCommand, CommandError, CommandParser
 from django.db import close_old_connections, connections
 from django.utils.module_loading import module_has_submodule
 
 from synod.base import SynodError
-from synod.jobs import Jobs, is_job
+from synod.jobs import COMMON_APP_NAMES, Jobs, is_job
 
 from ._project import project_name
-
-_COMMON: Final = frozenset({"app", "conf", "config", "core", "django", "project", "settings"})
-"""Names of settings modules that do not tell one project from another."""
 
 
 class SynodJobs(BaseCommand):
@@ -36,7 +34,10 @@ class SynodJobs(BaseCommand):
 
     def add_arguments(self, parser: CommandParser) -> None:
         """Add the options."""
-        parser.add_argument("--app", help="The name of the project in the cell (default: that of its settings).")
+        parser.add_argument(
+            "--app",
+            help="The name of the project in the cell (default: the setting SYNOD_APP, else the package of the settings).",
+        )
         parser.add_argument(
             "--grace",
             type=float,
@@ -51,11 +52,12 @@ class SynodJobs(BaseCommand):
             raise CommandError(
                 "no application has jobs; nothing was started: write `@synod.cron(...)` above a function in its jobs.py"
             )
-        app = options["app"] or project_name()
-        if app in _COMMON and not options["app"]:
+        chosen = options["app"] or getattr(settings, "SYNOD_APP", None)
+        app = chosen or project_name()
+        if app in COMMON_APP_NAMES and not chosen:
             raise CommandError(
                 f"many projects have settings in {app!r}, and two of them in one cell would share their jobs; nothing was "
-                "started: name this project with --app, the same in all copies"
+                "started: name this project with SYNOD_APP = 'shop' in its settings, or with --app"
             )
         try:
             Jobs(app, *map(_with_database, functions), grace=options["grace"]).run()

@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+from types import ModuleType
 from typing import Final
 
 from django.apps import AppConfig
+
+from ._settings import export_settings
 
 
 class SynodConfig(AppConfig):
@@ -13,3 +16,7 @@ class SynodConfig(AppConfig):
     name: Final = "synod.django"
     label: Final = "synod"
     verbose_name: Final = "synod"
+
+    def __init__(self, app_name: str, app_module: ModuleType | None) -> None:
+        super().__init__(app_name, app_module)
+        export_settings()  # not in `ready`: the models and the `ready` of other applications may already use the cell
