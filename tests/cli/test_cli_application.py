@@ -113,7 +113,7 @@ def test_the_service_of_the_served_application_is_chosen():
         ("api()", "cannot be used as an application factory"),
     ],
 )
-def test_what_is_not_an_asgi_application_is_rejected(attribute, advice):
+def test_other_objects_are_rejected(attribute, advice):
     """The error names the cure."""
     with pytest.raises(synod.UserError, match=advice):
         load(f"loadable:{attribute}", "rejected", ("/{id}",))

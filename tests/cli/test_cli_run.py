@@ -31,7 +31,7 @@ from _cells import FEW_SHARDS, PAUSE_S, SYNOD, clean_environment, free_ports, wa
 from _forks import started
 from synod.cli._application import load, other_services
 from synod.cli._instance import Instance, with_lifespan
-from synod.cli._instances import Process
+from synod.cli._instance_process import Process
 from synod.service import SUPERVISOR_PIPE, with_true_end
 from synod.service import supervisor as instances_supervisor
 
@@ -65,7 +65,16 @@ app = Starlette(routes=[Route("/items/{sku}", item, methods=["GET", "POST"])], l
 class Running:
     """One run of the command, with an application of its own."""
 
-    def __init__(self, directory, instances: int, app: str = APP, *, more: str = "", **options) -> None:
+    def __init__(
+        self,
+        directory,
+        instances: int,
+        app: str = APP,
+        *,
+        more: str = "",
+        flags=("--linger", "0.5", "--drain", "300"),
+        **options,
+    ) -> None:
         self.directory = directory
         (directory / "shop.py").write_text(FEW_SHARDS + app + more)
         (self.port,) = free_ports(1)
@@ -74,7 +83,7 @@ class Running:
         self.answers: list[tuple[int, dict]] = []
         start = subprocess.Popen if "preexec_fn" in options else started
         self.process = start(
-            [*command, "--port", str(self.port), "--linger", "0.5", "--drain", "300"],
+            [*command, "--port", str(self.port), *flags],
             cwd=directory,
             stdout=subprocess.PIPE,
             **{"stderr": subprocess.STDOUT, "env": clean_environment(PYTHONUNBUFFERED="1"), **options},
@@ -214,12 +223,14 @@ def test_quick_restarts_leave_as_many_instances_as_there_were(run):
             running.process.send_signal(signal.SIGHUP)
             time.sleep(0.01)  # signals that come at once may be merged
         closed.unlink()
-        wait_for(lambda: "".join(running.said).count("all instances were restarted") == 2, "two restarts")
+        wait_for(lambda: "".join(running.said).count("the new instances are serving") == 2, "two restarts")
         assert old in running.children()
+        assert "were restarted" not in "".join(running.said), "old code is still running"
     finally:
         busy.unlink()
         long.join()
     wait_for(lambda: len(running.children()) == 1, "the end of the old instances")
+    wait_for(lambda: "".join(running.said).count("all instances were restarted") == 2, "the reports")
     assert running.end() == 0
     assert "".join(running.said).count("all instances were restarted") == 2
 

@@ -79,5 +79,5 @@ def test_processes_of_a_server_share_the_keys(local_hosts, unique, tmp_path, ser
 
 def test_idle_connections_are_closed_by_the_caller_first():
     """If `synod run` closed one just when httpx sends a request on it, the caller could not know whether it was applied."""
-    config = config_for(synod.Service("shop", key="/items/{sku}"), drain_s=30.0)
+    config = config_for(synod.Service("shop", key="/items/{sku}"))
     assert config.timeout_keep_alive > 2 * httpx2.Limits().keepalive_expiry

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import math
 import os
 import signal
 import socket
@@ -24,9 +25,13 @@ from typing import Any, Final
 
 import uvicorn
 
+from synod._platform import after_fork_in_child
 from synod.service import Service, supervisor, with_true_end
 
 from ._application import load, other_services
+from ._heartbeat import Heartbeat
+from ._http_protocol import PublicProtocol
+from ._run_logging import enable_loggers_again
 
 SETTLE_S: Final = 0.25
 """Time for the first request on a connection that was just accepted."""
@@ -96,6 +101,7 @@ class Instance(uvicorn.Server):
         listening: the public port.
         linger_s: how long new requests are still accepted after the signal to end.
         others: services of the application beside this one.
+        heartbeat: reports whether the event loop keeps running.
     """
 
     def __init__(
@@ -106,8 +112,10 @@ class Instance(uvicorn.Server):
         *,
         linger_s: float,
         others: Iterable[Service] = (),
+        heartbeat: Heartbeat | None = None,
     ) -> None:
         super().__init__(config)
+        self._heartbeat = heartbeat or Heartbeat()
         self._service = service
         self._others = list(others)
         self._listening = listening
@@ -134,8 +142,20 @@ class Instance(uvicorn.Server):
         """Start the application, then accept requests, and tell the supervisor."""
         self._loop = asyncio.get_running_loop()
         await super().startup(self._sockets)
+        enable_loggers_again()
+        services = (self._service, *self._others)
+        drain_s = max(service.drain_s for service in services)  # only now: the lifespan may have added routes
+        self.config.timeout_graceful_shutdown = math.ceil(drain_s) if math.isfinite(drain_s) else None
         if self.started and not self.should_exit:
-            supervisor.tell("ready")
+            self._heartbeat.loop = self._loop
+            supervisor.tell("ready", drain_s=drain_s, run_s=max(service.longest_run_s or 0 for service in services))
+
+    async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
+        """Wait for the requests in flight, and end the application."""
+        try:
+            await super().shutdown(sockets)
+        finally:
+            self._heartbeat.loop = None  # threads may still be finishing, which is not a hang
 
     def handle_exit(self, sig: int, frame: FrameType | None) -> None:
         """Leave, and after SIGINT cancel the runs under way.
@@ -193,32 +213,37 @@ class Instance(uvicorn.Server):
         return made
 
 
-def config_for(app: Any, *, drain_s: float) -> uvicorn.Config:  # noqa: ANN401 -- any ASGI application
-    """Return how uvicorn serves an instance."""
+def config_for(app: Any) -> uvicorn.Config:  # noqa: ANN401 -- any ASGI application
+    """Return how uvicorn serves an instance. It leaves all loggers as they are."""
     return uvicorn.Config(
-        app,
-        access_log=False,
-        log_level="warning",
-        lifespan="on",
-        timeout_keep_alive=KEPT_S,
-        timeout_graceful_shutdown=round(drain_s),
-        proxy_headers=True,
+        app, http=PublicProtocol, log_config=None, lifespan="on", timeout_keep_alive=KEPT_S, proxy_headers=True
     )
 
 
 def run_instance(
-    target: str, name: str | None, keys: tuple[str, ...], *, socket_fd: int, linger_s: float, drain_s: float
+    target: str,
+    name: str | None,
+    keys: tuple[str, ...],
+    *,
+    factory: bool,
+    socket_fd: int,
+    linger_s: float,
+    drain_s: float | None,
 ) -> int:
-    """Run one instance until a signal ends it; return the exit code."""
+    """Run one instance until a signal ends it; return the exit code. Without `drain_s`, each service keeps its own."""
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # it is meant for the supervisor
+    heartbeat = Heartbeat()
+    heartbeat.start()
     listening = socket.socket(fileno=socket_fd)
     listening.set_inheritable(False)  # a subprocess that goes on would keep the port
-    os.register_at_fork(after_in_child=listening.close)
-    app, service = load(target, name, keys)
+    after_fork_in_child(listening.close)
+    app, service = load(target, name, keys, factory=factory)
+    enable_loggers_again()
     others = other_services(service)
-    for each in (service, *others):
-        each.drain_s = drain_s
-    config = config_for(with_true_end(with_lifespan(app, service, others)), drain_s=drain_s)
-    instance = Instance(service, config, listening, linger_s=linger_s, others=others)
+    if drain_s is not None:
+        for each in (service, *others):
+            each.drain_s = drain_s
+    config = config_for(with_true_end(with_lifespan(app, service, others)))
+    instance = Instance(service, config, listening, linger_s=linger_s, others=others, heartbeat=heartbeat)
     instance.run(sockets=[listening])
     return 0 if instance.started else os.EX_SOFTWARE

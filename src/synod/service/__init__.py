@@ -16,6 +16,7 @@ from ._keys import LOCKS, NAMESPACE_DEFAULT, key_name, lock_path
 from ._load import LOAD_HEADER, LoadMeter, format_report, parse_report
 from ._locks import KeyLock
 from ._marks import Keyed, writes
+from ._member_options import internal_ports_of
 from ._registration import Registration
 from ._sender import NodeError, NodeFailed, NodeLost, NodeRefused, NodeUnreachable
 from ._service import Service
@@ -54,6 +55,7 @@ __all__ = [
     "fencing_token",
     "format_report",
     "http_module",
+    "internal_ports_of",
     "key_name",
     "lock_path",
     "parse_report",

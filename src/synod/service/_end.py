@@ -30,7 +30,9 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final
 
+from ._access_log import with_access_log
 from ._asgi import App, Scope, Send
+from ._supervised import supervisor
 from ._upload import Message, Receive
 
 END: Final = "synod.end"
@@ -66,7 +68,10 @@ class End:
 
 
 def with_true_end(app: App) -> App:
-    """Return an application whose answers are corrected as the table above says."""
+    """Return an application whose answers are corrected as the table above says.
+
+    Both ports of an instance serve their requests through this function. Under `synod run` it also adds the access log.
+    """
 
     async def run(scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
@@ -95,7 +100,7 @@ def with_true_end(app: App) -> App:
                 raise
             _log.error("Exception in ASGI application\n", exc_info=error)
 
-    return run
+    return with_access_log(run) if supervisor.is_there else run
 
 
 def _has_length(headers: Iterable[Header]) -> bool:

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import json
 import os
+import sys
 from typing import Final
 
 from synod.client import Cell, State
@@ -35,7 +36,7 @@ class Supervisor:
     def of_environment(cls) -> Supervisor:
         """Find the supervisor. Processes that this one starts do not find it."""
         pipe = os.environ.pop(PIPE, "")
-        if not pipe.isdecimal():
+        if sys.platform == "win32" or not pipe.isdecimal():
             return cls(None)
         os.set_inheritable(int(pipe), False)
         os.set_blocking(int(pipe), False)  # a supervisor that is paused must not stop the event loop

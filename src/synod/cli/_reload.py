@@ -1,0 +1,157 @@
+"""`synod run --reload`: restart the instances whenever a source file changes.
+
+The old instances stop before the new ones start, unlike in a rolling restart. A request that is sent after a save therefore waits
+for the new code, and the new code may have other keys. If the new code does not start, the port responds with 503 until the next
+change.
+
+Start with `reload_on_changes`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import importlib.util
+import socket
+from collections.abc import AsyncIterator, Iterable, Sequence
+from pathlib import Path
+from typing import Final, NoReturn
+
+import watchfiles
+
+from synod.base import UserError
+
+from ._instances import Instances
+from ._run_logging import log
+
+PATTERNS: Final = ("*.py", ".env")
+"""The files that are always watched. Databases, logs and uploads are not, since the application itself writes them."""
+
+_IGNORED_DIRECTORIES: Final = frozenset({"__pycache__", "node_modules", "site-packages"})
+_ENVIRONMENT_MARKERS: Final = ("pyvenv.cfg", "conda-meta")
+
+_FAILURE: Final = b"The application failed to start. See the output of `synod run`; it retries when you save a file.\n"
+_REQUEST_S: Final = 5.0
+"""Maximum time for a caller to read that message and close its connection."""
+
+
+class Sources:
+    """The files whose changes cause a reload.
+
+    Args:
+        directories: watched with their subdirectories, except hidden ones and virtualenvs.
+        patterns: globs such as `*.html` for files to watch in addition to `PATTERNS`.
+    """
+
+    def __init__(self, directories: Sequence[Path], patterns: Iterable[str] = ()) -> None:
+        self.directories = [directory.resolve() for directory in directories]
+        self._patterns = [*PATTERNS, *filter(None, patterns)]
+
+    def includes(self, path: Path) -> bool:
+        """Return whether a change of this file, or the arrival of this directory, causes a reload."""
+        if path.name.startswith(".#"):  # a lock file of Emacs
+            return False
+        if any(map(path.match, self._patterns)):
+            return self._is_watched(path.parent)
+        # A directory that is moved into place produces no events for its files.
+        return path not in self.directories and self._is_watched(path) and any(path.glob("*.py"))
+
+    def _is_watched(self, directory: Path) -> bool:
+        for each in (directory, *directory.parents):
+            if each in self.directories:
+                return True
+            if each.name.startswith(".") or each.name in _IGNORED_DIRECTORIES:
+                return False
+            if any((each / marker).exists() for marker in _ENVIRONMENT_MARKERS):
+                return False
+        return False
+
+    async def changes(self) -> AsyncIterator[set[Path]]:
+        """Yield the files of each burst of changes.
+
+        Raises:
+            UserError: the system cannot watch the directories.
+        """
+
+        def is_relevant(change: watchfiles.Change, name: str) -> bool:
+            with contextlib.suppress(OSError):  # it is unreadable, or gone again
+                path = Path(name)
+                return (change == watchfiles.Change.added or not path.is_dir()) and self.includes(path)
+            return False
+
+        try:
+            async for burst in watchfiles.awatch(
+                *self.directories, watch_filter=is_relevant, ignore_permission_denied=True
+            ):
+                yield {Path(name) for _, name in burst}
+        except (OSError, RuntimeError, ExceptionGroup) as error:
+            raise UserError(
+                f"cannot watch for changes: {error!r}; name fewer directories with --reload-dir, or set "
+                "WATCHFILES_FORCE_POLLING=true"
+            ) from error
+
+
+async def reload_on_changes(instances: Instances, sources: Sources) -> NoReturn:
+    """Keep the instances on the current code until this task is cancelled. SIGHUP reloads as well."""
+    changed: set[Path] = set()
+
+    async def watch() -> None:
+        async for paths in sources.changes():
+            changed.update(paths)
+            instances.restart_wanted.set()
+
+    log.info("watching %s for changes", ", ".join(map(str, sources.directories)))
+    try:
+        async with asyncio.TaskGroup() as tasks:
+            tasks.create_task(watch())
+            while True:
+                serving = tasks.create_task(_serve(instances))
+                await instances.restart_wanted.wait()
+                log.info("reloading: %s", _describe(changed))
+                serving.cancel()
+                await asyncio.wait([serving])
+                await instances.stop_all()
+                instances.restart_wanted.clear()
+                while changed:
+                    _remove_bytecode(changed.pop())
+    except ExceptionGroup as failures:
+        raise failures.exceptions[0] from None
+
+
+async def _serve(instances: Instances) -> None:
+    if not await instances.start_all():
+        await instances.stop_all()
+        if not instances.is_stopping:
+            log.error("the application did not start: see the messages above; waiting for a file to change")
+            await _respond_with_failure(instances.public.dup())
+
+
+async def _respond_with_failure(listening: socket.socket) -> None:
+    """Respond with 503 until this task is cancelled. Callers would otherwise wait without any response."""
+
+    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        head = (
+            b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: text/plain\r\nconnection: close\r\ncontent-length: %d"
+        )
+        with contextlib.closing(writer), contextlib.suppress(OSError, asyncio.CancelledError):
+            async with asyncio.timeout(_REQUEST_S):
+                await reader.read(1)
+                writer.write(head % len(_FAILURE) + b"\r\n\r\n" + _FAILURE)
+                while await reader.read(1 << 16):  # closing with unread data would reset the connection
+                    pass
+
+    with contextlib.closing(await asyncio.start_server(respond, sock=listening, backlog=2048)):
+        await asyncio.Event().wait()
+
+
+def _describe(changed: set[Path]) -> str:
+    if not changed:
+        return "SIGHUP was received"
+    return f"{min(changed)} changed" if len(changed) == 1 else f"{min(changed)} and {len(changed) - 1} more changed"
+
+
+def _remove_bytecode(source: Path) -> None:
+    """Python compares only the size and the whole seconds of a file's time, so it can miss the second of two quick saves."""
+    if source.suffix == ".py":
+        with contextlib.suppress(OSError):
+            Path(importlib.util.cache_from_source(source)).unlink()
