@@ -33,7 +33,7 @@ class Kind:
 
     @property
     def is_postgres(self) -> bool:
-        return any(word in self.name for word in ("psycopg", "asyncpg"))
+        return any(word in self.name for word in ("psycopg", "asyncpg", "pg8000"))
 
     @property
     def is_async(self) -> bool:
@@ -68,6 +68,8 @@ class Kind:
         engine_url = f"sqlite+{driver}:///{where}"
         if self.is_postgres:
             engine_url = f"postgresql+{driver}://postgres@/postgres?host={where}"
+        if driver == "pg8000":
+            engine_url = f"postgresql+pg8000://postgres@/postgres?unix_sock={where}/.s.PGSQL.5432"
         if self.is_async:
             engine = create_async_engine(engine_url, poolclass=NullPool, **self.options)
             session = AsyncSession(engine) if self.name.endswith("session") else engine.connect()
@@ -134,6 +136,7 @@ POSTGRES = [
     Kind("asyncpg"),
     Kind("psycopg-connection"),
     Kind("psycopg-session"),
+    Kind("pg8000-session"),
     Kind("async-psycopg-session"),
     Kind("async-asyncpg-connection"),
     Kind("async-asyncpg-session"),

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import contextlib
 import sqlite3
+import unittest
 from collections.abc import Iterator
 from typing import Any
 
 import django
 import django.db
+import django.test
 import pytest
 import sqlalchemy as sa
 from django.conf import settings
@@ -18,6 +20,7 @@ from sqlalchemy.orm import DeclarativeBase, Mapped, Session, mapped_column, scop
 
 import synod
 from synod.base import LocalProtocolError
+from synod.shards import Run
 
 
 class Base(DeclarativeBase):
@@ -156,19 +159,62 @@ def test_django_gives_up_a_transaction_in_which_a_block_has_failed(djangos: Any)
 
 
 def test_django_refuses_a_block_inside_a_transaction(djangos: Any) -> None:
-    """Such as one of ATOMIC_REQUESTS, which has read already. One of TestCase is no such transaction."""
+    """The application's own `atomic` would delay the block's commit."""
     with transaction.atomic():
         refused = pytest.raises(LocalProtocolError, match="a transaction is open already")
         with refused, synod.fenced(djangos, key="a", token=5):
             pytest.fail("the body ran")
         run(djangos, "UPDATE items SET stock = 8")
     assert run(djangos, "SELECT stock FROM items") == (8,)
-    test = transaction.atomic()
-    test._from_testcase = True
-    with test:
-        for _ in range(2):
-            with synod.fenced(djangos, key="a", token=5, idempotency_key="1"):
+
+
+def test_a_block_runs_in_djangos_test_case(djangos: Any) -> None:
+    """TestCase wraps the class and each test in a transaction, and rolls both back."""
+
+    class Reserve(django.test.TestCase):
+        def test_reserve(self) -> None:
+            for token in (5, 6):
+                with synod.fenced(djangos, key="a", token=token, idempotency_key="1", final=False):
+                    run(djangos, "UPDATE items SET stock = stock + 1")
+            assert run(djangos, "SELECT stock FROM items") == (1,)
+            if djangos.vendor == "postgresql":
+                assert run(djangos, "SHOW idle_in_transaction_session_timeout") == ("0",)
+
+    result = unittest.TestResult()
+    unittest.defaultTestLoader.loadTestsFromTestCase(Reserve).run(result)
+    assert (result.testsRun, result.errors, result.failures) == (1, [], [])
+    assert run(djangos, "SELECT stock FROM items") == (0,)
+
+
+def test_a_block_is_part_of_an_atomic_request(djangos: Any, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The write and its answer are committed or rolled back with the view. A step cannot wait for that."""
+    monkeypatch.setitem(djangos.settings_dict, "ATOMIC_REQUESTS", value=True)
+    for fails, is_repeat in ((True, False), (False, False), (False, True)):
+        with transaction.atomic():
+            run(djangos, "SELECT stock FROM items")
+            with synod.fenced(djangos, key="a", token=5, idempotency_key="1") as write:
                 run(djangos, "UPDATE items SET stock = stock + 1")
-        assert run(djangos, "SELECT stock FROM items") == (9,)
-        transaction.set_rollback(True)
-    assert run(djangos, "SELECT stock FROM items") == (8,)
+            assert write.is_repeat == is_repeat
+            transaction.set_rollback(fails)
+    assert run(djangos, "SELECT stock FROM items") == (1,)
+    refused = pytest.raises(LocalProtocolError, match="non_atomic_requests")
+    with transaction.atomic(), refused, synod.fenced(djangos, key="a", token=5, final=False):
+        pytest.fail("the body ran")
+
+
+@pytest.mark.parametrize("error", [ConnectionRefusedError, django.db.IntegrityError])
+def test_an_error_of_an_on_commit_hook_says_that_the_write_is_applied(djangos: Any, error: type[Exception]) -> None:
+    """The hook runs after the commit, so its error is neither a rollback nor an unknown outcome."""
+    request = Run("/items/a", 5, lambda: 1.0, idempotency_key="1")
+
+    def publish() -> None:
+        raise error
+
+    def write() -> None:
+        with request.as_current(), synod.fenced(djangos):
+            run(djangos, "UPDATE items SET stock = 1")
+            transaction.on_commit(publish)
+
+    with pytest.raises(error, match="the write was committed"):
+        write()
+    assert (run(djangos, "SELECT stock FROM items"), request.has_written) == ((1,), True)

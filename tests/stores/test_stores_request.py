@@ -20,7 +20,7 @@ import synod
 from stores.kinds import Kind, Store, each
 from synod.base import BadArguments, LocalProtocolError
 from synod.shards import Run
-from synod.stores import _fenced, _sql, _transaction
+from synod.stores import _fenced, _log, _sql, _transaction
 
 ONE_OF_EACH = (Kind("sqlite3"), Kind("psycopg"))
 
@@ -235,6 +235,51 @@ async def test_a_request_that_ends_during_a_block_writes_nothing(store: Store) -
         with run_of("1").as_current():
             async with kind.fenced(connection) as write:
                 assert (write.is_repeat, await store.stock(connection)) == (False, 0)
+
+
+def test_a_cancelled_request_can_save_its_work(connection: sqlite3.Connection) -> None:
+    """It holds its key until its cleanup has finished."""
+    run = run_of("1")
+    run.cancel("a newer request has replaced it")
+    with run.as_current(), synod.fenced(connection):
+        connection.execute("UPDATE items SET stock = 1")
+    assert (connection.execute("SELECT stock FROM items").fetchone(), run.blocks) == ((1,), 1)
+
+
+@each(*ONE_OF_EACH)
+async def test_a_creation_leaves_no_permanent_row(store: Store) -> None:
+    """Each creation has its own key. The stored answer, which expires, is enough to recognize a retry."""
+    async with store.connect() as connection:
+        for token, is_repeat in ((5, False), (6, True)):
+            with Run("/.synod/new/" + 32 * "a", token, lambda: 1.0, idempotency_key="1", service="shop").as_current():
+                async with store.kind.fenced(connection) as write:
+                    assert write.is_repeat == is_repeat
+            assert await store.look("SELECT count(*) FROM synod_fences") == 0
+
+
+@each(*ONE_OF_EACH)
+async def test_tokens_of_another_cell_are_logged_with_a_cure(
+    store: Store, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """The cure frees the keys of this service only. An owner whose lease has expired may really be stale."""
+    monkeypatch.setattr(_log, "_logged_at", {})
+
+    async def write(service: str, token: int, lease_s: float = 1.0) -> None:
+        with Run("/items/a", token, lambda: lease_s, service=service).as_current():
+            async with store.connect() as connection, store.kind.fenced(connection):
+                pass
+
+    await write("shop", 9)
+    await write("shops", 9)
+    for lease_s, logged in ((0.0, 0), (1.0, 1), (1.0, 1)):
+        with pytest.raises(synod.StaleToken):
+            await write("shop", 5, lease_s)
+        assert len(caplog.messages) == logged
+    assert "written under another cell" in caplog.text
+    await store.look(caplog.messages[0].partition("run: ")[2])
+    await write("shop", 5)
+    with pytest.raises(synod.StaleToken):
+        await write("shops", 5)
 
 
 def test_writes_go_on_while_the_cell_is_away(connection: sqlite3.Connection) -> None:

@@ -205,7 +205,10 @@ class SqliteGuard:
             self._make_table()
             taken = self._connection.execute(take, (resource, token))
         if taken.rowcount != 1:
-            raise StaleToken(f"token {token} for {resource} is stale: a higher one was seen; nothing was written")
+            raise StaleToken(
+                f"token {token} for {resource} is stale: a higher one was seen (if this persists with a newly acquired lock, "
+                f"it came from another cell: delete its row from {TABLE}); nothing was written"
+            )
 
 
 def _autocommit(connection: sqlite3.Connection) -> object:

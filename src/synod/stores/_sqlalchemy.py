@@ -2,7 +2,7 @@
 
 A session remembers objects, and those may be out of date by the time the token is checked. A `Session` only has to expire
 them, because it reloads an attribute on access. An `AsyncSession` cannot, so its objects are reloaded here: after the
-check, and after each rollback.
+check, after the last flush, and after each rollback.
 """
 
 # ruff: noqa: ANN401 -- SQLAlchemy is not imported, so its objects have no types here
@@ -168,7 +168,7 @@ def _bind_of(session: Any) -> Any:
 
 
 class _EagerSession(Session):
-    """The `Session` inside an `AsyncSession`: attributes that were loaded stay loaded."""
+    """A session that cannot load an attribute on access, so attributes that were loaded stay loaded."""
 
     def __init__(self, session: Any) -> None:
         super().__init__(session)
@@ -202,17 +202,23 @@ class _EagerSession(Session):
         await super().refresh()
         self._reload()
 
+    async def flush(self) -> None:
+        await super().flush()
+        self._remember()
+        self._reload()  # a flush expires the columns that the database computes, such as `updated_at`
+
     def _remember(self) -> None:
         for state in self.connection.identity_map.all_states():
-            if loaded := set(state.mapper.attrs.keys()) - state.unloaded:
-                self._loaded.setdefault(state, set()).update(loaded)
+            columns = {column.key for column in state.mapper.column_attrs if not column.deferred}
+            loaded = set(state.mapper.attrs.keys()) - state.unloaded
+            self._loaded.setdefault(state, set()).update(loaded, columns & state.expired_attributes)
 
     def _reload(self) -> None:
         """Load the remembered attributes: the columns with one query for each class, and the rest for each object."""
         session, library = self.connection, self._library
         by_mapper: dict[Any, list[Any]] = {}
-        for state in self._loaded:
-            if state.persistent and state.object is not None:
+        for state, names in self._loaded.items():
+            if state.persistent and state.object is not None and names & state.unloaded:
                 by_mapper.setdefault(state.mapper, []).append(state)
         found: list[Any] = []
         for mapper, states in by_mapper.items():
@@ -224,6 +230,13 @@ class _EagerSession(Session):
             state = library.inspect(one)
             if missing := self._loaded.get(state, set()) & state.unloaded:
                 session.refresh(one, missing)
+
+
+def of_session(session: Any) -> Session:
+    """Return the driver for a blocking session. Inside `with session.begin()`, it cannot query after the block's commit."""
+    transaction = session.get_transaction()
+    is_explicit = transaction is not None and transaction.origin.name == "BEGIN"
+    return _EagerSession(session) if is_explicit else Session(session)
 
 
 class Async(Driver):

@@ -110,8 +110,8 @@ class Transaction:
             [(has_written, has_tables)] = await self._driver.run(probe, {})
         if found is Found.FOREIGN or has_written:
             raise LocalProtocolError(
-                "a transaction is open already, and it has unfenced changes or locks, or was begun explicitly; the block did "
-                "not start, and the transaction is unchanged: move those changes into the block, or commit or roll back first"
+                "a transaction is open already, and it may have unfenced changes or locks, or was begun explicitly; the block "
+                "did not start, and the transaction is unchanged: move its writes into the block, or commit or roll back first"
             )
         if found is Found.ENCLOSING and not self._claim.is_final:
             raise LocalProtocolError(
