@@ -80,7 +80,7 @@ async def check_that_threads_keep_their_key(service: synod.Service, threads: Thr
     async with served(service) as http:
         first = asyncio.create_task(http.post(url))
         assert await asyncio.to_thread(threads.entered.acquire, timeout=30), await first
-        key = service._rules.key_of("POST", url)
+        key = service._keys.table.find("POST", url)[1]
         queue = service._member.ownership.hold(key)._shard.queue
         (turn,) = queue.runs()
         second = asyncio.create_task(http.post(url))

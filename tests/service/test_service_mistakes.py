@@ -186,9 +186,10 @@ def test_the_lines_of_an_instance_are_explained():
         .split("\n## ")[0]
     )
     rows = re.findall(r"^\| `([^`]+)`", table, flags=re.MULTILINE)
+    names = ("joining", "lifespan", "member", "unprotected", "service_keys", "django_routes")
     files = [
         *(ROOT / "src/synod/shards").glob("*.py"),
-        *(ROOT / "src/synod/service" / f"_{name}.py" for name in ("joining", "lifespan", "member", "service")),
+        *(ROOT / "src/synod/service" / f"_{name}.py" for name in names),
     ]
     said = []
     for file in files:

@@ -731,10 +731,9 @@ async def test_a_forwarded_write_that_ends_its_owner_is_sent_three_times(launch,
 
 async def test_a_forwarded_write_is_repeated_however_long_it_has_run(launch, monkeypatch):
     """`wait_s` limits the wait for the key, and the run at the lost owner is no part of that."""
-    one, two = await launch(2, fenced=True)
+    one, two = await launch(2, fenced=True, keys={"/items/{sku}": synod.Keyed(wait_s=0.05)})
     names = owners_of([one, two], [f"/items/{sku}" for sku in range(40)])
     path = next(key for key, name in names.items() if name == "i1")
-    one.service._marks["/items/{sku}"] = synod.Keyed(wait_s=0.05)
     whole = _write.forward
 
     async def dies_late(*_request, **_options) -> None:

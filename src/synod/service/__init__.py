@@ -15,11 +15,12 @@ from ._http import TOKEN_HEADER, http_module
 from ._keys import LOCKS, NAMESPACE_DEFAULT, key_name, lock_path
 from ._load import LOAD_HEADER, LoadMeter, format_report, parse_report
 from ._locks import KeyLock
-from ._marks import Keyed, writes
+from ._marks import Keyed, creates, unkeyed, writes
 from ._member_options import internal_ports_of
 from ._registration import Registration
 from ._sender import NodeError, NodeFailed, NodeLost, NodeRefused, NodeUnreachable
 from ._service import Service
+from ._service_keys import RouteKey
 from ._supervised import PIPE as SUPERVISOR_PIPE
 from ._supervised import supervisor
 from ._system import AsyncDistributedSystem, DistributedSystem, Request, RequestOutcome, fencing_token
@@ -50,8 +51,10 @@ __all__ = [
     "Registration",
     "Request",
     "RequestOutcome",
+    "RouteKey",
     "Service",
     "Transport",
+    "creates",
     "fencing_token",
     "format_report",
     "http_module",
@@ -61,6 +64,7 @@ __all__ = [
     "parse_report",
     "service_path",
     "supervisor",
+    "unkeyed",
     "with_true_end",
     "writes",
     "writes_by_method",

@@ -24,16 +24,24 @@ _passed_on: Final[ContextVar[Sequence[str]]] = ContextVar("synod_chain", default
 _BOUNDARY: Final = re.compile(rb'multipart/.*;\s*boundary=(?:"([^"]+)"|([^\s;"]+))', re.IGNORECASE)
 
 
-def ids_of(scope: Scope, upload: Upload, chain: tuple[str, ...]) -> RunIds:
-    """Return what identifies a request: its `Idempotency-Key` and a hash of it, if it has one."""
+def idempotency_key_of(scope: Scope) -> str | None:
+    """Return the `Idempotency-Key` of a request, if it has one."""
     for name, value in scope["headers"]:
         if name == b"idempotency-key" and (key := value.decode("latin-1").strip().strip('"')):
-            digest = hashlib.sha256(f"{scope['method']} {scope['path']}?".encode("utf-8", "surrogatepass"))
-            digest.update(scope["query_string"] + b"\n")
-            for part in _unbounded(upload.parts(), scope["headers"]):
-                digest.update(part)
-            return RunIds(key, digest.hexdigest(), chain)
-    return RunIds(None, None, chain) if chain else NO_IDS
+            return str(key)
+    return None
+
+
+def ids_of(scope: Scope, upload: Upload, chain: tuple[str, ...]) -> RunIds:
+    """Return what identifies a request: its `Idempotency-Key` and a hash of it, if it has one."""
+    key = idempotency_key_of(scope)
+    if key is None:
+        return RunIds(None, None, chain) if chain else NO_IDS
+    digest = hashlib.sha256(f"{scope['method']} {scope['path']}?".encode("utf-8", "surrogatepass"))
+    digest.update(scope["query_string"] + b"\n")
+    for part in _unbounded(upload.parts(), scope["headers"]):
+        digest.update(part)
+    return RunIds(key, digest.hexdigest(), chain)
 
 
 def _unbounded(parts: Iterable[bytes], headers: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:

@@ -1,27 +1,21 @@
-"""How a route or a function says that it writes to a key: `synod.writes`, and the marks that it leaves.
+"""The decorators with which a route declares its key: `synod.writes`, `synod.creates` and `synod.unkeyed`.
 
-The marks are found once, when the service starts: in the routes of Starlette, FastAPI and Litestar, also of mounted
-applications and included routers. Read `writes`, then `marks_of`.
+Each one leaves a *mark* on the handler. `_routes` finds the marks when the service starts.
 """
 
 from __future__ import annotations
 
-import re
-import sys
-from collections.abc import Callable, Iterable, Iterator
-from typing import Any, Final, NamedTuple, TypeVar
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, Final, NamedTuple, TypeAlias, TypeVar
 
 from synod.base import UserError
 from synod.client import arguments
-from synod.shards import RUN_S, TYPES, WAIT_S, Busy
+from synod.shards import RUN_S, WAIT_S, Busy
 
 F = TypeVar("F", bound=Callable[..., Any])
 
 _ATTRIBUTE: Final = "__synod_writes__"
-OWN_KEYS: Final = "__synod_keys__"
-"""The attribute of an application inside another one that has keys of its own: a `synod.Service`."""
-_TYPE: Final = re.compile(r"\{(\w+):(\w+)\}")
-_METHODS: Final = ("GET", "POST", "PUT", "PATCH", "DELETE", "OPTIONS")
 _BUSY: Final = ("wait", "refuse", "replace", "share")
 
 
@@ -29,23 +23,27 @@ class Keyed(NamedTuple):
     """How the requests of one template are run.
 
     Args:
-        key: the template of the key, such as `/items/{sku}`; None for the path up to its last parameter.
-        busy: what a request does when its key has a run: "wait" until it is free; "refuse" is answered with 409; "replace"
-            cancels the present run, and waits until it has ended; "share" runs beside it.
+        key: the template of the key, such as `/items/{sku}`. None uses the service's `key` that covers the path, else the
+            path up to its last parameter.
+        busy: what a request does while another one holds its key: "wait" until the key is free; "refuse" responds with 409;
+            "replace" cancels the other request and waits for it to finish; "share" runs concurrently with it.
         wait_s: maximum seconds to wait for the key.
-        run_s: maximum seconds of a run, its answer included.
+        run_s: maximum seconds for the request, including its response.
+        read_only: the request holds the key but writes nothing to the database, like a cancel button. A service with
+            `fenced=True` then expects no `synod.fenced` block in it.
     """
 
     key: str | None = None
     busy: Busy = "wait"
     wait_s: float = WAIT_S
     run_s: float = RUN_S
+    read_only: bool = False
 
     def checked(self) -> Keyed:
-        """Return this if it is valid.
+        """Return these options if they are valid.
 
         Raises:
-            UserError: it is not.
+            UserError: they are not.
         """
         if self.busy not in _BUSY:
             raise UserError(f"busy is one of {', '.join(map(repr, _BUSY))}, not {self.busy!r}")
@@ -54,104 +52,115 @@ class Keyed(NamedTuple):
         )
 
 
+@dataclass(frozen=True)
+class Creates:
+    """The result of `synod.creates()`: a decorator, and a value for the `keys` of a `Service`."""
+
+    keyed: Keyed
+
+    def __call__(self, function: F) -> F:
+        """Mark a handler."""
+        return _marked(function, self)
+
+
+@dataclass(frozen=True)
+class Unkeyed:
+    """The result of `synod.unkeyed()`: a decorator, and a value for the `keys` of a `Service`."""
+
+    def __call__(self, function: F) -> F:
+        """Mark a handler."""
+        return _marked(function, self)
+
+
+Mark: TypeAlias = Keyed | Creates | Unkeyed
+
+
 def writes(
-    key: str | None = None, *, busy: Busy = "wait", wait_s: float = WAIT_S, run_s: float = RUN_S
+    key: str | None = None,
+    *,
+    busy: Busy = "wait",
+    wait_s: float = WAIT_S,
+    run_s: float = RUN_S,
+    read_only: bool = False,
 ) -> Callable[[F], F]:
-    """Mark a route of FastAPI, Starlette or Litestar as one that writes to a key: `synod.Service` runs such requests one at a time.
+    """Declare that a route writes to a key. `synod.Service` runs the requests for one key one at a time.
 
         @app.post("/chats/{chat}/run")
         @synod.writes(busy="refuse", run_s=900)
         async def run(chat: str) -> StreamingResponse: ...
 
-    The other arguments are those of `Keyed`.
+    Args:
+        key: the template of the key. None uses the service's `key` that covers the path, else the path up to its last
+            parameter.
+        busy: what a request does while another one holds its key; see `Keyed`.
+        wait_s: maximum seconds to wait for the key.
+        run_s: maximum seconds for the request, including its response.
+        read_only: the request holds the key but writes nothing to the database; see `Keyed`.
+
+    Returns:
+        A decorator for a handler of FastAPI, Starlette, Litestar or Django.
 
     Raises:
         UserError: an argument is not valid.
     """
     if callable(key):
         raise UserError("write @synod.writes() with parentheses")
-    keyed = Keyed(key, busy, wait_s, run_s).checked()
-
-    def mark(function: F) -> F:
-        setattr(function, _ATTRIBUTE, keyed)
-        return function
-
-    return mark
+    keyed = Keyed(key, busy, wait_s, run_s, read_only).checked()
+    return lambda function: _marked(function, keyed)
 
 
-def template_of(text: str, keyed: Keyed) -> str:
-    """Return a template with the key that its `Keyed` names, such as `POST /chats/{chat}/run key=/all`.
+def creates(*, wait_s: float = WAIT_S, run_s: float = RUN_S) -> Creates:
+    """Declare that a route creates a resource, whose id is not in the path yet.
+
+        @app.post("/orders")
+        @synod.creates()
+        async def create(order: NewOrder) -> Order: ...
+
+    The key is derived from the path and the `Idempotency-Key` header, and is random without that header. So creations run in
+    parallel, `synod.fenced` works in them, and a retry finds the first attempt's result. If the service's `key` covers the
+    route, as `/orders/{order_id}` covers `POST /orders/{order_id}/items`, the route keeps that key.
+
+    Args:
+        wait_s: maximum seconds that a retry waits for an earlier attempt.
+        run_s: maximum seconds for the request, including its response.
+
+    Returns:
+        A decorator for a handler. It is also a value for `Service(keys={"POST /orders": synod.creates()})`.
 
     Raises:
-        UserError: both name a key, and not the same one.
+        UserError: an argument is not valid.
     """
-    if not keyed.key or text.endswith(f" key={keyed.key}"):
-        return text
-    if " key=" in text:
-        raise UserError(f"{text!r} names its key twice, also as {keyed.key!r}; nothing was started: keep one")
-    return f"{text} key={keyed.key}"
+    return Creates(Keyed(wait_s=wait_s, run_s=run_s).checked())
 
 
-def marks_of(app: object) -> Iterator[tuple[str, Keyed]]:
-    """Return the marked routes of an application, each as a template such as `POST /chats/{chat}/run`."""
-    yield from _marks_in(app, "")
+def unkeyed() -> Unkeyed:
+    """Declare that a write needs no key, such as a login or a search. It runs without a warning, even with `strict=True`.
 
-
-def _marks_in(app: object, prefix: str) -> Iterator[tuple[str, Keyed]]:
-    if hasattr(app, OWN_KEYS):
-        return
-    routes = getattr(app, "routes", None)
-    if routes is None:
-        inner = getattr(app, "app", None)  # a middleware around the application
-        if inner is not None and inner is not app:
-            yield from _marks_in(inner, prefix)
-        return
-    for route in _unfolded(routes):
-        path = prefix + _path_of(route)
-        marks = dict(_marks_of_route(route))
-        if not marks:
-            yield from _marks_in(getattr(route, "app", None), path)  # a mounted application
-        for method, keyed in sorted(marks.items()):
-            yield template_of(f"{method} {path}", keyed), keyed
-
-
-def _path_of(route: object) -> str:
-    """Return the path of a route, without the types that templates do not know, such as that of `{day:date}`.
-
-    Litestar's types accept more than those of templates with the same name: `{chat:int}` may be -100 there.
+    Returns:
+        A decorator for a handler. It is also a value for `Service(keys={"POST /login": synod.unkeyed()})`.
     """
-    known = {"path"} if hasattr(route, "route_handlers") else TYPES
-    path = getattr(route, "path", None) or ""
-    return _TYPE.sub(lambda found: found[0] if found[2] in known else f"{{{found[1]}}}", path)
+    return Unkeyed()
 
 
-def _unfolded(routes: Iterable[object]) -> Iterable[object]:
-    """Return the routes, with those of included routers: FastAPI keeps such a router as one route [since 0.137]."""
-    unfold = getattr(sys.modules.get("fastapi.routing"), "iter_route_contexts", None)
-    return routes if unfold is None else unfold(routes)
+def _marked(function: F, mark: Mark) -> F:
+    setattr(function, _ATTRIBUTE, mark)
+    return function
 
 
-def _marks_of_route(route: object) -> Iterator[tuple[str, Keyed]]:
-    """Return the marks of a route, by method."""
-    endpoint = getattr(route, "endpoint", None)
-    found: list[tuple[Iterable[str], Keyed | None]]
-    if isinstance(endpoint, type):  # a class of Starlette with a function for each method
-        found = [({method}, _mark_of(getattr(endpoint, method.lower(), None))) for method in _METHODS]
-    elif endpoint is not None:
-        found = [(getattr(route, "methods", None) or (), _mark_of(endpoint))]
-    else:  # Litestar: the mark may be above the route's decorator, too
-        handlers = getattr(route, "route_handlers", ())
-        found = [(handler.http_methods, _mark_of(handler) or _mark_of(handler.fn)) for handler in handlers]
-    for methods, keyed in found:
-        if keyed is not None:
-            yield from ((str(method), keyed) for method in methods if method != "HEAD" or "GET" not in methods)
-
-
-def _mark_of(endpoint: object) -> Keyed | None:
-    """Return the mark of a function, also below decorators that keep `__wrapped__`, and in a `functools.partial`."""
-    while endpoint is not None:
-        found = getattr(endpoint, _ATTRIBUTE, None)
-        if isinstance(found, Keyed):
-            return found
-        endpoint = getattr(endpoint, "__wrapped__", None) or getattr(endpoint, "func", None)
+def mark_of(*handlers: object) -> Mark | None:
+    """Return the first mark of some handlers, also below decorators that set `__wrapped__` and in a `functools.partial`."""
+    for outermost in handlers:
+        handler = outermost
+        while handler is not None:
+            found = getattr(handler, _ATTRIBUTE, None)
+            if isinstance(found, Keyed | Creates | Unkeyed):
+                return found
+            handler = getattr(handler, "__wrapped__", None) or getattr(handler, "func", None)
     return None
+
+
+def options_of(mark: Mark | None) -> Keyed | None:
+    """Return the options with which a route's requests hold their key; None if they have no key."""
+    if isinstance(mark, Creates):
+        return mark.keyed
+    return mark if isinstance(mark, Keyed) else None

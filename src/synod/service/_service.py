@@ -8,13 +8,12 @@ What happens to a request:
 
 The cell is asked for none of this. It only says which instance owns which keys (`synod.shards`).
 
-Start with `Service.__call__`; `_write` has the rest of a write's way, and `_joining` the start and the end.
+Start with `Service.__call__`. `_service_keys` decides the keys, `_write` runs a write, and `_joining` starts and stops.
 """
 
 from __future__ import annotations
 
 import asyncio
-import logging
 from asyncio import CancelledError
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext, suppress
@@ -25,36 +24,38 @@ from urllib.parse import unquote
 
 from synod.base import UserError
 from synod.client import Cell, arguments
-from synod.shards import RUN_S, WAIT_S, Busy, KeyRules, KeyTooLong, without_run
+from synod.shards import RUN_S, WAIT_S, Busy, KeyTooLong, without_run
 
 from ._answer import with_farewell
 from ._asgi import App, Scope, Send, writes_by_method
+from ._body_limit import checked_limit
 from ._end import End
 from ._entry import service_path
 from ._forward import OUTSIDE
-from ._functions import PREFIX, FunctionsApp, KeyedFunction, as_request
+from ._functions import PREFIX, KeyedFunction, as_request
 from ._ids import chain_of, passing_on
 from ._joining import Joining
 from ._lifespan import Lifespan
-from ._marks import OWN_KEYS, Keyed, marks_of, template_of
+from ._marks import Creates, Keyed, Mark
 from ._member import Member
 from ._member_options import internal_ports_of, session_timeout_of
 from ._passage import PASSAGE, Passage
 from ._problems import Problem, without_claim
 from ._question import READY_PATH
+from ._service_keys import RouteKey, ServiceKeys
 from ._supervised import supervisor
+from ._unprotected import Unprotected
 from ._upload import Receive
-from ._write import Write
+from ._wrapped import OWN_KEYS, check_application, layer_with, layers, no_application
+from ._write import FORWARD_HEADER, Write
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
-_log = logging.getLogger(__name__)
-
 DRAIN_S: Final = 30.0
-"""Maximum time at the end for the runs under way."""
+"""Maximum time that shutdown waits for requests in flight, unless a route has a longer `run_s`."""
 
-_NO_MARK: Final = Keyed()
+_WITH_KEY: Final = (Keyed, Creates)
 
 
 class Service:
@@ -63,20 +64,20 @@ class Service:
         app = synod.Service("inventory", app, key="/items/{sku}")
 
     Every instance runs the same program, and finds the others through the cell that `SYNOD_CELL` names. Requests may reach
-    any of them. Reads run at once. Which requests write to which key is said by `key`, by `keys`, or by `synod.writes` at
-    the routes of Starlette and FastAPI.
+    any instance, and reads run concurrently. `key`, `keys` and the decorator `synod.writes` declare which requests write to
+    which key. The attributes of the application, such as `state` and `dependency_overrides`, are available on the service.
 
     Args:
         name: the name of the service, the same in all instances.
         app: the application; None for a service of plain functions: see `writes`.
         key: a template such as `/items/{sku}`, or several: all writes to that path and below it share a key.
-        keys: for applications without routes that can be read: `{"POST /chats/{chat}/run": Keyed(busy="refuse")}`.
+        keys: an alternative to decorators: `{"POST /chats/{chat}/run": Keyed(busy="refuse"), "POST /login": unkeyed()}`.
         cell: the cell's addresses; None is the cell that `SYNOD_CELL` or the user's `client.toml` names, else one inside
             this process, for development.
         fenced: every write of a request is made in `synod.fenced(connection)`, with the request's own key. Then writes go on
             while the cell cannot be reached, keys move sooner when an instance is lost, and a write whose instance was lost
             is repeated. Another check of `synod.current_run().token` is not enough: it would apply the repeat again.
-        strict: answer 500 to a write that no template covers, and do not run it.
+        strict: respond with 500 to a write that has no key and is not `unkeyed`, and do not run it.
         host: the address at which other instances reach this machine; None uses `SYNOD_HOST`, else the address that this
             machine has on the way to the cell.
         weight: the share of the keys, relative to the other instances.
@@ -84,9 +85,10 @@ class Service:
         session_timeout_ms: how long the cell waits for an unresponsive instance; None uses `SYNOD_SESSION_TIMEOUT_MS`, else 4,000.
         internal_ports: the ports for traffic between instances, such as "7200-7210"; None uses `SYNOD_INTERNAL_PORTS`, else
             any free port.
+        max_body_bytes: the largest body of a keyed write; None is the application's own limit, else 1 GiB.
 
     Raises:
-        UserError: the name or a template is not valid.
+        UserError: an argument is not valid.
     """
 
     def __init__(
@@ -95,7 +97,7 @@ class Service:
         app: App | None = None,
         *,
         key: str | tuple[str, ...] | list[str] = (),
-        keys: Mapping[str, Keyed] | None = None,
+        keys: Mapping[str, Mark] | None = None,
         cell: str | None = None,
         fenced: bool = False,
         strict: bool = False,
@@ -104,21 +106,17 @@ class Service:
         drain_s: float | None = None,
         session_timeout_ms: int | None = None,
         internal_ports: str | int | range | None = None,
+        max_body_bytes: int | None = None,
     ) -> None:
         service_path(name)  # checks it
         self.name = name
-        self._app = app or _no_app
+        self._app = app or no_application
+        check_application(self._app)
         setattr(self, OWN_KEYS, True)
         self._around: App | None = None
-        self._root = _root_of(self._app)
-        self._strict = strict
-        self._given = {template_of(text, keyed): keyed.checked() for text, keyed in (keys or {}).items()}
-        self._plain = dict.fromkeys([key] if isinstance(key, str) else key, _NO_MARK)
-        KeyRules(self._plain | self._given)  # checks them
-        self._functions = FunctionsApp()
-        self._rules = KeyRules((), self._root)
-        self._marks: dict[str, Keyed] = {}
-        self._unprotected: set[str] = set()
+        self._keys = ServiceKeys(name, self._app, [key] if isinstance(key, str) else key, keys or {})
+        self._unprotected = Unprotected(name, is_strict=strict)
+        self._max_body_bytes = checked_limit(max_body_bytes)
         self._new_member = partial(
             Member,
             hosts=cell,
@@ -132,7 +130,7 @@ class Service:
         self._joining = Joining(name, self._make_member, drain_s=DRAIN_S)
 
     def writes(
-        self, *, key: str, busy: Busy = "wait", wait_s: float = WAIT_S, run_s: float = RUN_S
+        self, *, key: str, busy: Busy = "wait", wait_s: float = WAIT_S, run_s: float = RUN_S, read_only: bool = False
     ) -> Callable[[Callable[P, Awaitable[R]]], KeyedFunction[P, R]]:
         """Have the calls of a coroutine function run at the owner of their key, one at a time.
 
@@ -146,32 +144,60 @@ class Service:
         Raises:
             UserError: the key names no parameter of the function, or the service has started already.
         """
-        keyed = Keyed(key, busy, wait_s, run_s).checked()
+        keyed = Keyed(key, busy, wait_s, run_s, read_only).checked()
 
         def add(function: Callable[P, Awaitable[R]]) -> KeyedFunction[P, R]:
-            if self._marks:
+            if self._keys.table.rules:
                 raise UserError(f"the service {self.name} has started: mark {function.__name__} before that")
             made = KeyedFunction(self, function, keyed)
-            self._functions.add(made)
+            self._keys.functions.add(made)
             return made
 
         return add
 
-    def _find_keys(self) -> None:
-        """Collect the templates of all keys, when all routes and functions are there.
+    def route_keys(self) -> tuple[list[RouteKey], list[str]]:
+        """List the routes with their keys, as `synod routes` does. The service need not have started.
+
+        Returns:
+            The routes, and a warning for each pair of keys that may belong to one resource.
 
         Raises:
-            UserError: there is none, or two contradict each other.
+            UserError: the service has no keys, or they contradict each other.
         """
-        marks = self._plain | dict(marks_of(self._app)) | self._given  # `key` has no options, so the others win
-        marks |= {function.template: function.keyed for function in self._functions.functions.values()}
-        if not marks:
-            raise UserError(
-                f"the service {self.name} has no keys; nothing was started: give `key`, such as key='/items/{{id}}', or "
-                "mark its routes with @synod.writes()"
-            )
-        self._rules = KeyRules(marks, self._root)
-        self._marks = {KeyRules([template]).texts[0]: keyed for template, keyed in marks.items()}
+        return self._keys.report()
+
+    # -- the wrapped application ----------------------------------------------------------------------
+
+    def __getattr__(self, name: str) -> Any:  # noqa: ANN401 -- any attribute of the application
+        """Return an attribute of the application, so that `app = synod.Service("shop", app)` hides nothing."""
+        owner = self._owner_of(name)
+        if owner is None:
+            raise AttributeError(f"neither synod.Service nor its application has an attribute {name!r}", name=name)
+        return getattr(owner, name)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        owner = self._owner_of(name)
+        (super().__setattr__ if owner is None else partial(setattr, owner))(name, value)
+
+    def __delattr__(self, name: str) -> None:
+        owner = self._owner_of(name)
+        (super().__delattr__ if owner is None else partial(delattr, owner))(name)
+
+    def _owner_of(self, attribute: str) -> Any:  # noqa: ANN401 -- any application
+        """Return the application that has an attribute which is not the service's own."""
+        # With `app`, other code would take this service for middleware and look past it.
+        if attribute.startswith("_") or attribute in ("app", "name") or hasattr(type(self), attribute):
+            return None
+        return layer_with(vars(self).get("_app"), attribute)
+
+    @property
+    def routes(self) -> Sequence[Any]:
+        """The routes of the application. Starlette reads those of a mounted application for `request.url_for`."""
+        return getattr(layer_with(self._app, "routes"), "routes", ())
+
+    def is_around(self, app: object) -> bool:
+        """Whether this service runs an application, perhaps inside of middleware. Requests to that alone have no keys."""
+        return any(layer is app for layer in layers(self._app))
 
     # -- start and end --------------------------------------------------------------------------------
 
@@ -220,24 +246,6 @@ class Service:
         self._around = app
         self._joining.state = state
 
-    @property
-    def routes(self) -> Sequence[Any]:
-        """The routes of the application. Starlette looks here for those of a mounted application, as `request.url_for` needs them."""
-        app: object = self._app
-        outer = None
-        while not hasattr(app, "routes") and app is not outer:
-            outer, app = app, getattr(app, "app", None)  # a middleware around the application
-        return getattr(app, "routes", ())
-
-    def is_around(self, app: object) -> bool:
-        """Whether this service runs an application, perhaps inside of middleware. Requests to that alone have no keys."""
-        inner: object = self._app
-        while inner is not app:
-            outer, inner = inner, getattr(inner, "app", None)
-            if inner is None or inner is outer:
-                return False
-        return True
-
     async def begin_to_leave(self) -> None:
         """Hand the keys over while requests still come: callers are told to use another connection for their next one."""
         await self._joining.begin_to_leave()
@@ -268,9 +276,7 @@ class Service:
     @property
     def longest_run_s(self) -> float | None:
         """The largest `run_s` that the application sets explicitly; None if it sets none."""
-        marks = [*dict(marks_of(self._app)).values(), *self._given.values()]
-        marks += [function.keyed for function in self._functions.functions.values()]
-        return max((keyed.run_s for keyed in marks if keyed.run_s is not RUN_S), default=None)
+        return self._keys.longest_run_s
 
     @property
     def cell(self) -> Cell:
@@ -291,10 +297,9 @@ class Service:
         return self._joining.member
 
     def _make_member(self) -> Member:
-        if not self._marks:
-            self._find_keys()
+        rules = self._keys.decide().published()
         self._joining.drain_s = self.drain_s
-        return self._new_member(self.name, self._rules, self._inside)
+        return self._new_member(self.name, rules, self._inside)
 
     # -- requests -------------------------------------------------------------------------------------
 
@@ -358,26 +363,34 @@ class Service:
         path = scope["path"]
         mount = scope.get("root_path", "")  # where a server or an outer application has mounted this one
         try:
-            if path.endswith(READY_PATH) and self._rules.below_root(path, mount) == READY_PATH:
+            if path.endswith(READY_PATH) and self._keys.table.local_path(path, mount) == READY_PATH:
                 await self._tell_ready(send)
                 return
-            if not self._marks:
+            if not self._keys.table.rules:
                 await self._joining.joined()
-            found = self._rules.match_request(scope["method"], path, mount)
-            if found is None:
+            rule, key, is_published = self._keys.table.find(scope["method"], path, mount) or (None, "", True)
+            mark = None if rule is None else rule.mark
+            if not isinstance(mark, _WITH_KEY):
                 if path.startswith(PREFIX):
                     raise Problem(
                         503, "the owner runs another version, which does not have this function", retry_after_s=1
                     )
-                if writes_by_method(scope):
-                    self._check_unprotected(scope, is_forwarded="synod.forwarded" in scope)
-                await self._run_without_key(scope, receive, without_claim(send))
+                respond = without_claim(send)
+                if mark is None and writes_by_method(scope):
+                    respond = self._unprotected.watch(scope, None if rule is None else rule.route, respond)
+                await self._run_without_key(scope, receive, respond)
                 return
             member = self._joining.member
             if member is None or member.is_stranded:
                 member = await self._joining.joined()
-            app = self._functions if path.startswith(PREFIX) else self._app
-            await Write(member, app, scope, receive, send, found[1], self._marks[found[0]], is_inside=is_inside).go()
+            if isinstance(mark, Creates):
+                key, mark = self._keys.key_for_creation(scope, member.ownership), mark.keyed
+            if is_inside and not is_published and "synod.forwarded" not in scope:  # the caller could not know the owner
+                scope["headers"] = [*scope["headers"], (FORWARD_HEADER, b"yes")]
+            app = self._keys.functions if path.startswith(PREFIX) else self._app
+            await Write(
+                member, app, scope, receive, send, key, mark, is_inside=is_inside, max_body_bytes=self._max_body_bytes
+            ).go()
         except KeyTooLong as error:
             await Problem(414, str(error)).answer(send)
         except Problem as problem:
@@ -403,51 +416,3 @@ class Service:
             is_ready = False  # a load balancer then leaves this instance out; under `synod run`, others share its port
         await send({"type": "http.response.start", "status": 200 if is_ready else 503, "headers": []})
         await send({"type": "http.response.body", "body": b"ready\n" if is_ready else b"not ready\n"})
-
-    def _check_unprotected(self, scope: Scope, *, is_forwarded: bool) -> None:
-        """Note a write that no template covers; refuse it if the service is strict.
-
-        Args:
-            scope: of the request.
-            is_forwarded: whether another instance has sent it, which has a template for it.
-
-        Raises:
-            Problem: the service is strict.
-        """
-        what = f"{scope['method']} {scope['path']}"
-        if self._strict:
-            raise Problem(500, f"no template of the service {self.name} covers {what}; it was not run: add one")
-        kind = f"{scope['method']} /{scope['path'].lstrip('/').partition('/')[0]}"
-        if kind not in self._unprotected and len(self._unprotected) < 100:
-            self._unprotected.add(kind)
-            if is_forwarded:
-                _log.warning(
-                    "%s: another instance has a template for %s, and this one has none; that ends with a rolling restart, "
-                    "unless two applications have the same name",
-                    self.name,
-                    what,
-                )
-            else:
-                _log.warning("%s: no template covers %s; such writes run beside others", self.name, what)
-
-
-def _root_of(app: object) -> str:
-    """Return the path that an application leaves out of its requests' paths, such as `FastAPI(root_path="/api")`.
-
-    It serves both `/api/items/5` and `/items/5`, which a proxy makes of it. So both have the same key.
-    """
-    while app is not None:
-        root = getattr(app, "root_path", "")
-        if root and isinstance(root, str):
-            return root.rstrip("/")
-        app, outer = getattr(app, "app", None), app
-        if app is outer:
-            break
-    return ""
-
-
-async def _no_app(scope: Scope, _receive: Receive, send: Send) -> None:
-    """Stand for the application of a service of plain functions."""
-    if scope["type"] != "http":
-        raise UserError(f"this service has no application for a {scope['type']}")
-    await Problem(404, "this service has only functions").answer(send)

@@ -1,0 +1,116 @@
+"""Reads the routes of a Django project from its URLconf: `path`, `include`, class-based views and simple `re_path` patterns."""
+
+from __future__ import annotations
+
+import importlib
+import logging
+import re
+import sys
+from collections.abc import Iterable, Iterator
+from dataclasses import replace
+from typing import Any, Final
+
+from synod.base import UserError
+
+from . import _paths as paths
+from ._marks import mark_of, options_of
+from ._route import WRITE_METHODS, Route
+from ._spellings import converter
+
+_log = logging.getLogger(__name__)
+
+_CONVERTER: Final = re.compile(r"<(?:(\w+):)?(\w+)>")
+_GROUP: Final = re.compile(r"\((?:\?P<(\w+)>|(?!\?))((?:\\.|\[[^]]*\]|\([^()]*\)|[^()\\[])*)\)")
+_LITERAL: Final = re.compile(r"(?:\\\W|[^\\()[\]{}|?*+^$])*")
+
+
+def is_django(app: object) -> bool:
+    """Return whether an application is Django's ASGI handler."""
+    module = sys.modules.get("django.core.handlers.asgi")
+    return module is not None and isinstance(app, module.ASGIHandler)
+
+
+def django_routes(mount: Route) -> Iterator[Route]:
+    """Yield the routes of the project's root URLconf, which imports its views.
+
+    Raises:
+        UserError: a marked view has a regular expression that is not a path template.
+    """
+    try:
+        patterns = importlib.import_module("django.urls").get_resolver().url_patterns
+    except Exception as error:  # noqa: BLE001 -- Django reports it with each request, or imports the views in a thread
+        _log.warning(
+            "cannot read Django's URLconf (%r), so decorators on views and path converters are ignored: fix the import, "
+            "or declare the keys with `keys=`",
+            error,
+        )
+        yield mount
+        return
+    yield from _routes_in(patterns, mount, is_readable=True)
+
+
+def _routes_in(patterns: Iterable[Any], prefix: Route, *, is_readable: bool) -> Iterator[Route]:
+    for entry in patterns:
+        arguments = getattr(entry, "default_args", None) or getattr(entry, "default_kwargs", {})
+        extended = _extended(prefix, entry.pattern) if is_readable else []
+        for below in extended or [prefix]:
+            found = replace(below, context=(*prefix.context, *map(repr, arguments.items())))
+            if hasattr(entry, "url_patterns"):
+                yield from _routes_in(entry.url_patterns, found, is_readable=bool(extended))
+            elif extended:
+                yield from _methods(entry.callback, found)
+            elif any(options_of(route.mark) for route in _methods(entry.callback, found)):
+                raise UserError(
+                    f"cannot derive a key from the URL pattern {str(entry.pattern)!r} of {entry.lookup_str}; nothing was "
+                    "started: use django.urls.path for it, or remove the decorator and declare its key with `keys=`"
+                )
+
+
+def _methods(view: Any, route: Route) -> Iterator[Route]:  # noqa: ANN401 -- a view function with attributes
+    """Yield a route for each method of a view. A mark on a whole view applies to its writes only."""
+    owner = getattr(view, "view_class", None) or getattr(view, "cls", None)  # Django's, or a REST framework's
+    if owner is None:
+        yield from (replace(route, method=method, mark=mark_of(view), handler=view) for method in WRITE_METHODS)
+        return
+    arguments = getattr(view, "view_initkwargs", {})
+    route = replace(route, handler=owner, context=(*route.context, *map(repr, arguments.items())))
+    for method in ("GET", *WRITE_METHODS):
+        name = (getattr(view, "actions", None) or {}).get(method.lower(), method.lower())
+        if (function := getattr(owner, name, None)) is not None:
+            whole = (view, owner) if method in WRITE_METHODS else ()
+            yield replace(route, method=method, mark=mark_of(function, *whole))
+
+
+def _extended(prefix: Route, pattern: Any) -> list[Route]:  # noqa: ANN401 -- one of Django's pattern classes
+    """Return the prefix followed by a pattern; nothing if the pattern cannot be written as a template."""
+    if not prefix.path:
+        prefix = prefix.extended("/")
+    if hasattr(pattern, "language_prefix"):
+        translated = prefix.extended(f"{paths.LANGUAGE}/", {paths.LANGUAGE.strip("{}"): r"[a-z]{2,3}(?:-\w+)*"})
+        return [translated] if pattern.prefix_default_language else [prefix, translated]
+    if isinstance(pattern, importlib.import_module("django.urls.resolvers").RegexPattern):
+        return _from_regex(prefix, str(pattern))
+    path = _CONVERTER.sub(
+        lambda found: f"{{{found[2]}:{found[1]}}}" if found[1] in ("int", "uuid", "path") else f"{{{found[2]}}}",
+        str(pattern),
+    )
+    parsers = tuple(
+        (name, converter(repr(type(one)), one.regex, one.to_python, one.to_url))
+        for name, one in pattern.converters.items()
+        if type(one).__module__ != "django.urls.converters"
+    )
+    return [prefix.extended(path, {name: one.regex for name, one in pattern.converters.items()}, parsers)]
+
+
+def _from_regex(prefix: Route, regex: str) -> list[Route]:
+    """Convert a regular expression that consists of literal text and groups, as those of REST routers do."""
+    parts = _GROUP.split(re.sub(r"^\^|(?:(?<=/)\?)?(?:\$|\\Z)$", "", regex))
+    if not all(_LITERAL.fullmatch(literal) for literal in parts[::3]):
+        return []
+    path, *literals = (re.sub(r"\\(.)", r"\1", literal) for literal in parts[::3])
+    patterns = dict[str, str]()
+    for given, pattern, literal in zip(parts[1::3], parts[2::3], literals, strict=True):
+        name = given or f"arg{len(prefix.patterns) + len(patterns) + 1}"
+        patterns[name] = pattern
+        path += f"{{{name}:path}}{literal}" if pattern in (".*", ".+") else f"{{{name}}}{literal}"
+    return [prefix.extended(path, patterns)]

@@ -1,0 +1,146 @@
+"""Finds different keys that denote one resource. It merges them where that is certain, and reports them where it is not.
+
+    two keys                                                                    result
+    --------------------------------------------------------------------------  ---------------------------------
+    differ only in segments such as `api` and `v2`                              the shortest, then the lowest one
+    come from the same handler and dependencies under two prefixes              likewise
+    `/shop/orders/{id}`, where another route of it names `key="/orders/{id}"`   the named key
+    two different named keys for the same path                                  an error
+    `/orders/{id}` and `/orders/{id}/items/{sku}`                               a warning
+    `/orders/{id}` and `/admin/orders/{id}`, with different handlers            a warning
+
+The last two are correct in some applications, so their keys stay. A key that the application names is never changed or doubted.
+The lowest version wins so that adding `/v2` keeps the keys of `/v1`, and the release that adds it can be rolled out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Hashable, Iterator, Sequence
+from itertools import permutations
+
+from synod.base import UserError
+
+from . import _paths as paths
+from ._route import Route, Rule
+
+
+def merged(rules: Sequence[Rule]) -> dict[Route, Rule]:
+    """Return the rules whose keys change, by route. Derived rules only provide evidence: they follow their templates.
+
+    Raises:
+        UserError: two routes name different keys for the same resource.
+    """
+    keyed = [rule for rule in rules if paths.names(rule.key)]
+    named = _named_keys(keyed)
+    groups = _groups(keyed, named)
+    moved = {}
+    for rule in keyed:
+        if rule.is_named or rule.is_derived:
+            continue
+        shape = paths.shape(rule.key)
+        choices = {named[alias] for alias in groups[shape] if alias in named} or groups[shape]
+        target = named.get(shape) or min(choices, key=lambda one: (one.count("/"), len(one), one))
+        if target != shape:
+            moved[rule.route] = rule._replace(key=_with_parameters(target, rule.key))
+    return moved
+
+
+def _with_parameters(shape: str, key: str) -> str:
+    """Return a shape with the last parameters of a key in its places."""
+    parameters = [found[0] for found in paths.PARAMETER.finditer(key)]
+    return shape.format(*parameters[-shape.count("{}") :])
+
+
+def _named_keys(rules: Sequence[Rule]) -> dict[str, str]:
+    """Map the shape of a resource's path to the shape of the key that the application has named for it."""
+    first: dict[str, Rule] = {}
+    for rule in rules:
+        if rule.is_named and (resource := _resource_of(rule)) is not None:
+            other = first.setdefault(resource, rule)
+            if paths.shape(other.key) != paths.shape(rule.key):
+                raise UserError(
+                    f"{other.route} has the key {other.key} and {rule.route} has the key {rule.key}, although both write "
+                    "to the same resource; nothing was started: give them the same key"
+                )
+    own = {paths.shape(rule.key): paths.shape(rule.key) for rule in rules if rule.is_named}
+    return own | {resource: paths.shape(rule.key) for resource, rule in first.items()}
+
+
+def _resource_of(rule: Rule) -> str | None:
+    """Return the shape of the route's path up to its key, if the key is a part of the path."""
+    path, key = (
+        paths.PARAMETER.sub(r"{\1}", text) + "/" for text in (paths.without_suffixes(rule.route.path), rule.key)
+    )
+    before, found, _ = path.partition(key)
+    return paths.shape(before + key.rstrip("/")) if found and not key.startswith("/{") else None
+
+
+def _groups(rules: Sequence[Rule], named: dict[str, str]) -> dict[str, set[str]]:
+    """Return, for the shape of each key, all shapes that denote the same resource."""
+    traits: list[tuple[Hashable, str]] = [(paths.without_version(shape), shape) for shape in named]
+    for rule in rules:
+        shape = paths.shape(rule.key)
+        traits.append((paths.without_version(shape), shape))
+        if rule.route.handler is not None and not rule.is_named:
+            traits.append(((id(rule.route.handler), rule.route.context, _tail(shape)), shape))
+    groups = {shape: {shape} for _, shape in traits}
+    first: dict[Hashable, str] = {}
+    for trait, shape in traits:
+        union = groups[first.setdefault(trait, shape)] | groups[shape]
+        groups.update(dict.fromkeys(union, union))
+    return groups
+
+
+def _tail(shape: str) -> str:
+    """Return a shape from the segment before its first parameter: `orders/{}` for `/shop/orders/{}`."""
+    head, brace, rest = shape.partition("{")
+    return "/".join(head.split("/")[-2:]) + brace + rest
+
+
+def doubts_about(rules: Sequence[Rule], listed: Sequence[Rule]) -> list[str]:
+    """Return a message for each key that may denote the same resource as another key.
+
+    Args:
+        rules: all rules of the service.
+        listed: the rules of the service's `key`. One of them may lie below another one on purpose.
+    """
+    in_use = [rule for rule in rules if rule.route.handler is not None and rule.key]
+    is_readable = all(rule.route.method or rule.mark for rule in rules)
+    candidates = [*in_use, *(rule for rule in rules if rule.is_named or not is_readable)]
+    by_shape: dict[str, list[Rule]] = {}
+    for rule in candidates:
+        if rule.key.endswith("}"):
+            by_shape.setdefault(paths.shape(rule.key), []).append(rule)
+    on_purpose = {paths.shape(rule.key) for rule in listed}
+    reported: set[frozenset[str]] = set()
+    messages = []
+    for (shape, ours), (other_shape, theirs) in permutations(by_shape.items(), 2):
+        if any(rule.is_named for rule in ours) or frozenset((shape, other_shape)) in reported:
+            continue
+        for rule, other, suggestion in _suspects(ours, theirs, may_nest=shape in on_purpose):
+            reported.add(frozenset((shape, other_shape)))
+            messages.append(
+                f"{rule.route} has the key {rule.key} and {other.route} has the key {other.key}, so they can run "
+                f"concurrently. If they change the same data, give the first route key={suggestion!r}; if they do not, "
+                f"confirm that with key={rule.key!r}"
+            )
+            break
+    return messages
+
+
+def _suspects(ours: Sequence[Rule], theirs: Sequence[Rule], *, may_nest: bool) -> Iterator[tuple[Rule, Rule, str]]:
+    """Yield pairs of rules that may write to one resource, each with the second one's key in the first one's parameters."""
+    key, other = ours[0].key, paths.shape(theirs[0].key)
+    core, other_core = paths.without_version(paths.shape(key)), paths.without_version(other)
+    if core.startswith(f"{other_core}/") and not may_nest:
+        yield ours[0], theirs[0], other.format(*(found[0] for found in paths.PARAMETER.finditer(key)))
+    if core.endswith(other_core) and not other_core.startswith("/{"):
+        yield ours[0], theirs[0], _with_parameters(other, key)
+    if core.count("{}") != other_core.count("{}"):
+        return
+    twins = {id(rule.route.handler): rule for rule in theirs if rule.route.handler is not None}
+    for rule in ours:
+        if (twin := twins.get(id(rule.route.handler))) is not None:
+            is_same_code = rule.route.context == twin.route.context and paths.names(rule.key) == paths.names(twin.key)
+            if _tail(core) == _tail(other_core) or (is_same_code and not rule.is_derived):
+                yield rule, twin, _with_parameters(other, rule.key)

@@ -1,0 +1,114 @@
+"""One spelling for each value of a typed path parameter, so that `/orders/5` and `/orders/05` have the same key.
+
+The framework's own parser decides which spellings mean the same value. The canonical spelling is the usual one (`5`, a
+lowercase UUID with hyphens, an ISO date), so the keys of requests that use it are the plain text of their path.
+
+The canonical spellings are a stored format: instances of all versions must produce the same ones.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Iterable
+from datetime import UTC, date, datetime, time, timedelta
+from decimal import Decimal
+from enum import Enum
+from typing import Any, Final, NamedTuple
+from uuid import UUID
+
+_EXPONENT_MAX: Final = 400
+"""Numbers with a larger exponent keep it, so that `1e999999999` is not expanded. Every float is below this."""
+
+
+def text_of(value: object) -> str:
+    """Return the canonical spelling of a parsed value."""
+    match value:
+        case Enum():
+            text = text_of(value.value)
+        case bool():
+            text = str(value).lower()
+        case float() | Decimal():
+            text = _number(Decimal(str(value)))
+        case datetime() if value.tzinfo is not None:
+            text = value.astimezone(UTC).isoformat().replace("+00:00", "Z")
+        case date() | time():
+            text = value.isoformat()
+        case timedelta():
+            text = f"{'-' if value.days < 0 else ''}PT{text_of(abs(value).total_seconds())}S"
+        case _:
+            text = str(value)
+    return text
+
+
+def _number(value: Decimal) -> str:
+    """Spell a number without trailing zeros, so that an integer has the same key whatever its type is."""
+    if value.is_zero():
+        return "0"
+    if abs(value.adjusted()) > _EXPONENT_MAX:
+        return str(value.normalize())
+    text = f"{value:f}"
+    return text.rstrip("0").rstrip(".") if "." in text else text
+
+
+class Parser(NamedTuple):
+    """How a route reads one path parameter.
+
+    Args:
+        name: describes the type. Parsers with the same name are interchangeable.
+        parse: returns the value of a text, and raises any exception if the route rejects the text.
+        spell: returns the canonical text of a value.
+    """
+
+    name: str
+    parse: Callable[[str], object]
+    spell: Callable[[Any], object] = text_of
+
+    def canonical(self, text: str) -> str:
+        """Return the canonical spelling of a text, or the text itself if the route would reject it."""
+        try:
+            value = self.parse(text)
+            spelled = str(self.spell(value))
+            if spelled == text or not spelled:
+                return text
+            # A validator may decode an id, such as `ord_17` to 17. Then `17` is not a spelling of that id.
+            again = self.parse(spelled)
+            is_same = again == value or (again != again and value != value)  # NaN differs from itself
+        except Exception:  # noqa: BLE001 -- the application's validators may raise anything, and it will report that itself
+            return text
+        return spelled if is_same else text
+
+
+def _uuid(text: str) -> UUID:
+    return UUID(text.removesuffix("\n"))  # the regular expression of a route ends with `$`, which accepts a line end
+
+
+BY_TYPE: Final = {"int": Parser("int", int), "float": Parser("float", float), "uuid": Parser("uuid", _uuid)}
+"""The parsers for the types that a template can declare, as in `{order_id:int}`."""
+
+
+def converter(name: str, regex: str, parse: Callable[[str], object], spell: Callable[[Any], object]) -> Parser:
+    """Return the parser for an application's own path converter, in Starlette or Django."""
+    accepts = re.compile(f"({regex})$").match
+
+    def checked(text: str) -> object:
+        found = accepts(text)
+        if found is None:
+            raise ValueError(text)
+        return parse(found[1])
+
+    return Parser(name, checked, spell)
+
+
+def speller(parsers: Iterable[Parser]) -> Callable[[str], str]:
+    """Combine the parsers of all routes that share a key: texts that any of them reads as one value get one spelling."""
+    distinct = {parser.name: parser for parser in parsers}.values()
+    ordered = sorted(distinct, key=lambda parser: "uuid" not in parser.name.lower())  # a UUID may consist of digits
+    if len(ordered) == 1:
+        return ordered[0].canonical
+
+    def spell(text: str) -> str:
+        for parser in ordered:
+            text = parser.canonical(text)
+        return text
+
+    return spell
