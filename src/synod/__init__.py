@@ -46,11 +46,12 @@ if TYPE_CHECKING:
         SetData,
         Stat,
         Unavailable,
+        WrongEnvironment,
         connect,
         process_cell,
     )
     from synod.embedded import LocalCell, local
-    from synod.jobs import JobFailed, JobRun, Jobs, cron, every, leader, once
+    from synod.jobs import JobFailed, JobRun, Jobs, cron, every, leader, migrate_once, once
     from synod.recipes import (
         Barrier,
         BlockingBarrier,
@@ -75,6 +76,8 @@ if TYPE_CHECKING:
         Request,
         Service,
         Transport,
+        creates,
+        unkeyed,
         writes,
     )
     from synod.settings import Settings
@@ -135,15 +138,19 @@ _ROOMS = {
     "Transport": "service",
     "Unavailable": "client",
     "UserError": "base",
+    "WrongEnvironment": "client",
     "connect": "client",
+    "creates": "service",
     "cron": "jobs",
     "current_run": "shards",
     "every": "jobs",
     "fenced": "stores",
     "leader": "jobs",
     "local": "embedded",
+    "migrate_once": "jobs",
     "once": "jobs",
     "process_cell": "client",
+    "unkeyed": "service",
     "writes": "service",
 }
 
@@ -201,15 +208,19 @@ __all__ = [
     "Transport",
     "Unavailable",
     "UserError",
+    "WrongEnvironment",
     "connect",
+    "creates",
     "cron",
     "current_run",
     "every",
     "fenced",
     "leader",
     "local",
+    "migrate_once",
     "once",
     "process_cell",
+    "unkeyed",
     "writes",
 ]
 

@@ -27,7 +27,6 @@ from starlette.endpoints import WebSocketEndpoint
 from starlette.routing import Mount, Route, WebSocketRoute
 
 import synod
-from synod.service import creates, unkeyed
 from synod.shards import KeyTooLong
 
 ID = "3fa85f64-5717-4562-b3fc-2c963f66afa6"
@@ -64,7 +63,7 @@ def warnings_of(app, **options):
 # -- nesting --------------------------------------------------------------------------------------------
 
 
-@pytest.mark.parametrize("mark", [synod.writes(run_s=120), creates()])
+@pytest.mark.parametrize("mark", [synod.writes(run_s=120), synod.creates()])
 @pytest.mark.parametrize(
     ("options", "key"),
     [
@@ -398,7 +397,7 @@ def test_a_mark_on_a_websocket_fails_the_start(framework):
         (synod.writes(), r"POST /orders has no parameter.*synod\.creates"),
         (synod.writes(key="/orders/{id}"), "its path has no parameter 'id'"),
         (synod.writes(key="orders"), "a key is a path"),
-        (unkeyed(), "has no keys"),
+        (synod.unkeyed(), "has no keys"),
     ],
 )
 def test_a_mark_that_gives_no_key_fails_the_start(mark, message):
@@ -408,7 +407,12 @@ def test_a_mark_that_gives_no_key_fails_the_start(mark, message):
 
 @pytest.mark.parametrize(
     "keys",
-    [{"POST /login": None}, {"/orders": creates()}, {"POST /a key=/b": unkeyed()}, {"POST /{a:day}": unkeyed()}],
+    [
+        {"POST /login": None},
+        {"/orders": synod.creates()},
+        {"POST /a key=/b": synod.unkeyed()},
+        {"POST /{a:day}": synod.unkeyed()},
+    ],
 )
 def test_invalid_keys_are_rejected_by_the_constructor(keys):
     with pytest.raises(synod.UserError):
@@ -416,5 +420,5 @@ def test_invalid_keys_are_rejected_by_the_constructor(keys):
 
 
 def test_an_unkeyed_catch_all_takes_no_key_from_the_routes_before_it():
-    app = api({"POST /users/login": unkeyed(), "POST /users/{id}": None, "POST /{rest:path}": unkeyed()})
+    app = api({"POST /users/login": synod.unkeyed(), "POST /users/{id}": None, "POST /{rest:path}": synod.unkeyed()})
     assert keys_of(app, "/users/login", "/users/5", "/other", key="/users/{id}") == [None, "/users/5", None]

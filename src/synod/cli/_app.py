@@ -24,6 +24,7 @@ from ._member_commands import member
 from ._options import Group, flag
 from ._output import INTERRUPTED, USER, print_error, report_errors
 from ._plan_command import plan
+from ._routes_command import routes
 
 _ON_WINDOWS = {
     "create",
@@ -75,6 +76,7 @@ for command in (
     *of_jobs.COMMANDS,
     *of_jobs.GROUPS,
     *of_services.COMMANDS,
+    routes,
     *of_settings.GROUPS,
     *of_evidence.COMMANDS,
     *of_machines.GROUPS,
