@@ -515,8 +515,8 @@ async def test_a_start_that_was_given_up_leaves_no_instance(local_hosts, unique,
     service = synod.Service(unique, Shelf("x", {}).app(), key="/items/{sku}", cell=local_hosts)
     whole, has_joined = Ownership.start, asyncio.Event()
 
-    async def endless(*arguments) -> None:
-        await whole(*arguments)
+    async def endless(*arguments, **options) -> None:
+        await whole(*arguments, **options)
         has_joined.set()
         await asyncio.Event().wait()
 

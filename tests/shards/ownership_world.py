@@ -161,7 +161,9 @@ class Instances:
         return True
 
 
-async def plan_at_random(cell: synod.Cell, path: str, settings: Settings, members: Cache, _watching: Watching) -> None:
+async def plan_at_random(
+    cell: synod.Cell, path: str, settings: Settings, members: Cache, _watching: Watching, **_options: float
+) -> None:
     """Write tables that say something else all the time; each instance does."""
     rng = random.Random(cell.draw_name())
     while cell.state != "closed":

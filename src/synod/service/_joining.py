@@ -1,7 +1,11 @@
 """When an instance joins its service, and when it leaves.
 
-Servers say both through the lifespan (`_lifespan`). Without one, the first request starts the instance. Read
-`Joining.start`, then `Joining.close`.
+Servers say both through the lifespan (`_lifespan`). Without one, the first request starts the instance.
+
+Tests mix both forms on one service, in any order and on many event loops. So a request after the end of a lifespan, or on another
+event loop, starts a new instance. Only a program that has called `close` and keeps serving gets 503.
+
+Read `Joining.start`, then `Joining.close`.
 """
 
 from __future__ import annotations
@@ -15,6 +19,7 @@ from synod.base import NotApplied, SynodError, UserError
 
 from ._member import Member
 from ._problems import Problem
+from ._supervised import supervisor
 
 _log = logging.getLogger(__name__)
 
@@ -41,13 +46,35 @@ class Joining:
         self._make = make
         self._starting: asyncio.Task[Member] | None = None
         self._beginning: asyncio.Task[None] | None = None
+        self._closed_on: asyncio.AbstractEventLoop | None = None
+        """The event loop on which `close` was called: its requests must not start a new instance."""
 
     async def start(self, state: dict[str, Any] | None = None) -> Member:
-        """Join the other instances, unless that is done.
+        """Join the other instances, unless that is done. Replace an instance that an earlier event loop has left behind.
 
         Args:
             state: what the application's lifespan has set, for each request.
         """
+        is_left_behind = self._is_left_behind
+        self.is_unattended = False
+        if self.member is not None and is_left_behind:
+            member, self.member = self.member, None
+            await member.discard()
+        return await self._ensure_started(state)
+
+    @property
+    def _other_loop(self) -> asyncio.AbstractEventLoop | None:
+        """The event loop of the instance, unless it is the running one."""
+        loop = None if self.member is None else self.member.loop
+        return None if loop is asyncio.get_running_loop() else loop
+
+    @property
+    def _is_left_behind(self) -> bool:
+        """Whether the instance belongs to another event loop, on which nothing will end it."""
+        loop = self._other_loop
+        return loop is not None and (self.is_unattended or not loop.is_running())
+
+    async def _ensure_started(self, state: dict[str, Any] | None) -> Member:
         if self.member is not None and not self.is_leaving and not self.member.is_stranded:
             return self.member
         if self._starting is None:
@@ -66,14 +93,10 @@ class Joining:
         self._starting = None
 
     async def _start(self, member: Member, state: dict[str, Any]) -> Member:
-        if self.member is not None:
-            if self.member.is_stranded:
-                await self.member.end_session()
-            else:
-                await self.member.leave(self.drain_s)  # an earlier `close` was interrupted
-            self.member = None
+        await self._leave()  # an instance that is stranded, or whose `close` was interrupted
         await member.start(state)
         self.is_leaving = False
+        self._closed_on = None
         self.member = member
         return member
 
@@ -84,20 +107,24 @@ class Joining:
             Problem: it cannot start now.
             UserError: it can never start.
         """
-        if self.is_leaving and self.member is None:
+        if self.member is None and self._refuses_to_join:
             raise Problem(503, "this instance has left the service; nothing was done", retry_after_s=1)
         self.is_unattended = self.is_unattended or (self.member is None and self._starting is None)
         try:
-            return await self.start()
+            return await self._ensure_started(None)
         except UserError:
             raise
         except SynodError as failure:
             _log.warning("%s could not start: %s", self._service, failure)
             raise Problem(503, f"the service could not start: {failure}", retry_after_s=1) from failure
 
+    @property
+    def _refuses_to_join(self) -> bool:
+        return self.is_leaving and (supervisor.is_there or self._closed_on is asyncio.get_running_loop())
+
     def begin(self) -> None:
         """Join in the background, unless that is done. A load balancer sends no request before its health check succeeds."""
-        if self.member is None and self._starting is None and not self.is_leaving:
+        if self.member is None and self._starting is None and not self._refuses_to_join:
             self._beginning = asyncio.create_task(self._join())
 
     async def _join(self) -> None:
@@ -110,16 +137,29 @@ class Joining:
 
     async def begin_to_leave(self) -> None:
         """Hand the keys over while requests still come."""
-        self.is_leaving = True
+        self.is_leaving, self._closed_on = True, asyncio.get_running_loop()
         if self.member is not None:
             await self.member.ownership.drain()
 
     async def close(self) -> None:
         """Hand the keys over, let the runs under way end, and leave. If this is interrupted, the next call goes on."""
-        self.is_leaving = True
+        self.is_leaving, self._closed_on = True, asyncio.get_running_loop()
         if self._starting is not None:
             self._starting.cancel()  # it undoes what it has done
             await asyncio.wait({self._starting})
-        if self.member is not None:
-            await self.member.leave(self.drain_s)  # requests under way still need it
+        await self._leave()
+
+    async def end_lifespan(self) -> None:
+        """Leave as `close` does, but let a later request join again: a server sends none, so it comes from the next test."""
+        if self._other_loop is not None and not self._is_left_behind:
+            return  # two test clients are open, and the lifespan of the first one goes on
+        await self.close()
+        self._closed_on = None
+
+    async def _leave(self) -> None:
+        if self.member is not None:  # it stays visible meanwhile: requests under way still need it
+            if self.member.is_stranded or self._is_left_behind:
+                await self.member.discard()
+            else:
+                await self.member.leave(self.drain_s)
             self.member = None

@@ -17,16 +17,27 @@ from functools import partial
 from typing import Any, Final
 
 from synod.base import SynodError, is_loopback
-from synod.client import Address, Cell, SessionInfo, State, connect, find_credentials, parse_hosts
-from synod.shards import Instance, KeyRules, Ownership
+from synod.client import (
+    Address,
+    Cell,
+    SessionInfo,
+    State,
+    check_environment,
+    connect_or_local,
+    find_credentials,
+    is_cell_named,
+    is_hosted_here,
+    parse_hosts,
+)
+from synod.shards import Instance, KeyRules, Ownership, Stalls
 
 from ._asgi import App
-from ._default import DefaultCell, default_cell, release_default_cell
 from ._exchange import Exchange
 from ._internal_port import InternalPort
-from ._member_options import internal_ports_of, session_timeout_of
+from ._member_options import SESSION_TIMEOUT_MS_MAX, internal_ports_of, session_timeout_of
 from ._question import ask
 from ._supervised import supervisor
+from ._workers import report_sibling_workers, server_of_worker
 
 _log = logging.getLogger(__name__)
 
@@ -39,10 +50,16 @@ READY_S: Final = 10.0
 ANSWER_S: Final = 1.0
 """Minimum time at the end for the answers to requests at the internal port, such as to runs that were cancelled."""
 
+DEVELOPMENT_SHARDS: Final = 32
+"""Number of shards in a cell for tests or development. Each shard has a lock, and locks take most of the time of a start."""
+
 LOOPBACK: Final = "127.0.0.1"
 
 HOST: Final = "SYNOD_HOST"
 """The environment variable with the address at which other instances reach this machine."""
+
+_members: Final[dict[Member, int]] = {}
+"""The members that have begun to start and have not ended, each with the id of its process."""
 
 
 class Member:
@@ -91,7 +108,9 @@ class Member:
         self._cell: Cell | None = None
         self._port: InternalPort | None = None
         self._ownership: Ownership | None = None
-        self._uses_default_cell = False
+        self._named_cell = find_credentials(hosts).named
+        self._has_started = False
+        self._is_discarded = False
         self.attempts: Counter[tuple[str, str | None]] = Counter()
         """The requests here that run or wait for their key: how many there are of each key and `Idempotency-Key`."""
         self.loop: asyncio.AbstractEventLoop | None = None
@@ -120,11 +139,21 @@ class Member:
             SynodError: the cell cannot be reached, or the running instances disagree with this one; nothing is left.
         """
         self.loop = asyncio.get_running_loop()
+        _members[self] = os.getpid()
         try:
-            cell = self._cell = await self._connect()
+            for other in self._others():
+                if (
+                    other.is_abandoned and not other.ownership.has_runs
+                ):  # else its keys would be free only at its timeout
+                    await other.discard()
+            cell = self._cell = await self._client()
             supervisor.follow(cell)
-            cell.add_listener(self._log_loss)
-            ownership = self._ownership = Ownership(cell, self.service, self._rules, self.name, fenced=self._fenced)
+            cell.add_listener(partial(self._log_loss, Stalls.of(cell)))
+            self._check_cell(cell)
+            make = partial(Ownership, cell, self.service, self._rules, self.name, fenced=self._fenced)
+            is_disposable = _is_private(cell) or is_hosted_here(cell)
+            ownership = self._ownership = make(count=DEVELOPMENT_SHARDS) if is_disposable else make()
+            await check_environment(cell, ownership.directory.path, f"the service {self.service}")
             await ownership.agree()
             host = self._host or os.environ.get(HOST, "")
             if not host:
@@ -135,6 +164,7 @@ class Member:
             await ownership.start(
                 Instance(self.name, peer.address, self._weight, peer.certificate or "", peer.secret),
                 partial(ask, self.exchange),
+                expects_others=self._expects_others(host),
             )
             with contextlib.suppress(TimeoutError):
                 async with asyncio.timeout(READY_S):
@@ -142,51 +172,86 @@ class Member:
         except BaseException:
             await self.stop()
             raise
+        self._has_started = True
 
-    def _log_loss(self, state: State) -> None:
+    def _others(self) -> list[Member]:
+        """Return the other instances of this service in this process, as tests have them."""
+        here = [member for member, pid in list(_members.items()) if pid == os.getpid() and member is not self]
+        return [other for other in here if (other.service, other._named_cell) == (self.service, self._named_cell)]  # noqa: SLF001 -- same class
+
+    def _expects_others(self, host: str) -> bool:
+        """Return whether other instances are likely to start at the same time as this one."""
+        if any(not other._has_started for other in self._others()):  # noqa: SLF001 -- same class
+            return True
+        if _is_private(self.cell):
+            return False
+        return supervisor.is_there or server_of_worker() is not None or not is_loopback(host)
+
+    def _check_cell(self, cell: Cell) -> None:
+        """Warn if the cell is not what the service needs or has asked for."""
+        if not is_cell_named(self._hosts):
+            _log.warning(
+                "no cell is named: if %s runs in several processes, each of them owns every key, and updates are lost; set "
+                "SYNOD_CELL to one cell for all of them, or to `local` for a single process",
+                self.service,
+            )
+        if cell.is_in_process:
+            report_sibling_workers(self.service)
+        elif self._session_timeout_ms not in (None, cell.session_timeout_ms) and not _is_private(cell):
+            _log.warning(
+                "%s: the cell has granted a session timeout of %d ms instead of the requested %d ms; to allow that value, "
+                "change session.timeout_ms_min or timeout_ms_max of the replicas (ZooKeeper: minSessionTimeout or "
+                "maxSessionTimeout)",
+                self.service,
+                cell.session_timeout_ms,
+                self._session_timeout_ms,
+            )
+
+    def _log_loss(self, stalls: Stalls, state: State) -> None:
         if state == "suspended":
             after = "go on" if self._fenced else "get 503 if that lasts"
-            _log.warning("%s: the cell does not answer; reads go on, and writes %s", self.service, after)
+            cause = stalls.explain() or f"the cell does not answer; reads go on, and writes {after}"
+            _log.warning("%s: %s", self.service, cause)
         elif state == "expired":
             _log.warning("%s: the session is over; this instance acquires its keys again", self.service)
 
-    async def _connect(self) -> Cell:
-        hosts: Any = self._hosts
-        if hosts is None and find_credentials().hosts is None:
-            hosts = self._hosts = DefaultCell(await asyncio.to_thread(default_cell))
-            self._uses_default_cell = True
-            _log.warning(
-                "no cell is named: if %s runs in several processes, each of them owns every key, and updates are lost; set "
-                "SYNOD_CELL to one cell for all of them",
-                self.service,
-            )
-        return await self._client()
-
     def _client(self, session: SessionInfo | None = None) -> Cell:
-        hosts: Any = self._hosts
-        timeout_ms = self._session_timeout_ms or SESSION_MS
-        if isinstance(hosts, DefaultCell):
-            return connect(hosts, session_timeout_ms=timeout_ms, session=session, tls=False)
-        return connect(hosts, session_timeout_ms=timeout_ms, session=session)
+        return connect_or_local(self._hosts, session_timeout_ms=self._session_timeout_ms or SESSION_MS, session=session)
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the event loop of this instance was closed while the instance was running."""
+        return self._has_started and self.loop is not None and self.loop.is_closed()
 
     @property
     def is_stranded(self) -> bool:
-        """Whether the event loop of this instance is closed, and its lease over.
+        """Whether this instance is abandoned, and can serve no more requests.
 
-        Test clients without a lifespan have an event loop for each request. Until the lease is over, they share an instance.
+        Test clients without a lifespan have an event loop for each request. They share an instance until its lease is over,
+        or until the next test names another cell.
         """
+        if self._is_discarded:
+            return True
         if self.loop is None or not self.loop.is_closed():
             return False
-        return self._cell is None or self._cell.lease_deadline <= self._cell.now()
+        return self._cell is None or self._cell.lease_deadline <= self._cell.now() or self._has_other_cell
 
-    async def end_session(self) -> None:
-        """End the session of a stranded instance in another event loop, so that its keys are free at once.
+    @property
+    def _has_other_cell(self) -> bool:
+        return find_credentials(self._hosts).named != self._named_cell
 
-        The default cell goes on, for the next instance of this process.
-        """
-        if self._cell is not None:
-            with contextlib.suppress(SynodError):  # it has expired
-                async with asyncio.timeout(READY_S), self._client(self._cell.session):
+    async def discard(self) -> None:
+        """End an instance whose event loop does not run any more, from another event loop, so that its keys are free."""
+        if self._is_discarded:
+            return
+        self._is_discarded = True
+        _members.pop(self, None)
+        cell, loop = self._cell, self.loop
+        if loop is not None and not loop.is_closed():  # if that loop runs again, the instance must not rejoin
+            loop.call_soon_threadsafe(lambda: loop.create_task(self.stop()))
+        if cell is not None and not self._has_other_cell:
+            with contextlib.suppress(SynodError, TimeoutError):  # it has expired, or will
+                async with asyncio.timeout(READY_S), self._client(cell.session):
                     pass
 
     @contextlib.contextmanager
@@ -221,6 +286,7 @@ class Member:
 
     async def stop(self) -> None:
         """End at once."""
+        _members.pop(self, None)
         port, self._port = self._port, None
         if port is not None:
             await port.close(0.0)
@@ -231,9 +297,11 @@ class Member:
                 if self._ownership is not None:
                     await self._ownership.close()
                 await cell.close()
-        if self._uses_default_cell:
-            self._uses_default_cell = False
-            await asyncio.to_thread(release_default_cell)
+
+
+def _is_private(cell: Cell) -> bool:
+    """Return whether a cell serves only this process. `synod run` shows that with the longest session that a cell grants."""
+    return cell.is_in_process or cell.session_timeout_ms >= SESSION_TIMEOUT_MS_MAX
 
 
 def _own_address(replicas: Iterable[Address]) -> str:

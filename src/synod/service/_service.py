@@ -231,7 +231,7 @@ class Service:
         if app is not self._app:
             self.enter_through(app, scope.get("state"))
         start = partial(joining.start, scope.get("state"))
-        await Lifespan(scope, receive, send, start=start, close=joining.close).run(app)
+        await Lifespan(scope, receive, send, start=start, close=joining.end_lifespan).run(app)
 
     def enter_through(self, app: App, state: dict[str, Any] | None = None) -> None:
         """Let requests that other instances pass on go through the application that is around this service.

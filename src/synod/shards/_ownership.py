@@ -3,6 +3,7 @@
 The cell stores below `/shards/NAME`:
 
     /shards/NAME/settings     how many shards there are, and which requests write to which key
+    /shards/NAME/.environment the value of SYNOD_ENV that the service belongs to
     /shards/NAME/table        which instance should own which shard
     /shards/NAME/instances/   an entry for each instance
     /shards/NAME/owners/0f3/  the lock of shard 0f3: its holder owns the shard
@@ -32,6 +33,7 @@ from ._directory import Directory, Settings
 from ._drain import Drain
 from ._hold import NO_IDS, RUN_S, WAIT_S, Hold, RunIds
 from ._instances import Instance, Presence
+from ._planner import GATHER_S
 from ._planning import plan_for_ever
 from ._queue import Busy, Turn
 from ._shard import Shard
@@ -157,12 +159,14 @@ class Ownership:
             pass  # another instance has done something at the same time: look again
         return True
 
-    async def start(self, instance: Instance, ask: Ask = _trust) -> None:
+    async def start(self, instance: Instance, ask: Ask = _trust, *, expects_others: bool = True) -> None:
         """Join the instances of the service, after `agree`; shards arrive from now on.
 
         Args:
             instance: the entry of this instance, as others see it.
             ask: finds out whether another instance answers; see `_watching`. By default this one suspects none.
+            expects_others: whether other instances may be starting now. The first table then waits a second for them, so
+                that their shards need not move again. This affects only the balance, never safety.
         """
         observe()
         self._shards = [self._shard(number) for number in range(self.settings.shards)]
@@ -178,8 +182,9 @@ class Ownership:
         await self.agree()  # once more: see `_replace`
         self._watching = Watching(self._cell, self.directory, self.name, ask)
         await self._watching.start()
+        gather_s = GATHER_S if expects_others else 0.0
         self._cell.run_in_background(
-            plan_for_ever(self._cell, path, self.settings, self.directory.members, self._watching)
+            plan_for_ever(self._cell, path, self.settings, self.directory.members, self._watching, gather_s=gather_s)
         )
 
     def _show(self) -> None:

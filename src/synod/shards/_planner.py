@@ -118,12 +118,14 @@ class Planner:
 
     Args:
         table: what the cell has, or `Table.empty(count)`.
+        gather_s: time from the first instance's arrival to the first table; 0 if no others are expected.
     """
 
-    __slots__ = ("_came", "_changed_at", "_due", "_table", "_uneven_since", "_weights")
+    __slots__ = ("_came", "_changed_at", "_due", "_gather_s", "_table", "_uneven_since", "_weights")
 
-    def __init__(self, table: Table) -> None:
+    def __init__(self, table: Table, *, gather_s: float = GATHER_S) -> None:
         self._table = table
+        self._gather_s = gather_s
         self._weights: dict[str, float] = {}
         self._came: dict[str, float] = {}
         self._changed_at = 0.0
@@ -164,7 +166,7 @@ class Planner:
         self._due = []
         if given != self._table:
             is_first = not any(self._table.shards_of(name) for name in self._came)
-            self._due.append((min(self._came.values()) + GATHER_S if is_first else self._changed_at, given))
+            self._due.append((min(self._came.values()) + self._gather_s if is_first else self._changed_at, given))
         if balanced == given:
             self._uneven_since = None
             return

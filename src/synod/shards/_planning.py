@@ -34,7 +34,9 @@ HAND_OVER_S: Final = 0.25
 """Time for an instance that counts as lost to hand its shards over, if it lives: more than `_shard.GRACE_S` and two writes."""
 
 
-async def plan_for_ever(cell: Cell, path: str, settings: Settings, members: Cache, watching: Watching) -> None:
+async def plan_for_ever(
+    cell: Cell, path: str, settings: Settings, members: Cache, watching: Watching, *, gather_s: float
+) -> None:
     """Stand for election, and plan while elected, until the client is closed.
 
     Args:
@@ -43,11 +45,12 @@ async def plan_for_ever(cell: Cell, path: str, settings: Settings, members: Cach
         settings: of the service.
         members: the entries of the instances.
         watching: says which instances count as lost.
+        gather_s: see `Planner`.
     """
     while cell.state != "closed":
         try:
             async with Election(cell, f"{path}/planner"):
-                await _plan(cell, path, settings, members, watching)
+                await _plan(cell, path, settings, members, watching, gather_s)
         except (BadVersion, NodeExists, NoNode, LockLost):
             continue  # another planner has written
         except SynodError as error:
@@ -57,7 +60,7 @@ async def plan_for_ever(cell: Cell, path: str, settings: Settings, members: Cach
                 await asyncio.sleep(REFUSED_S)
 
 
-async def _plan(cell: Cell, path: str, settings: Settings, members: Cache, watching: Watching) -> None:
+async def _plan(cell: Cell, path: str, settings: Settings, members: Cache, watching: Watching, gather_s: float) -> None:
     """Write a new table whenever the instances call for one."""
     loop = asyncio.get_running_loop()
     try:
@@ -65,7 +68,7 @@ async def _plan(cell: Cell, path: str, settings: Settings, members: Cache, watch
         table, version = Table.decode(value), stat.version
     except NoNode:
         table, version = Table.empty(settings.shards), -1
-    planner = Planner(table)
+    planner = Planner(table, gather_s=gather_s)
     known_lost: frozenset[str] = frozenset()
     broken: frozenset[str] = frozenset()
     while True:
