@@ -462,7 +462,7 @@ def test_what_the_cell_refuses_ends_with_1(run, root, arguments, why):
         (["set", "/a", "xyz", "--hex"], "--hex wants hexadecimal digits"),
         (["get", "/a", "--cell", "127.0.0.1:port"], "has no usable port"),
         (["get", "/a", "--cell", ""], "no address of a cell"),
-        (["get", "/a", "--cell", "127.0.0.1:2181/chroot"], "holds a path"),
+        (["get", "/a", "--cell", "127.0.0.1:2181//chroot"], "invalid chroot"),
         (["status", "--cell", "127.0.0.1:99999"], "has no usable port"),
         (["format"], "format wants a CONFIG, or --new-cell"),
         (["sim"], "give --seeds N"),

@@ -193,6 +193,19 @@ def test_a_user_is_added_renewed_and_removed(cell, tmp_path):
         assert client.get("/mine")[0] == b"1", "it has its identity back"
 
 
+def test_a_user_that_is_added_with_a_chroot_logs_in_below_it(cell, tmp_path):
+    """The user belongs to the whole cell, and its login file selects the environment."""
+    config = login(tmp_path / "admin", "admin", f"{cell.hosts}/prod")
+    synod = partial(command, environment={"SYNOD_CONFIG": config}, cwd=tmp_path)
+    assert synod("user", "add", "shop").returncode == 0
+    try:
+        with connected(tmp_path / "shop.toml") as client:
+            client.create("/a")
+            assert (client.cell.chroot, client.children("/")) == ("/prod", ["a"])
+    finally:
+        assert synod("user", "remove", "shop").returncode == 0
+
+
 def test_only_operators_can_add_users(cell, tmp_path):
     """Other users get an explanation, and no file is written."""
     config = login(tmp_path / "other", "other", cell.hosts)

@@ -96,7 +96,7 @@ async def test_a_setting_changes_in_one_environment(team):
 
 
 async def test_each_environment_has_its_own_rate_limit(team):
-    """Under one znode, two different rates would conflict."""
+    """Under one znode, the lower rate would apply to both."""
     async with synod.connect(f"{team}/prod") as prod, synod.connect(f"{team}/staging") as staging:
         async with asyncio.timeout(PATIENCE_S):
             for cell, rate in ((prod, 1_000), (staging, 500)):

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable
+from functools import partial
 from typing import Any, Final, TypeVar
 
 import click
@@ -114,27 +115,34 @@ def shared_cell(_context: click.Context, _parameter: click.Parameter, hosts: str
     return hosts
 
 
-def _default_cell(context: click.Context, parameter: click.Parameter, hosts: str) -> str | None:
+def _default_cell(context: click.Context, parameter: click.Parameter, hosts: str) -> str:
     """Replace the default addresses by those of the user's cell; keep addresses that the user has given."""
-    if context.get_parameter_source(parameter.name or "") is click.core.ParameterSource.DEFAULT:
-        with report_errors():
-            from synod.client import find_credentials
+    if context.get_parameter_source(parameter.name or "") is not click.core.ParameterSource.DEFAULT:
+        return hosts
+    with report_errors():
+        from synod.client import find_credentials
 
-            from ._survey import first_cell
+        from ._survey import first_cell
 
-            hosts = find_credentials().named or first_cell(hosts)
-    return shared_cell(context, parameter, hosts)
+        return find_credentials().named or first_cell(hosts)
 
 
-cell_option = option(
+def _default_shared_cell(context: click.Context, parameter: click.Parameter, hosts: str) -> str | None:
+    return shared_cell(context, parameter, _default_cell(context, parameter, hosts))
+
+
+_cell_option = partial(
+    option,
     "--cell",
     envvar="SYNOD_CELL",
     show_envvar=True,
     metavar="HOSTS",
     default=DEFAULT_CELL,
-    callback=_default_cell,
     about="HOST:PORT,HOST:PORT,... of the cell: name several, as one may be down; a /PATH after the last is a chroot",
 )
+cell_option = _cell_option(callback=_default_shared_cell)
+cell_or_local_option = _cell_option(callback=_default_cell)
+"""For commands that also make sense with `local`, a cell inside the command's own process."""
 session_timeout_option = option(
     "--session-timeout",
     type=Seconds(is_finite=True),

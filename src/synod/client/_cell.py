@@ -536,6 +536,9 @@ class Cell(Operations):
     ) -> Limit:
         """A limit over all copies of a program: `await cell.limit(path, rate=50).take()`; see `Limit`.
 
+        Call it again with another rate or burst to change the limit; while instances differ, the lowest values apply.
+        The znode is removed once the limit is unused and full again.
+
         Args:
             path: of the limit's znode.
             rate: permits a second, for all copies together.

@@ -34,7 +34,7 @@ _CHECK_INTERVAL_S: Final = 0.5
 
 
 class _Replica(Protocol):
-    """What is used here of `synod.local()`."""
+    """The part of `synod.local()` that this module uses."""
 
     hosts: str
 
@@ -82,7 +82,7 @@ class _Shared:
 
     def _check(self) -> None:
         while not self._stopped.wait(_CHECK_INTERVAL_S):
-            with contextlib.suppress(UserError):  # the cell was stopped meanwhile
+            with contextlib.suppress(UserError):  # the cell has just been stopped
                 self.expire_abandoned(time.monotonic())
 
     def expire_abandoned(self, now: float) -> None:

@@ -27,7 +27,7 @@ from synod.shards import Run, run_if_any
 
 from ._discovery import Discovery
 from ._fork import Home
-from ._http import ATTEMPTS_MAX, CONNECT_S, CONNECT_SOON_S, is_hurried
+from ._http import ATTEMPTS_MAX, CONNECT_S, CONNECT_SOON_S, is_hurried, outcome_of_status
 from ._keys import NAMESPACE_DEFAULT, key_bytes
 from ._locks import KeyLock, Locks
 from ._loop_thread import LoopThread
@@ -462,7 +462,7 @@ class Attempts:
                 raise
             self._failure = lost
         except NodeError as answer:
-            judged = Outcome.ERROR if answer.status >= 500 else Outcome.SUCCESS
+            judged = outcome_of_status(answer.status)
             raise
         except Exception:
             judged = Outcome.ERROR if self._nodes.handler(lease) is not None else Outcome.UNRELATED
