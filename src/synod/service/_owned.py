@@ -23,7 +23,7 @@ from urllib.parse import unquote
 from synod.balance import Balancer, Endpoint, Lease, NoEndpoint, Outcome, View
 from synod.base import NoAuth, NoNode
 from synod.client import Cell
-from synod.shards import ROOT, Directory
+from synod.shards import ROOT, Directory, is_creation_key
 
 from ._asgi import SAFE_METHODS
 from ._connection import Answer, Broken, NotSent
@@ -193,7 +193,8 @@ class OwnedService:
         Raises:
             NoEndpoint: there is none, or none that was not tried.
         """
-        owner = None if key is None else self._directory.owner_of(key)
+        # The instance that gets a creation derives its key, so any one will do.
+        owner = None if key is None or is_creation_key(key) else self._directory.owner_of(key)
         if owner is not None and owner.name not in tried:
             with contextlib.suppress(NoEndpoint):
                 others = {name for name in self._directory.instances if name != owner.name}

@@ -266,7 +266,7 @@ class Write:
     def _has_written(self, answer: Answer, hold: Hold) -> bool:
         """Whether this request, which has ended, must be assumed to have written to the database."""
         is_success = answer.is_over and answer.status < 400 and answer.status not in _REPEAT_ELSEWHERE
-        is_exempt = getattr(self._keyed, "read_only", False) or not writes_by_method(self._scope)
+        is_exempt = self._keyed.read_only or not writes_by_method(self._scope)
         return is_success and not is_exempt and hold.cancelled is None
 
     def _end_cancelled(self, cancelled: RunCancelled, hold: Hold, answer: Answer) -> None:
