@@ -21,7 +21,6 @@ import contextlib
 import errno
 import hmac
 import ipaddress
-import os
 import secrets
 import socket
 import ssl
@@ -32,6 +31,7 @@ from uvicorn import Config
 from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 from uvicorn.server import ServerState
 
+from synod._platform import IS_POSIX
 from synod.base import UserError
 from synod.certs import Pair, Pem, add_certificate, self_signed
 
@@ -190,7 +190,7 @@ def _listen(family: int, address: tuple[Any, ...], ports: range) -> socket.socke
         # asyncio sets TCP_NODELAY only on sockets that name their protocol. Without it each response would take 40 ms.
         listener = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
         try:
-            if os.name == "posix":  # on Windows this option would let two processes share a port
+            if IS_POSIX:  # on Windows this option would let two processes share a port
                 listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             listener.bind((address[0], port, *address[2:]))
             listener.listen(_BACKLOG)  # of two processes that bind at the same moment, one fails only here

@@ -124,13 +124,14 @@ class Presence:
             await self._joined.wait()
 
     async def stop(self) -> None:
-        """Delete the entry."""
+        """Delete the entry. Call this before the client is closed."""
         self._cell.remove_listener(self._heard)
         if self._task is not None:
             self._task.cancel()
             await asyncio.wait({self._task})
-        with contextlib.suppress(SynodError):  # the end of the session deletes it
-            await self._cell.delete(self._path)
+        if self._cell.state == "connected":  # otherwise, or after an error, the end of the session deletes it
+            with contextlib.suppress(SynodError):
+                await self._cell.delete(self._path)
 
     def _heard(self, state: State) -> None:
         if state == "connected":

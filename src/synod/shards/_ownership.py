@@ -54,6 +54,9 @@ COUNT: Final = 256
 DRAIN_S: Final = 10.0
 """Maximum wait for the planner to give the shards of a leaving instance away. It takes two writes to the cell."""
 
+DISCONNECTED_DRAIN_S: Final = 2.0
+"""The same wait if the cell is already unreachable: enough for a failover. The end of the session then frees the shards."""
+
 
 async def _trust(_instance: Instance) -> Reply:
     return Reply.ANSWERED
@@ -217,6 +220,8 @@ class Ownership:
             wait_s: maximum seconds to wait for the planner. After that, or without other instances, this one gives back
                 its shards by itself, and they have no owner until another instance gets them.
         """
+        if self._cell.state != "connected":
+            wait_s = min(wait_s, DISCONNECTED_DRAIN_S)
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
                 self._is_leaving = True
