@@ -35,6 +35,7 @@ class Instance(NamedTuple):
         weight: its share of the keys, relative to the others; 0 when it is leaving.
         certificate: the one that the address shows, in PEM; empty for plain text.
         secret: what shows the instance that a request comes from inside the cluster.
+        canonical_keys: whether it spells typed path parameters canonically in keys; version 0.2.0 does not.
     """
 
     name: str
@@ -42,6 +43,7 @@ class Instance(NamedTuple):
     weight: float = 1.0
     certificate: str = ""
     secret: str = ""
+    canonical_keys: bool = True
 
     def encode(self) -> bytes:
         """Return the value of the instance's znode."""
@@ -61,6 +63,7 @@ class Instance(NamedTuple):
                 weight,
                 str(entry.get("certificate", "")),
                 str(entry.get("secret", "")),
+                bool(entry.get("canonical_keys", False)),
             )
         except (ValueError, KeyError, TypeError, AttributeError):
             return None
