@@ -91,7 +91,8 @@ def test_a_first_call_with_timeout_zero_waits_for_a_slow_cell(monkeypatch):
     monkeypatch.setattr(Cell, "get", slow)
 
     async def story(cell):
-        assert await cell.limit("/limits/small", **HOURLY).take(timeout=0)
+        for _ in range(2):  # the second call comes while the share of the first call is being released
+            assert await cell.limit("/limits/small", **HOURLY).take(timeout=0)
         assert await cell.limit("/limits/large", rate=100).take(timeout=0)
 
     with_workers(1, story)

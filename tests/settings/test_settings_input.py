@@ -301,6 +301,13 @@ async def test_a_file_arrives_as_it_was_written(cell, form):
     )
 
 
+async def test_a_program_can_publish_a_file_and_typed_values(cell):
+    async with Settings(Gateway, PATH, cell=cell) as gateway:
+        await gateway.change({**parse_file(FILES["yaml"].encode(), "a.yaml"), "pool.max_per_route": Typed("3")})
+        now = gateway.now
+        assert (now.banner, str(now.fee), now.pool) == ("NO", "0.10", Pool(max_total=1000, max_per_route=3))
+
+
 @pytest.mark.parametrize(
     ("name", "content", "message"),
     [

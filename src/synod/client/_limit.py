@@ -208,7 +208,8 @@ class Limit:
     async def _wait(self, number: int, timeout: float | None, now: float) -> bool:  # noqa: ASYNC109 -- as above
         """Wait in the queue; return whether the permits were taken."""
         may_be_free = self._may_be_free(number, now)
-        is_probe = timeout == 0 and may_be_free and self._is_reachable() and not self._share.is_valid(now)
+        has_share = self._keeps_share() and self._share.is_valid(now)
+        is_probe = timeout == 0 and may_be_free and self._is_reachable() and not has_share
         if timeout is not None and may_be_free:
             timeout = max(timeout, ANSWER_S if is_probe else FIRST_ANSWER_S)
         call = _Call(number, asyncio.get_running_loop().create_future(), is_probe=is_probe)

@@ -192,14 +192,15 @@ class Reader:
             return scalar.text
         if not isinstance(value, Decimal):
             return value
-        if "decimal" in allowed:
-            return str(value)  # JSON readers round numbers, but not strings
         rounded = float(value)
+        is_exact = Decimal(repr(rounded)) == value
+        if "decimal" in allowed and not ("float" in allowed and is_exact):
+            return str(value)  # JSON readers round numbers, but not strings
         if not math.isfinite(rounded):
             return scalar.text
         if "int" in allowed and "float" not in allowed and value == value.to_integral_value():
             return int(value)
-        if Decimal(repr(rounded)) == value or "float" in allowed or self._force:
+        if is_exact or "float" in allowed or self._force:
             return rounded
         if "any" not in allowed:
             return scalar.text

@@ -218,7 +218,7 @@ class Settings(Generic[T]):
             UserError: a field does not exist or is a secret, or the class refuses a value. Nothing was published.
         """
         reader = Reader(self._model.shape)
-        plain = reader.read({given: self._model.plain(reader.name(given)[0], one) for given, one in values.items()})
+        plain = reader.read({name: self._model.plain(name, value) for name, value in reader.read(values).items()})
         resets = tuple(given if given in self._latest.values else reader.name(given)[0] for given in reset)
         if not force:
             reader.check(self._model.name)
