@@ -2,7 +2,8 @@
 
 Every simulated process has a loop of its own, so that one of them can stand still or die while the others go on. The
 world gives it its turns; nothing in it waits for anything real. The client, the recipes and your own coroutines run on
-it as they are. Threads, subprocesses, files and other sockets are not implemented.
+it as they are. `_app_threads` runs its threads, and `_app_sockets` connects it to other processes. Subprocesses, files and
+TLS are not implemented.
 
 Tasks and futures hash to their number: where asyncio keeps them in sets, their order is the same in every run.
 
@@ -15,13 +16,18 @@ import asyncio
 import heapq
 import itertools
 import random
+import socket
 import sys
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Coroutine
 from contextvars import Context
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar, TypeVarTuple
 
 from synod.base import SECOND, Clock, Micros, SynodError
+
+from ._app_sockets import Listener, Socket, travel_time
+from ._app_threads import AppThread
 
 if TYPE_CHECKING:
     from ._processes import Process
@@ -95,7 +101,8 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
         self._timers: list[tuple[Micros, int, asyncio.TimerHandle]] = []
         self._due: Micros | None = None
         self._tasks: dict[SimulatedTask[Any], None] = {}
-        self._transports: dict[SimulatedTransport, None] = {}
+        self._transports: dict[SimulatedTransport | Socket, None] = {}
+        self._threads: list[AppThread] = []
         self._in_turn = False
         self._dead = False
 
@@ -155,6 +162,8 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
     def bury(self) -> None:
         """Close the coroutines that have not finished, after the end of the run."""
         self._dead = True
+        for thread in self._threads:
+            thread.end(Buried())
         asyncio._set_running_loop(self)  # noqa: SLF001 -- tasks that a `finally` starts are closed here too
         while self._tasks:
             task, _ = self._tasks.popitem()
@@ -242,10 +251,45 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
         if not self._dead and isinstance(error, Exception) and not isinstance(error, SynodError):
             self._world.report(f"process {self._process.name}: {context.get('message')}: {error!r}")
 
+    def run_in_executor(self, executor: object, func: Callable[[*Ts], T], *args: *Ts) -> asyncio.Future[T]:  # noqa: ARG002 -- as asyncio has it
+        """Run a function in a simulated thread of its own, whatever the executor."""
+        result = self.create_future()
+        if not self._dead:
+            thread = AppThread(self, partial(func, *args))
+            self._threads = [*(other for other in self._threads if not other.is_done), thread]
+            result = asyncio.wrap_future(thread.future, loop=self)
+        return result
+
+    async def getaddrinfo(self, host: str, port: int, **options: int) -> list[Any]:  # type: ignore[override]
+        """Resolve a numeric address; a simulated world has no names."""
+        return socket.getaddrinfo(host, port, **options | {"flags": socket.AI_NUMERICHOST})
+
+    async def create_server(  # type: ignore[override]
+        self,
+        protocol_factory: Callable[[], asyncio.Protocol],
+        host: str = "127.0.0.1",
+        *,
+        sock: socket.socket | None = None,
+        ssl: object = None,
+        **_options: object,
+    ) -> Listener:
+        """Listen at a new simulated port. Of a real socket only the host is used, and the socket is closed."""
+        if sock is not None:
+            with sock:
+                host = sock.getsockname()[0]
+        if ssl is not None:
+            raise NotImplementedError("simulated processes speak no TLS")
+        return Listener(self._world, self, host, protocol_factory)
+
+    @property
+    def isolated_until(self) -> Micros:
+        """Until when nothing passes between this process and the others."""
+        return self._process.isolated_until
+
     async def create_connection(  # type: ignore[override]
         self, protocol_factory: Callable[[], asyncio.Protocol], host: str, port: int, *, ssl: object = None
-    ) -> tuple[SimulatedTransport, asyncio.Protocol]:
-        """A connection to a simulated replica.
+    ) -> tuple[SimulatedTransport | Socket, asyncio.Protocol]:
+        """A connection to a simulated replica, or to a port of a simulated process.
 
         Raises:
             OSError: no replica has this address, or its process does not run.
@@ -253,6 +297,12 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
         if ssl is not None:
             raise NotImplementedError("simulated replicas speak no TLS")
         world = self._world
+        if (listener := world.listeners.get((host, port))) is not None:
+            await asyncio.sleep(2 * travel_time(world, self, listener.loop) / SECOND)
+            if not listener.is_serving():
+                raise ConnectionRefusedError(f"nothing listens at {host}:{port}")
+            protocol = protocol_factory()
+            return Socket.connect(world, self, listener, protocol), protocol
         machine = world.machine_at(host, port)
         await asyncio.sleep(2 * world.network.delay() / SECOND)
         if machine.replica is None:
@@ -261,13 +311,17 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
             await self.create_future()  # there is no answer: the client gives up at its timeout
         protocol = protocol_factory()
         transport = SimulatedTransport(world, self, self._process.id, protocol)
-        self._transports[transport] = None
+        self.transport_opened(transport)
         transport.machine = machine.id
         transport.conn = world.links.open(transport, machine.id)
         protocol.connection_made(transport)
         return transport, protocol
 
-    def transport_gone(self, transport: SimulatedTransport) -> None:
+    def transport_opened(self, transport: SimulatedTransport | Socket) -> None:
+        """Remember a transport, to drop it when the process dies."""
+        self._transports[transport] = None
+
+    def transport_gone(self, transport: SimulatedTransport | Socket) -> None:
         """Forget a transport that is closed."""
         self._transports.pop(transport, None)
 

@@ -23,6 +23,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import MILLISECOND, SECOND, Micros, SynodError
 
+from ._app_threads import sleep
 from ._loop import SimulatedLoop
 from ._outcome import Outcome, Violation
 from ._plan import Plan
@@ -52,6 +53,7 @@ class Process:
         self.name = name
         self.life = 0
         self.paused_until: Micros = 0
+        self.isolated_until: Micros = 0
         self.wall_offset_ms = 0
         self.finished = False
         self.waited = waited
@@ -116,6 +118,10 @@ class Process:
         for machine in self._world.machines:
             self._world.links.cut(self.id, machine, round(seconds * SECOND))
 
+    def isolate(self, seconds: float) -> None:
+        """Cut it off from all other simulated processes for this time. It still reaches the replicas: see `cut`."""
+        self.isolated_until = max(self.isolated_until, self._world.now + round(seconds * SECOND))
+
     def set_wall_clock(self, seconds: float) -> None:
         """Set its wall clock to this number of seconds ahead of the world's time, as an administrator or NTP may do."""
         self.wall_offset_ms = round(seconds * 1_000)
@@ -156,6 +162,17 @@ class Simulation:
         self._world.processes[id_] = process
         process.start()
         return process
+
+    def sleep(self, seconds: float) -> None:
+        """Let simulated time pass in a function that runs in `asyncio.to_thread`, in place of `time.sleep`.
+
+        Args:
+            seconds: how long the thread is busy. The event loop and the other processes run in the meantime.
+
+        Raises:
+            UserError: the caller is not a thread of a simulated process.
+        """
+        sleep(seconds)
 
     def at_end(self, check: Callable[[], None]) -> None:
         """Call this when everything has come to rest; it raises when something is wrong."""

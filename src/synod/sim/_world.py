@@ -28,6 +28,7 @@ from synod.base import (
 from synod.wire import STATE_EXPIRED
 
 from ._access import Access
+from ._app_sockets import Address, Listener
 from ._checkers import Event, Holding, Seen, Span
 from ._clients import Client
 from ._faults import Faults
@@ -115,6 +116,7 @@ class World(Schedule):
         self.machines = {member.id: Machine(self, member.id, self.first) for member in members}
         self.clients = {i: Client(self, i) for i in range(1, self.plan.clients + 1)}
         self.processes: dict[int, Process] = {}
+        self.listeners: dict[Address, Listener] = {}
         self.scenario: Callable[[], None] | None = None
         self.checks: list[Callable[[], None]] = []
         self.patience = LIVENESS_TIME
