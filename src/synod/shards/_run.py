@@ -79,7 +79,7 @@ class Run:
         self.blocks = 0
         """The number of `synod.fenced` blocks that the request has entered."""
         self.answered: list[str] = []
-        """The idempotency keys that blocks of `synod.fenced` have answered. The request's threads and tasks share this list."""
+        """The idempotency keys and the steps that blocks of `synod.fenced` have recorded. Threads and tasks share this list."""
         self.works: set[Future[Any]] = set()
         """What the request has started in threads and in other processes, and what goes on: see `_threads`."""
         self.streams: list[AsyncGeneratorType[Any, Any] | GeneratorType[Any, Any, Any]] | None = []

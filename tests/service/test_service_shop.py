@@ -1,0 +1,31 @@
+"""Whole services under kills and network partitions, in the simulator: see `shop_world`."""
+
+from __future__ import annotations
+
+import pytest
+from shop_world import PROTECTIONS, variant, world_of
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("protection", PROTECTIONS)
+def test_no_update_is_lost_or_applied_twice(protection):
+    """Handlers use threads, streams and several steps, and callers retry."""
+    for seed in range(2):
+        outcome, seen = world_of(seed, protection)
+        assert outcome.violation is None, f"seed {seed}"
+        assert all(seen[what] for what in ("applied", "forwarded", "unknown"))
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", range(100, 124))
+def test_no_update_is_lost_or_applied_twice_in_many_worlds(seed):
+    """In a quarter of the worlds, the replicas crash and are partitioned too."""
+    outcome, _ = world_of(seed, *variant(seed))
+    assert outcome.violation is None
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("protection", PROTECTIONS)
+def test_a_seed_gives_the_same_run_again(protection):
+    """Real threads, names and secrets do not make a failure unrepeatable."""
+    assert world_of(5, protection)[0].trace == world_of(5, protection)[0].trace
