@@ -1,0 +1,1 @@
+"""An order service that runs as several instances."""
