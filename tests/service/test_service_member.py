@@ -20,7 +20,7 @@ from client.client_systems import wait_until
 from synod.service._exchange import Exchange
 from synod.service._internal_port import InternalPort
 from synod.service._member_options import internal_ports_of, session_timeout_of
-from synod.shards import Instance, Ownership, _ownership
+from synod.shards import Instance, KeyRules, Ownership, _ownership
 
 KEY = "/items/{sku}"
 
@@ -153,7 +153,7 @@ async def test_a_blocked_event_loop_is_not_blamed_on_the_cell(unique, caplog):
         api.state.resumed = asyncio.Event().wait
         async with synod.Service(unique, api, key=KEY, cell=cell.hosts, session_timeout_ms=2_000) as service:
             response = await put(service)
-            await wait_until(lambda: f"{unique}: the process was blocked" in caplog.text, "the line in the log")
+            await wait_until(lambda: "lost because the process was blocked" in caplog.text, "the line in the log")
     assert (response.status_code, "event loop" in response.json()["detail"]) == (503, True)
     assert "the cell does not answer" not in caplog.text
 
@@ -199,9 +199,9 @@ async def test_instances_restarts_and_keys_leave_nothing_in_the_cell(local_hosts
                     assert (await put(other, f"{generation}-forwarded")).status_code == 200
                 assert (await put(new, generation)).status_code == 200
             left.append(await znodes(cell))
-    assert left[1] <= left[0] | {
-        path for path in left[1] if path.startswith("/shards/shop/owners/") and path.count("/") == 4
-    }
+    locks = {f"/shards/shop/owners/{shard:03x}" for shard in range(32)}  # the cell deletes empty ones after a while
+    assert left[1] - locks == left[0] - locks
+    assert len(left[1] - locks) < 15
 
 
 # -- the time of a start --------------------------------------------------------------------------------
@@ -230,3 +230,24 @@ async def test_instances_that_start_together_wait_for_each_other(local_hosts, un
     await asyncio.gather(*(service.start() for service in services))
     await asyncio.gather(*(service.close() for service in services))
     assert gather_times == [1.0, 1.0]
+
+
+# -- other instances ------------------------------------------------------------------------------------
+
+
+async def test_a_write_whose_owner_cannot_be_reached_names_the_address(local_hosts, cell, unique):
+    """The owner has a session with the cell, but nothing accepts connections at its address."""
+    (port,) = free_ports(1)
+    service = synod.Service(unique, shop(), keys={KEY: synod.Keyed(wait_s=0.05)}, cell=local_hosts)
+    owner = Ownership(cell, unique, KeyRules([KEY]), "blocked", count=1)
+    await owner.agree()
+    await owner.start(Instance("blocked", f"127.0.0.1:{port}"), expects_others=False)
+    await owner.ready()
+    try:
+        async with service:
+            response = await put(service)
+    finally:
+        await owner.close()
+    assert (response.status_code, response.headers["synod-applied"]) == (503, "no")
+    assert f"127.0.0.1:{port}" in response.json()["detail"]
+    assert "firewall" in response.json()["detail"]

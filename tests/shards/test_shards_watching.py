@@ -57,5 +57,31 @@ def test_a_blocked_port_is_logged_once_with_its_cure(caplog, reply):
     assert "can be reached again" in opened
 
 
+def test_an_instance_leaves_within_seconds_when_its_cell_is_gone():
+    """It keeps its ports until then, and its successor needs them."""
+    durations: list[float] = []
+
+    def scenario(world: Simulation) -> None:
+        async def instance(hosts: str) -> None:
+            loop = asyncio.get_running_loop()
+            async with synod.connect(hosts) as cell:
+                ownership = Ownership(cell, "shop", KeyRules(["/items/{item}"]), "alone", count=4)
+                await ownership.agree()
+                await ownership.start(Instance("alone", "10.0.0.1:7200"))
+                await ownership.ready()
+                process.cut(60.0)
+                while cell.state == "connected":  # noqa: ASYNC110 -- simulated time
+                    await asyncio.sleep(0.1)
+                began = loop.time()
+                await ownership.drain()
+                await ownership.close()
+                durations.append(loop.time() - began)
+
+        process = world.process(instance, world.hosts)
+
+    assert run(scenario, seed=1, plan=Plan.calm(replicas=1)).violation is None
+    assert durations[0] < 5.0
+
+
 def test_a_dead_instance_is_not_blamed_on_the_firewall(caplog):
     assert messages_about(Reply.REFUSED, caplog, is_alive=False) == []

@@ -108,7 +108,8 @@ class Joining:
             UserError: it can never start.
         """
         if self.member is None and self._refuses_to_join:
-            raise Problem(503, "this instance has left the service; nothing was done", retry_after_s=1)
+            detail = "this instance has left the service; nothing was done: retry at another one, or start this one again"
+            raise Problem(503, detail, retry_after_s=1)
         self.is_unattended = self.is_unattended or (self.member is None and self._starting is None)
         try:
             return await self._ensure_started(None)

@@ -11,6 +11,7 @@ import logging
 import os
 import secrets
 import socket
+import weakref
 from collections import Counter
 from collections.abc import Iterable, Iterator
 from functools import partial
@@ -58,7 +59,7 @@ LOOPBACK: Final = "127.0.0.1"
 HOST: Final = "SYNOD_HOST"
 """The environment variable with the address at which other instances reach this machine."""
 
-_members: Final[dict[Member, int]] = {}
+_members: Final[weakref.WeakKeyDictionary[Member, int]] = weakref.WeakKeyDictionary()
 """The members that have begun to start and have not ended, each with the id of its process."""
 
 
@@ -208,10 +209,11 @@ class Member:
             )
 
     def _log_loss(self, stalls: Stalls, state: State) -> None:
-        if state == "suspended":
+        if state == "suspended" and (stall := stalls.explain()):
+            _log.warning("%s: the connection to the cell was lost because %s", self.service, stall)
+        elif state == "suspended":
             after = "go on" if self._fenced else "get 503 if that lasts"
-            cause = stalls.explain() or f"the cell does not answer; reads go on, and writes {after}"
-            _log.warning("%s: %s", self.service, cause)
+            _log.warning("%s: the cell does not answer; reads go on, and writes %s", self.service, after)
         elif state == "expired":
             _log.warning("%s: the session is over; this instance acquires its keys again", self.service)
 
