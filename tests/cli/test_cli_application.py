@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import sys
 import uuid
+from pathlib import Path
 
 import pytest
 
@@ -123,3 +124,11 @@ def test_the_error_of_a_factory_is_not_hidden():
     """A TypeError inside the factory does not mean that it is an application."""
     with pytest.raises(TypeError, match="a bug in the factory"):
         load("loadable:broken", "broken", ("/{id}",))
+
+
+def test_the_factory_of_the_guide_is_loaded(tmp_path):
+    """It returns a service, so the command needs no --name."""
+    guide = (Path(__file__).parents[2] / "docs" / "guide" / "development.md").read_text()
+    (tmp_path / "loadable.py").write_text(guide.partition("```python\n")[2].partition("```")[0])
+    app, service = load("loadable:create_app")
+    assert (app, service.name) == (service, "shop")

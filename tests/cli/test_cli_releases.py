@@ -55,6 +55,15 @@ def test_a_link_that_the_command_was_not_started_through_is_reported(root):
     assert (releases.current().directory, releases.ignored_link()) == (root / "releases/1", root / "current")
 
 
+def test_a_release_without_a_virtualenv_starts_with_a_warning(root, monkeypatch, caplog):
+    """A crashed instance must still be replaced."""
+    monkeypatch.setattr(sys, "executable", f"{root}/current/.venv/bin/python")
+    releases = Releases(root / "current", root / "current/.venv/bin/synod")
+    (deploy(root) / ".venv/bin/python").unlink()
+    assert releases.current().python == f"{root}/releases/1/.venv/bin/python"
+    assert "the new release has no" in caplog.text
+
+
 def test_a_stale_pwd_variable_is_ignored(root, monkeypatch):
     """A parent process that changes the directory for its child seldom updates the variable."""
     monkeypatch.chdir(root / "current")

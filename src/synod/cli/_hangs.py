@@ -38,13 +38,19 @@ class Watchdog:
 
     async def watch(self, process: Process) -> None:
         """Watch an instance until it exits or is killed."""
+        try:
+            await self._watch(process)
+        finally:
+            if process.pulse.is_paused:
+                self._restore_terminal()
+
+    async def _watch(self, process: Process) -> None:
         pulse, starting_s, is_reported = process.pulse, 0.0, False
         while process.is_alive:
             pulse.take()
             if pulse.is_paused and process.is_stopping:
                 log.warning("instance %d is paused in a debugger and cannot exit, so it is killed", process.pid)
                 process.signal(signal.SIGKILL)
-                self._restore_terminal()
                 return
             if not process.is_ready and starting_s >= self._start_s:
                 log.error(

@@ -13,6 +13,8 @@ import sys
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from ._run_logging import log
+
 _PATH_VARIABLES: Final = ("PATH", "PYTHONPATH", "VIRTUAL_ENV")
 
 
@@ -41,6 +43,7 @@ class Releases:
         links = {link: link.resolve() for path in paths for link in (path, *path.parents) if link.is_symlink()}
         prefixes = [(prefix, link) for link, target in links.items() for prefix in (link, target)]
         self._prefixes = sorted(prefixes, key=lambda pair: -len(pair[0].parts))
+        self._first_python = self._moved(sys.executable)
         self._unfollowed = {link: link.resolve() for link in _links_to(directory.resolve())}
 
     def current(self) -> Release:
@@ -51,7 +54,11 @@ class Releases:
             if name in os.environ
         }
         directory = Path(self._moved(str(self._directory))).resolve()
-        return Release(directory, self._moved(sys.executable), variables | {"PWD": str(directory)})
+        python = self._moved(sys.executable)
+        if not Path(python).exists():  # failing instead would leave a crashed instance without a replacement
+            log.warning("the new release has no %s; its instances use the packages of %s", python, self._first_python)
+            python = self._first_python
+        return Release(directory, python, variables | {"PWD": str(directory)})
 
     def ignored_link(self) -> Path | None:
         """Return a link that has moved away from the directory in which instances still start.

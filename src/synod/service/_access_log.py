@@ -13,6 +13,7 @@ from typing import Final
 from urllib.parse import quote
 
 from ._asgi import App, Scope, Send
+from ._question import READY_PATH
 from ._upload import Message, Receive
 
 _log: Final = logging.getLogger("uvicorn.access")
@@ -57,5 +58,7 @@ def with_access_log(app: App) -> App:
 
 
 def _is_logged(scope: Scope) -> bool:
-    """Whether this is a caller's request, rather than a forwarded one, a health check or a call between instances."""
-    return scope["type"] != "lifespan" and "synod.forwarded" not in scope and "/.synod/" not in scope["path"]
+    """Whether this is a caller's request, rather than a forwarded one or a health check."""
+    if scope["type"] == "lifespan" or "synod.forwarded" in scope:
+        return False
+    return not (scope.get("method") in ("GET", "HEAD") and scope["path"].endswith(READY_PATH))
