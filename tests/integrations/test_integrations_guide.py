@@ -11,6 +11,7 @@ from typing import Any
 import pytest
 from apscheduler.events import EVENT_JOB_EXECUTED
 from celery import Celery
+from starlette.testclient import TestClient
 
 from client.client_systems import PATIENCE_S
 from synod.testing import CellFixture
@@ -40,3 +41,17 @@ def test_an_example_prints_what_it_says(
     assert capsys.readouterr().out.splitlines() == said
     if "Quick" in copies[0]:
         assert copies[0]["Quick"](Celery("shop"), lazy=True).session_timeout_ms == 4_000
+
+
+def test_a_service_with_jobs_and_settings_serves(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The example of docs/guide/jobs.md, on the one in-process cell that all its parts share."""
+    monkeypatch.setenv("SYNOD_CELL", "local")
+    blocks = re.findall(r"```python\n(.*?)```", GUIDE.with_name("jobs.md").read_text(), flags=re.DOTALL)
+    [example] = [block for block in blocks if "synod.Service(" in block]
+    names: dict[str, Any] = {"__name__": "shop"}
+    exec(example, names)
+    with TestClient(names["app"]) as client:
+        assert client.post("/orders/7/pay").json() == {"paid": 7}
+        assert client.portal is not None
+        assert "shop.delete_old_orders" in client.portal.call(names["app"].cell.children, "/jobs/shop")
+        assert names["settings"].value.keep_days == 30
