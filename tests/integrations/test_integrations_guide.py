@@ -54,4 +54,4 @@ def test_a_service_with_jobs_and_settings_serves(monkeypatch: pytest.MonkeyPatch
         assert client.post("/orders/7/pay").json() == {"paid": 7}
         assert client.portal is not None
         assert "shop.delete_old_orders" in client.portal.call(names["app"].cell.children, "/jobs/shop")
-        assert names["settings"].value.keep_days == 30
+        assert names["settings"].now.keep_days == 30

@@ -222,9 +222,10 @@ def cron_(
 @option("--lock", metavar="PATH", about="path of the lock; by default derived from the project's first revision")
 @cell_option
 def migrate(config: str, wait: float, lock: str | None, cell: str) -> None:
-    """Run alembic's migrations on one host, while the others wait.
+    """Run alembic's migrations on one host.
 
-    Each host first checks the database, and needs the cell only if a revision is missing.
+    Each host first checks the database, and needs the cell only if a revision is missing. Then one host migrates while the
+    others wait.
 
     Example: synod migrate -c alembic.ini
     """
@@ -304,7 +305,7 @@ def jobs_forget(name: str, app: str | None, cell: str, as_json: bool, timeout: f
 @option("--app", metavar="NAME", required=True, about="the application whose jobs change their environment")
 @cell_options()
 def jobs_adopt(name: str | None, app: str, cell: str, as_json: bool, timeout: float) -> None:
-    """Transfer job records to the environment in SYNOD_ENV.
+    """Transfer job records to this SYNOD_ENV.
 
     Use it after an environment was renamed, or has moved to a chroot. Finished revisions still count. Stop the processes of
     the previous environment first.
