@@ -187,6 +187,14 @@ def test_staging_does_not_take_the_migration_of_production(
     assert run("once", *once)[:2] == (0, "")
 
 
+def test_the_commands_work_with_the_local_cell(run: Run) -> None:
+    """For development. Both say that this cell coordinates nothing."""
+    code, out, err = run("once", "--cell", "local", "--revision", "a", "--", "echo", "ran")
+    assert (code, out, "runs every time" in sentence(err)) == (0, "ran\n", True)
+    code, _, err = run("cron", "--cell", "local/team", "@hourly", "--", "sh", "-c", "kill $PPID")
+    assert (code, "a cell inside this process" in err) == (0, True)
+
+
 def test_a_crontab_may_set_the_environment(run: Run, app: str, tmp_path: Path) -> None:
     """The variable is often in the file, and not in the process."""
     file = tmp_path / "crontab"

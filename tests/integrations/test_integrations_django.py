@@ -85,8 +85,9 @@ async def test_no_migration_begins_after_the_lock_was_lost(
     """Another copy may migrate by then. The command fails, and says that it can be run again."""
     (tmp_path / "lose").touch()
     migrating = manage("migrate_once")
-    await wait_until(lambda: (tmp_path / "session").exists(), "the second migration")
-    synod_cell.local.expire(int((tmp_path / "session").read_text()))
+    session = tmp_path / "session"
+    await wait_until(lambda: session.exists() and session.read_text(), "the second migration")
+    synod_cell.local.expire(int(session.read_text()))
     assert migrating.wait(PATIENCE_S) == 1
     said = output(tmp_path, 0)
     assert "was lost" in said

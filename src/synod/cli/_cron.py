@@ -11,13 +11,14 @@ import contextlib
 import math
 import os
 import signal
+import sys
 from collections.abc import Callable, Coroutine, Sequence
 from datetime import datetime
 from functools import partial
 from typing import Any, Final
 
 from synod.base import SynodError
-from synod.client import Cell, clock_here, connect, current_environment
+from synod.client import Cell, clock_here, connect, current_environment, is_local
 from synod.jobs import JobRun, Jobs, cron, cron_schedule
 
 from ._command import ExitCode, outcome_of, run_command
@@ -41,7 +42,10 @@ def print_entries(entries: Sequence[Entry]) -> None:
     for entry in entries:
         schedule = cron_schedule(entry.schedule, entry.tz)
         due = datetime.fromtimestamp(schedule.after(now), schedule.tz)
-        print(f"{due.isoformat()}  {schedule}  {shown(znode_of(entry.name))}")
+        line = f"{due.isoformat()}  {schedule}  {shown(znode_of(entry.name))}"
+        print(
+            line.encode(sys.stdout.encoding, "backslashreplace").decode(sys.stdout.encoding)
+        )  # the locale may be ASCII
 
 
 async def run_cron(
@@ -67,7 +71,7 @@ async def run_cron(
     jobs = schedules.jobs_of(entries)
 
     async def serve() -> None:
-        async with explain_delay(hosts, timeout):
+        async with contextlib.nullcontext() if is_local(hosts) else explain_delay(hosts, timeout):
             await cell.start()
         await schedules.replace(jobs)
         while True:

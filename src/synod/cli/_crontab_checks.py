@@ -22,7 +22,7 @@ _SCHEDULED: Final = re.compile(r"[^\s\"']+\s+(?:(?:[0-9*][0-9*,/-]*\s+){2}(?:[\w
 _NAME: Final = re.compile(r"[A-Za-z_][\w.-]*")
 _QUOTED: Final = re.compile(r"'[^']*'|\"[^\"]*\"|\s#.*")
 _LOOKALIKE: Final = re.compile(
-    "[\u00a0\u2000-\u200d\u202f\u2060\u3000\ufeff\u2018\u2019\u201c\u201d]|(?<= )[\u2013\u2014\u2212]"
+    "[\u00a0\u2000-\u200b\u202f\u2060\u3000\ufeff\u2018\u2019\u201c\u201d]|(?<= )[\u2013\u2014\u2212]"
 )
 """What word processors and web pages put in place of spaces, quotes and the dash of an option."""
 

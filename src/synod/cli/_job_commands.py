@@ -18,8 +18,8 @@ from ._options import (
     Seconds,
     app_option,
     argument,
-    cell_option,
     cell_options,
+    cell_or_local_option,
     flag,
     option,
     session_timeout_option,
@@ -56,7 +56,7 @@ _time_limit = option(
 @_time_limit
 @_name
 @app_option
-@cell_option
+@cell_or_local_option
 @option(
     "--timeout",
     type=Seconds(),
@@ -147,7 +147,7 @@ def once(
 @_time_limit
 @_name
 @app_option
-@cell_option
+@cell_or_local_option
 @timeout_option()
 @session_timeout_option
 def cron_(
@@ -220,7 +220,7 @@ def cron_(
     "--wait", type=Seconds(), metavar="SECONDS", default=3600.0, about="longest wait for another host that migrates"
 )
 @option("--lock", metavar="PATH", about="path of the lock; by default derived from the project's first revision")
-@cell_option
+@cell_or_local_option
 def migrate(config: str, wait: float, lock: str | None, cell: str) -> None:
     """Run alembic's migrations on one host.
 

@@ -15,7 +15,7 @@ from functools import partial
 from typing import Any, Final, Literal
 
 from synod.base import LockLost, NotApplied, SynodError
-from synod.client import Cell, Claim, JobRecord, claims, clock_here, connect, waiting
+from synod.client import Cell, Claim, JobRecord, claims, clock_here, connect, is_local, waiting
 from synod.jobs import CheckedClock, JobFailed, overdue, wait_done
 
 from ._command import Ended, outcome_of, run_command
@@ -191,11 +191,13 @@ async def run_once(
     signals = Signals()
     patience = CONNECT_S if timeout is None else max(timeout, REACH_S)
     cell = connect(hosts, timeout=patience, session_timeout_ms=session_timeout_ms)
+    if is_local(hosts):
+        print_error("the cell `local` ends with this command, so the command runs every time and on every host")
     once = _Once(cell, app, name, revision=revision, within=within)
 
     async def begin() -> Claim | None:
         async with asyncio.timeout(None if timeout is None else patience):
-            async with explain_delay(hosts, patience):
+            async with contextlib.nullcontext() if is_local(hosts) else explain_delay(hosts, patience):
                 await cell.start()
             return await once.begin()
 

@@ -57,7 +57,7 @@ class SynodJobs(BaseCommand):
         if app in COMMON_APP_NAMES and not chosen:
             raise CommandError(
                 f"many projects have settings in {app!r}, and two of them in one cell would share their jobs; nothing was "
-                "started: name this project with SYNOD_APP = 'shop' in its settings, or with --app"
+                "started: name this project with --app, or with SYNOD_APP = 'shop' in its settings"
             )
         try:
             Jobs(app, *map(_with_database, functions), grace=options["grace"]).run()
