@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from dataclasses import make_dataclass
 
 import pytest
 
@@ -42,7 +43,8 @@ async def test_every_api_refuses_it(empty):
         with pytest.raises(ConfigError, match=cure):
             create()
     jobs = synod.Jobs("shop", synod.every(5, name="a")(lambda: None))
-    for block in (AsyncDistributedSystem([len]), synod.Service("shop", key="/a/{b}"), jobs):
+    settings = synod.Settings(make_dataclass("Shop", [("discount", int, 0)]), "/settings/shop")
+    for block in (AsyncDistributedSystem([len]), synod.Service("shop", key="/a/{b}"), jobs, settings):
         with pytest.raises(ConfigError, match=cure):
             await block.__aenter__()
 

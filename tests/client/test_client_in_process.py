@@ -11,6 +11,7 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
+from dataclasses import make_dataclass
 
 import pytest
 
@@ -42,6 +43,9 @@ async def test_all_clients_of_a_process_share_one_cell() -> None:
             assert await other.get_lock("k", timeout=0) is None
         async with synod.Jobs("shop", synod.once(name="warm-up", revision="1")(lambda: None)):
             assert await cell.exists("/jobs/shop/warm-up")
+        settings = synod.Settings(make_dataclass("Shop", [("discount", int, 0)]), "/settings/shop")
+        async with synod.Service("shop", key="/items/{sku}"), settings:
+            assert {"shards", "settings"} <= set(await cell.children("/"))
 
 
 def test_a_later_plain_client_finds_the_data_until_the_cell_is_forgotten() -> None:

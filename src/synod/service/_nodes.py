@@ -99,11 +99,6 @@ class Nodes:
             f"{node!r} is not a node: give a function that takes a request, or the URL of an instance, as in http://host:port"
         )
 
-    @property
-    def reach_out(self) -> bool:
-        """Whether there are nodes outside this process."""
-        return self.service is not None or any(endpoint.name not in self._handlers for endpoint in self._view)
-
     def take_view(self, view: View) -> None:
         """Replace the nodes."""
         self._view = view
