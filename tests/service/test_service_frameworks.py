@@ -553,7 +553,7 @@ async def test_plain_views_of_django_keep_their_key_until_they_end(local_hosts, 
     await check_that_threads_keep_their_key(service, threads, "/items/1")
 
 
-# Django leaves the file open in which it gathers the request's body, if the run is cancelled meanwhile.
+# Django leaves the file open in which it gathers the request's body, if the run is cancelled in the meantime.
 @pytest.mark.filterwarnings("ignore::pytest.PytestUnraisableExceptionWarning")
 async def test_a_view_of_django_ends_when_its_run_is_cancelled(local_hosts, unique, django_app):
     """Django runs it in a task of its own, and would leave it running beside the next run."""

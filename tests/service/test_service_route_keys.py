@@ -27,7 +27,7 @@ from starlette.endpoints import WebSocketEndpoint
 from starlette.routing import Mount, Route, WebSocketRoute
 
 import synod
-from synod.shards import KeyTooLong
+from synod.shards import KeyRules, KeyTooLong
 
 ID = "3fa85f64-5717-4562-b3fc-2c963f66afa6"
 
@@ -92,6 +92,22 @@ def test_a_key_below_another_one_is_reported_until_it_is_named(caplog):
     routes["POST /users/{user}/chats/{chat}"] = synod.writes(key="/users/{user}/chats/{chat}")
     assert warnings_of(api(routes), key="/users/{user}") == []
     assert keys_of(api(routes), "/users/1/chats/2", key="/users/{user}") == ["/users/1/chats/2"]
+
+
+def test_a_key_below_the_route_of_a_named_key_is_reported():
+    routes = {"POST /shop/orders/{id}": synod.writes("/orders/{id}"), "POST /shop/orders/{o}/items/{i}": synod.writes()}
+    (warning,) = warnings_of(api(routes))
+    assert "key='/orders/{o}'" in warning
+
+
+def test_a_mark_does_not_inherit_a_key_that_is_longer_than_its_own():
+    app = api({"POST /posts/{id}/like": synod.writes()})
+    assert keys_of(app, "/posts/5/like", key="/{everything:path}") == ["/posts/5"]
+
+
+def test_the_root_route_can_have_a_key():
+    service = synod.Service("shop", api({"POST /": synod.writes(key="/all")}))
+    assert KeyRules(service._keys.decide().published().texts).key_of("POST", "/") == "/all"
 
 
 # -- prefixes -------------------------------------------------------------------------------------------

@@ -200,7 +200,7 @@ async def test_a_busy_key_is_answered_as_its_mark_says(launch, busy, second):
 
 @pytest.mark.parametrize(("busy", "status"), [("refuse", 409), ("wait", 423)])
 async def test_a_repeat_does_not_deny_the_attempt_that_runs(launch, cell, unique, busy, status):
-    """Its caller has heard nothing of the first one, and would order anew. A `DistributedSystem` hears the same."""
+    """Its caller has heard nothing of the first one, and would order again. A `DistributedSystem` hears the same."""
     (instance,) = await launch(1, keys={"POST /items/{sku}": synod.Keyed(busy=busy, wait_s=0.2)})
     instance.shelf.gate.clear()
     same = {"idempotency-key": "order-1"}

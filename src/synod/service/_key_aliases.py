@@ -132,8 +132,11 @@ def _suspects(ours: Sequence[Rule], theirs: Sequence[Rule], *, may_nest: bool) -
     """Yield pairs of rules that may write to one resource, each with the second one's key in the first one's parameters."""
     key, other = ours[0].key, paths.shape(theirs[0].key)
     core, other_core = paths.without_version(paths.shape(key)), paths.without_version(other)
-    if core.startswith(f"{other_core}/") and not may_nest:
-        yield ours[0], theirs[0], other.format(*(found[0] for found in paths.PARAMETER.finditer(key)))
+    for outer in () if may_nest else theirs:
+        resource = _resource_of(outer) or other  # a named key may lack the prefix of its route
+        if core.startswith(f"{paths.without_version(resource)}/"):
+            parameters = [found[0] for found in paths.PARAMETER.finditer(key)]
+            yield ours[0], outer, _with_parameters(other, "".join(parameters[: resource.count("{}")]))
     if core.endswith(other_core) and not other_core.startswith("/{"):
         yield ours[0], theirs[0], _with_parameters(other, key)
     if core.count("{}") != other_core.count("{}"):

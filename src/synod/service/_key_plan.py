@@ -156,22 +156,26 @@ def _prefixed(templates: Sequence[Rule], own: Sequence[Rule], root: str) -> tupl
     table = KeyTable(usable)
     covers = [(rule, table.covering(rule.route)) for rule in writes]
     used = {found[0].route for _, found in covers if found is not None}
-    uncovered = [rule for rule, found in covers if found is None]
+    by_collection: dict[str, dict[str, list[Rule]]] = {}  # the uncovered routes, by "orders" and then by "/api/v2"
+    for rule, found in covers:
+        if found is None:
+            prefix, rest = paths.split_version(rule.route.path)
+            by_collection.setdefault(rest.split("/")[1], {}).setdefault(prefix, []).append(rule)
     aliases = []
     for template in usable:
         path = template.route.path
         rest = paths.split_version(path.removeprefix(root) if path.startswith(f"{root}/") else path)[1]
         if rest.startswith("/{") or rest == "/":
             continue
-        for prefix in dict.fromkeys(paths.split_version(rule.route.path)[0] for rule in uncovered):
+        for prefix, similar in by_collection.get(paths.segments(rest)[0], {}).items():
             alias = template._replace(route=replace(template.route, path=prefix + rest))
             candidate = KeyTable([alias])
-            gained = [rule for rule in uncovered if candidate.covering(rule.route)]
+            gained = [rule for rule in similar if candidate.covering(rule.route)]
             # If the template had no effect and all these routes have marks, they already agree on their key.
             if any(template.route in used or rule.mark is None for rule in gained):
                 aliases.append(alias)
                 used.add(template.route)
-                uncovered = [rule for rule in uncovered if rule not in gained]
+                similar[:] = [rule for rule in similar if rule not in gained]
     is_all_readable = all(rule.route.method or rule.mark for rule in own)
     return aliases, {rule.route for rule in usable if is_all_readable and rule.route not in used}
 
@@ -189,7 +193,7 @@ def _inheriting(rule: Rule, covers: KeyTable) -> Rule:
     if found is not None:
         cover, key = found
         # In `POST /orders/import`, the template `/orders/{id}` would take a literal segment for an id.
-        is_resource = "{" in key.rpartition("/")[2] or len(paths.names(key)) >= len(paths.names(cover.key))
+        is_resource = "{" in key.rpartition("/")[2] or paths.shape(key) == paths.shape(cover.key)
         if is_resource or (isinstance(rule.mark, Keyed) and not rule.key):
             return Rule(route, keyed, paths.without_suffixes(key), cover.is_named)
     if isinstance(rule.mark, Keyed) and not rule.key:

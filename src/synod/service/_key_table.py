@@ -16,6 +16,7 @@ from __future__ import annotations
 import re
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
+from functools import lru_cache
 from typing import Final
 
 from synod.shards import CREATION_KEY, KEY_BYTES_MAX, KeyRules, KeyTooLong
@@ -45,7 +46,7 @@ class KeyTable:
 
     def __init__(self, rules: Sequence[Rule], root: str = "") -> None:
         self.rules: Final = tuple(rules)
-        templates = {KeyRules([rule.template]).texts[0]: rule for rule in reversed(rules) if rule.template}
+        templates = {_canonical(text): rule for rule in reversed(rules) if (text := rule.template)}
         self._tree = KeyRules(templates, root)
         self._spellers = _spellers_of(rules)
         self._templates = {text: (rule, self._segment_spellers(rule)) for text, rule in templates.items()}
@@ -91,6 +92,11 @@ class KeyTable:
             segments[at] = spell(segments[at])
         key = "/".join(segments)
         return (rule, key, True) if key == match[1] else (rule, _checked(key), False)
+
+    def literal_key(self, method: str, path: str, mount: str = "") -> str | None:
+        """Return the key that the templates alone give a request, or None if they do not cover it."""
+        match = self._tree.match_request(method, path, mount)
+        return None if match is None else match[1]
 
     def local_path(self, path: str, mount: str = "") -> str:
         """Return a request's path as the application's routes see it."""
@@ -192,6 +198,11 @@ def _spellers_of(rules: Sequence[Rule]) -> dict[Route, dict[str, Callable[[str],
         }
         for rule in rules
     }
+
+
+@lru_cache(4096)
+def _canonical(template: str) -> str:
+    return KeyRules([template]).texts[0]
 
 
 def _checked(key: str) -> str:

@@ -1,17 +1,19 @@
 """Adds the `Idempotency-Key` header and the service's own responses to the OpenAPI schema of FastAPI and Litestar.
 
-What the application has documented itself is kept. Start with `describe`.
+What the application has documented itself is kept. Start with `describe_all`.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
+from functools import cache
 from typing import Any, Final
 
 from synod.shards import KEY_BYTES_MAX
 
 from ._marks import options_of
 from ._route import Rule
+from ._wrapped import OWN_KEYS
 
 _HEADER: Final = "Idempotency-Key"
 _RESPONSES: Final = {
@@ -21,20 +23,16 @@ _RESPONSES: Final = {
 }
 
 
-def describe(app: Any, rules: Callable[[], Iterable[Rule]]) -> None:  # noqa: ANN401 -- an application of FastAPI or Litestar
-    """Make an application's schema describe its keyed routes.
+def describe(app: Any, rules: Callable[[], Iterable[Rule]]) -> None:  # noqa: ANN401 -- an application of FastAPI
+    """Make the schema of a FastAPI application describe its keyed routes.
 
     Args:
-        app: the application; one without a schema is left alone.
+        app: the application; one of another framework is left alone.
         rules: returns the service's rules. It is called with each use of the schema, since routes may be added later.
     """
-    owner, name = app, "openapi"
-    if getattr(app, "openapi_config", None) is not None:
-        owner, name = app.plugins.get("OpenAPIPlugin"), "provide_openapi_schema"
-    build = getattr(owner, name, None)
-    if not callable(build):
+    if hasattr(app, OWN_KEYS) or not callable(getattr(app, "openapi", None)):
         return
-    build = getattr(build, "without_keys", build)  # an earlier service has wrapped the same application
+    build = getattr(app.openapi, "without_keys", app.openapi)  # an earlier service has wrapped the same application
 
     def with_keys() -> Any:  # noqa: ANN401 -- any JSON
         schema = build()
@@ -47,7 +45,29 @@ def describe(app: Any, rules: Callable[[], Iterable[Rule]]) -> None:  # noqa: AN
         return schema
 
     with_keys.without_keys = build  # type: ignore[attr-defined]
-    setattr(owner, name, with_keys)
+    app.openapi = with_keys
+
+
+def describe_all(rules: Sequence[Rule]) -> None:
+    """Describe the keyed routes in the schemas of all applications, including mounted ones."""
+    documented = [(rule.route.documented[0], rule) for rule in rules if rule.route.documented is not None]
+    with_reads = {id(owner) for owner, rule in documented if options_of(rule.mark) is None}
+    for owner in {id(owner): owner for owner, _ in documented}.values():
+        if not hasattr(owner, "operation_class"):
+            describe(owner, lambda: rules)
+        elif id(owner) not in with_reads:  # a handler of Litestar has one description for all of its methods
+            owner.operation_class = _with_keys(owner.operation_class)
+
+
+@cache
+def _with_keys(base: Any) -> type:  # noqa: ANN401 -- Litestar's class for an operation
+    class KeyedOperation(base):  # type: ignore[misc]  # the base is a value
+        def to_schema(self) -> dict[str, Any]:
+            operation: dict[str, Any] = super().to_schema()
+            _add_to(operation)
+            return operation
+
+    return KeyedOperation
 
 
 def _add_to(operation: dict[str, Any]) -> None:

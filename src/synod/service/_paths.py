@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping
+from functools import lru_cache
 from typing import Final
 
 PARAMETER: Final = re.compile(r"\{(\w+)(?::(\w+))?\}")
@@ -14,6 +15,9 @@ PARAMETER: Final = re.compile(r"\{(\w+)(?::(\w+))?\}")
 
 LANGUAGE: Final = "{django_language}"
 """The segment that Django's `i18n_patterns` puts in front of a path."""
+
+_CACHED_MAX: Final = 4096
+"""Maximum number of cached results for each function: startup compares each pair of keys."""
 
 _VERSION: Final = re.compile(rf"api|v\d+(?:[._]\d+)*(?:(?:alpha|beta)\d*)?|{re.escape(LANGUAGE)}")
 _SUFFIX: Final = re.compile(r"(?<=\})(?:[.:;]\{\w+(?::\w+)?\}|[^\w{}/][^{}/]*|_[^{}/]*)+(?=/|$)")
@@ -41,6 +45,7 @@ def names(path: str) -> list[str]:
     return [found[1] for found in PARAMETER.finditer(path)]
 
 
+@lru_cache(_CACHED_MAX)
 def shape(path: str) -> str:
     """Return a path without the names and types of its parameters, such as `/orders/{}`."""
     return PARAMETER.sub("{}", path)
@@ -51,6 +56,7 @@ def fill(path: str, values: Mapping[str, str]) -> str:
     return PARAMETER.sub(lambda found: values[found[1]], path)
 
 
+@lru_cache(_CACHED_MAX)
 def is_plain(path: str) -> bool:
     """Return whether `KeyRules` can express a path: parameters are whole segments, and only the last may span several."""
     parts = segments(path)
@@ -76,6 +82,7 @@ def without_format(path: str) -> str:
     return _FORMAT.sub("", path)
 
 
+@lru_cache(_CACHED_MAX)
 def split_version(path: str) -> tuple[str, str]:
     """Split a path into a prefix such as `/api/v2`, which may be empty, and the rest."""
     parts = segments(path)
@@ -83,6 +90,7 @@ def split_version(path: str) -> tuple[str, str]:
     return joined(parts[:end]).rstrip("/"), joined(parts[end:])
 
 
+@lru_cache(_CACHED_MAX)
 def without_version(path: str) -> str:
     """Remove segments such as `api` and `v2` in front of the first parameter."""
     head, brace, tail = path.partition("{")

@@ -31,7 +31,7 @@ class Route:
         context: what else decides which data the handler uses, such as its dependencies.
         patterns: the framework's regular expressions, by parameter.
         parsers: how the framework reads the parameters, as pairs of a name and a parser.
-        documented: the application that describes the route in OpenAPI, and the route's path there.
+        documented: what describes the route in OpenAPI (FastAPI's application, Litestar's handler), and the route's path there.
     """
 
     method: str

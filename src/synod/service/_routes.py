@@ -17,7 +17,7 @@ from . import _paths as paths
 from ._django_routes import django_routes, is_django
 from ._marks import Unkeyed, mark_of
 from ._route import WEBSOCKET, WRITE_METHODS, Route
-from ._spellings import Parser, converter
+from ._spellings import Parser, converter, of_type
 from ._wrapped import OWN_KEYS, layers, no_application
 
 _CLASS_METHODS: Final = ("GET", *WRITE_METHODS, "OPTIONS")
@@ -47,7 +47,7 @@ def _routes_in(app: object, mount: Route) -> Iterator[Route]:
                 mount = replace(mount, context=(id(layer),))
             if hasattr(layer, "asgi_router"):  # Litestar prefers literal segments, whatever the order of the routes is
                 for route in sorted(routes, key=lambda each: ["{" in part for part in paths.segments(each.path)]):
-                    yield from _litestar_routes(route, mount, layer)
+                    yield from _litestar_routes(route, mount)
             else:
                 for route in _unfolded(routes):
                     yield from _starlette_routes(route, mount, layer)
@@ -128,7 +128,8 @@ def _pydantic_parsers(fields: Iterable[Any]) -> Iterator[tuple[str, Parser]]:
         metadata = getattr(field.field_info, "metadata", [])
         if metadata or annotation not in (str, Any):
             name = getattr(field, "validation_alias", None) or field.alias
-            yield name, Parser(f"{annotation!r} {metadata!r}", partial(_validated, field))
+            kind = None if any(hasattr(each, "func") for each in metadata) else annotation  # a validator has one
+            yield name, of_type(f"{annotation!r} {metadata!r}", partial(_validated, field), kind)
 
 
 def _validated(field: Any, text: str) -> object:  # noqa: ANN401 -- FastAPI's description of a parameter
@@ -141,9 +142,9 @@ def _validated(field: Any, text: str) -> object:  # noqa: ANN401 -- FastAPI's de
 # -- Litestar -----------------------------------------------------------------------------------------
 
 
-def _litestar_routes(route: Any, mount: Route, app: object) -> Iterator[Route]:  # noqa: ANN401 -- the framework's route
+def _litestar_routes(route: Any, mount: Route) -> Iterator[Route]:  # noqa: ANN401 -- the framework's route
     parsers = tuple(
-        (name, Parser(f"Litestar {definition.type!r}", definition.parser))
+        (name, of_type(f"Litestar {definition.type!r}", definition.parser, definition.type))
         for name, definition in route.path_parameters.items()
         if definition.parser is not None
     )
@@ -167,7 +168,7 @@ def _litestar_routes(route: Any, mount: Route, app: object) -> Iterator[Route]: 
             found.extended("", parsers=tuple(_msgspec_parsers(signatures, route.path_parameters))),
             handler=getattr(handler.fn, "__func__", handler.fn),
             context=(*found.context, id(type(owner)), *(id(provider.dependency) for provider in providers)),
-            documented=(app, route.path_format),
+            documented=(handler, route.path_format),
         )
         for method in _without_head(handler.http_methods):  # the mark may be above the route's decorator, too
             mark = mark_of(handler, handler.fn, owner if method in WRITE_METHODS else None)
@@ -180,8 +181,5 @@ def _msgspec_parsers(signatures: Iterable[Any], in_path: Container[str]) -> Iter
     for signature in signatures:
         for argument, field in signature.parameters.items():
             name = getattr(field.kwarg_definition, "name", None) or argument
-            if name in in_path and field.annotation is not str:
-                yield (
-                    name,
-                    Parser(f"msgspec {field.annotation!r}", partial(convert, type=field.annotation, strict=False)),
-                )
+            if name in in_path and (kind := field.annotation) is not str:
+                yield name, of_type(f"msgspec {kind!r}", partial(convert, type=kind, strict=False), kind)

@@ -43,6 +43,7 @@ from ._passage import PASSAGE, Passage
 from ._problems import Problem, without_claim
 from ._question import READY_PATH
 from ._service_keys import RouteKey, ServiceKeys
+from ._startup import Startup
 from ._supervised import supervisor
 from ._unprotected import Unprotected
 from ._upload import Receive
@@ -109,11 +110,13 @@ class Service:
         max_body_bytes: int | None = None,
     ) -> None:
         service_path(name)  # checks it
+        self._owners: dict[str, object] = {}
         self.name = name
         self._app = app or no_application
         check_application(self._app)
         setattr(self, OWN_KEYS, True)
         self._around: App | None = None
+        self._startup: Startup | None = None
         self._keys = ServiceKeys(name, self._app, [key] if isinstance(key, str) else key, keys or {})
         self._unprotected = Unprotected(name, is_strict=strict)
         self._max_body_bytes = checked_limit(max_body_bytes)
@@ -181,14 +184,18 @@ class Service:
 
     def __delattr__(self, name: str) -> None:
         owner = self._owner_of(name)
-        (super().__delattr__ if owner is None else partial(delattr, owner))(name)
+        if owner is None:
+            super().__delattr__(name)
+        else:
+            delattr(owner, name)
+            self._owners[name] = owner  # `mock.patch.object` deletes an attribute before it restores the value
 
     def _owner_of(self, attribute: str) -> Any:  # noqa: ANN401 -- any application
         """Return the application that has an attribute which is not the service's own."""
         # With `app`, other code would take this service for middleware and look past it.
         if attribute.startswith("_") or attribute in ("app", "name") or hasattr(type(self), attribute):
             return None
-        return layer_with(vars(self).get("_app"), attribute)
+        return self._owners.get(attribute) or layer_with(self._app, attribute)
 
     @property
     def routes(self) -> Sequence[Any]:
@@ -230,8 +237,16 @@ class Service:
         joining = self._joining
         if app is not self._app:
             self.enter_through(app, scope.get("state"))
-        start = partial(joining.start, scope.get("state"))
-        await Lifespan(scope, receive, send, start=start, close=joining.end_lifespan).run(app)
+        startup = self._startup = Startup(self.name)
+
+        async def start() -> None:
+            await joining.start(scope.get("state"))
+            startup.end()
+
+        try:
+            await Lifespan(scope, receive, send, start=start, close=joining.end_lifespan).run(app)
+        finally:
+            startup.end()
 
     def enter_through(self, app: App, state: dict[str, Any] | None = None) -> None:
         """Let requests that other instances pass on go through the application that is around this service.
@@ -288,7 +303,7 @@ class Service:
         if self._member is None:
             raise UserError(
                 f"the service {self.name} has not started, so it has no client yet: use `service.cell` in a request "
-                "handler, or inside `async with service`"
+                "handler or inside `async with service`; in the application's lifespan, use `synod.connect()`"
             )
         return self._member.cell
 
@@ -342,6 +357,8 @@ class Service:
 
     async def request(self, scope: Scope, body: bytes, send: Send) -> None:
         """Serve a request of this process itself: a call of a function, from any event loop."""
+        if self._member is None and self._startup is not None:
+            await self._startup.wait()
         member = self._member
         if member is None or member.loop is None:
             raise UserError(f"the service {self.name} has not started; nothing was done: use `async with` or a server")
@@ -385,6 +402,8 @@ class Service:
                 member = await self._joining.joined()
             if isinstance(mark, Creates):
                 key, mark = self._keys.key_for_creation(scope, member.ownership), mark.keyed
+            elif not is_published:
+                key = self._keys.key_during_upgrade(scope, member.ownership) or key
             if is_inside and not is_published and "synod.forwarded" not in scope:  # the caller could not know the owner
                 scope["headers"] = [*scope["headers"], (FORWARD_HEADER, b"yes")]
             app = self._keys.functions if path.startswith(PREFIX) else self._app

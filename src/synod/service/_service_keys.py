@@ -16,7 +16,7 @@ from ._ids import idempotency_key_of
 from ._key_plan import Declarations, declared, is_write
 from ._key_table import KeyTable
 from ._marks import Creates, Keyed, Mark, Unkeyed, options_of
-from ._openapi import describe
+from ._openapi import describe, describe_all
 from ._route import WEBSOCKET, Rule
 from ._routes import routes_of
 from ._wrapped import layer_with, root_of
@@ -66,7 +66,7 @@ class ServiceKeys:
         self._service = service
         self._app = app
         self._declarations = Declarations(key, keys)
-        describe(layer_with(app, "routes"), self._rules)
+        describe(layer_with(app, "routes"), self._rules)  # for scripts that export the schema without starting
 
     def decide(self) -> KeyTable:
         """Fix the keys, unless that is done, and log the doubtful ones.
@@ -78,8 +78,7 @@ class ServiceKeys:
             self.table = table = self._checked()
             for doubt in self._declarations.doubts(table):
                 _log.warning("%s: one resource may have two keys: %s", self._service, doubt)
-            for app in {id(found[0]): found[0] for rule in table.rules if (found := rule.route.documented)}.values():
-                describe(app, self._rules)  # it may be mounted, or have replaced its `openapi` since the constructor
+            describe_all(table.rules)
         return self.table
 
     @property
@@ -121,6 +120,16 @@ class ServiceKeys:
                 "mark its routes with @synod.writes()"
             )
         return table
+
+    def key_during_upgrade(self, scope: Scope, ownership: Ownership) -> str | None:
+        """Return the key that instances of 0.2.0 give a request, if any of them is running.
+
+        They use the path's own spelling. A caller that always sends uppercase UUIDs has one key there, and must not have a
+        second one here.
+        """
+        if all(instance.canonical_keys for instance in ownership.directory.instances.values()):
+            return None
+        return self.table.literal_key(scope["method"], scope["path"], scope.get("root_path", ""))
 
     def key_for_creation(self, scope: Scope, ownership: Ownership) -> str:
         """Return the key of a request that creates something.

@@ -16,6 +16,9 @@ from enum import Enum
 from typing import Any, Final, NamedTuple
 from uuid import UUID
 
+_USUAL_INT: Final = re.compile("[1-9][0-9]*")
+_USUAL_UUID: Final = re.compile("[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
+
 _EXPONENT_MAX: Final = 400
 """Numbers with a larger exponent keep it, so that `1e999999999` is not expanded. Every float is below this."""
 
@@ -57,14 +60,18 @@ class Parser(NamedTuple):
         name: describes the type. Parsers with the same name are interchangeable.
         parse: returns the value of a text, and raises any exception if the route rejects the text.
         spell: returns the canonical text of a value.
+        is_usual: recognizes texts that are canonical already, which saves parsing them.
     """
 
     name: str
     parse: Callable[[str], object]
     spell: Callable[[Any], object] = text_of
+    is_usual: Callable[[str], object] | None = None
 
     def canonical(self, text: str) -> str:
         """Return the canonical spelling of a text, or the text itself if the route would reject it."""
+        if self.is_usual is not None and self.is_usual(text):
+            return text
         try:
             value = self.parse(text)
             spelled = str(self.spell(value))
@@ -78,11 +85,21 @@ class Parser(NamedTuple):
         return spelled if is_same else text
 
 
+def of_type(name: str, parse: Callable[[str], object], kind: object) -> Parser:
+    """Return the parser for a type that no validator of the application modifies."""
+    usual = _USUAL_INT if kind is int else _USUAL_UUID if kind is UUID else None
+    return Parser(name, parse, is_usual=None if usual is None else usual.fullmatch)
+
+
 def _uuid(text: str) -> UUID:
     return UUID(text.removesuffix("\n"))  # the regular expression of a route ends with `$`, which accepts a line end
 
 
-BY_TYPE: Final = {"int": Parser("int", int), "float": Parser("float", float), "uuid": Parser("uuid", _uuid)}
+BY_TYPE: Final = {
+    "int": of_type("int", int, int),
+    "float": Parser("float", float),
+    "uuid": of_type("uuid", _uuid, UUID),
+}
 """The parsers for the types that a template can declare, as in `{order_id:int}`."""
 
 

@@ -13,8 +13,8 @@ If several templates cover a request, one with a method goes first. Then the fir
 a literal segment goes before a parameter with a type, that before one without, and the rest of the path is last; a longer
 template goes before a shorter one. So the order in which templates are given has no influence.
 
-A key is text. An application that reads `/items/5` and `/items/05` as the same item has two keys for it, which do not
-exclude each other: it must refuse all spellings but one.
+A key is text here: `/items/5` and `/items/05` are two keys. Instances give typed parameters one spelling afterwards
+(`synod.service._key_table`). Callers of every version parse these templates, so their syntax must not grow.
 """
 
 from __future__ import annotations
@@ -284,7 +284,7 @@ def _parse(text: str) -> _Template:
     key = beginning if named is None else _parse_key(text, named, places)
     if not key:
         raise _bad(text, "it has no parameter; if all its requests shall share one key, add one, such as key=/all")
-    canonical = "".join(f"/{segment}" for segment in segments)
+    canonical = "".join(f"/{segment}" for segment in segments) or "/"
     if method:
         canonical = f"{method.upper()} {canonical}"
     if key != beginning:

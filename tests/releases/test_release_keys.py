@@ -1,0 +1,65 @@
+"""A service that was correct in 0.2.0 keeps its keys, so its instances can be upgraded one by one."""
+
+import asyncio
+import json
+import subprocess
+import sys
+import uuid
+
+import httpx2
+import pytest
+
+import synod
+from _cells import clean_environment
+from client.client_systems import wait_until
+from releases import service_0_2_0, unpacked
+
+ORDERS = [str(uuid.UUID(int=number, version=4)).replace("0", "a") for number in range(1, 11)]
+KEYS = {f"/orders/{order}/pay": f"/orders/{order}" for order in ORDERS + [order.upper() for order in ORDERS]} | {
+    "/files/5.json": "/files/5.json",
+    "/api/v1/chats/7/run": "/api/v1/chats/7",
+    "/api/v1/chats/7/messages/a": "/api/v1/chats/7",
+    "/stock/caf%C3%A9": "/items/café",
+}
+
+
+@pytest.mark.slow
+async def test_old_and_new_instances_and_callers_agree_on_every_key(caplog):
+    async def through_old(how, path):
+        old.stdin.write(json.dumps([how, path]).encode() + b"\n")
+        return json.loads(await old.stdout.readline())
+
+    with synod.local() as local:
+        command = [sys.executable, service_0_2_0.__file__, local.hosts, "shop"]
+        environment = clean_environment(PYTHONPATH=str(unpacked("0.2.0")))
+        old = await asyncio.create_subprocess_exec(
+            *command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE
+        )
+        try:
+            templates = await old.stdout.readline()
+            service = service_0_2_0.create(local.hosts, "shop")
+            async with (
+                service,
+                httpx2.AsyncClient(transport=httpx2.ASGITransport(service), base_url="http://shop") as direct,
+            ):
+                published = json.loads((await service.cell.get("/shards/shop/settings"))[0])
+                assert set(published["keys"]) >= set(json.loads(templates)["keys"])
+                assert [record.message for record in caplog.records if "key" in record.message] == []
+                ownership = service._member.ownership
+                await wait_until(lambda: len(ownership.directory.table.shards_of(ownership.name)) > 100, "the handoff")
+                served_by = set()
+                for path, key in KEYS.items():
+                    responses = [await through_old(how, path) for how in ("direct", "transport")]
+                    responses.append((await direct.post(path)).json())
+                    assert [response.get("key", response) for response in responses] == [key] * 3
+                    served_by.update(response["synod"] for response in responses)
+                assert len(served_by) == 2
+
+                old.stdin.close()
+                await old.wait()
+                await wait_until(lambda: len(ownership.directory.instances) == 1, "the old one's exit")
+                assert (await direct.post(f"/orders/{ORDERS[0].upper()}/pay")).json()["key"] == f"/orders/{ORDERS[0]}"
+        finally:
+            if old.returncode is None:
+                old.kill()
+            await old.wait()
