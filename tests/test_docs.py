@@ -161,7 +161,7 @@ def _databases_closed(monkeypatch: pytest.MonkeyPatch) -> Iterator[None]:
 def paste(example: str, hosts: str) -> None:
     """Run an example as a file of its own, or else inside the `async with` of the first example of the client."""
     if re.search("^import ", example, flags=re.MULTILINE):
-        exec(at(hosts, example), {})
+        exec(compile(at(hosts, example), "<example>", "exec", dont_inherit=True), {})
         return
     names: dict[str, Any] = {"synod": synod, "asyncio": asyncio}
     exec("async def pasted(cell):\n" + textwrap.indent(example, "    "), names)

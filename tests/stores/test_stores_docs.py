@@ -1,29 +1,36 @@
-"""docs/guide/stores.md: `tests/test_docs.py` runs the examples; here is the one that needs a request."""
+"""docs/guide/stores.md: `tests/test_docs.py` runs the examples; here the application also serves requests."""
 
 from __future__ import annotations
 
 import re
+import runpy
 from pathlib import Path
-from typing import Any
 
+import httpx2
+import pytest
 import sqlalchemy as sa
-from sqlalchemy.ext.asyncio import create_async_engine
-
-from synod.shards import Run
 
 TEXT = (Path(__file__).parents[2] / "docs" / "guide" / "stores.md").read_text()
 
 
-async def test_the_handler_of_a_service_needs_no_lock(tmp_path: Path) -> None:
-    """A repeat of the request gets the same answer, and the stock is reduced once."""
-    [handler] = re.findall(r"```python\n(import sqlalchemy.*?)```", TEXT, flags=re.DOTALL)
-    names: dict[str, Any] = {}
-    exec(handler, names)
-    engine = create_async_engine(f"sqlite+aiosqlite:///{tmp_path}/shop.db")
-    async with engine.begin() as connection:
-        await connection.execute(sa.text("CREATE TABLE items (sku TEXT PRIMARY KEY, stock INTEGER)"))
-        await connection.execute(sa.text("INSERT INTO items VALUES ('a', 5)"))
-    for _ in range(2):
-        with Run("/items/a", 5, lambda: 1.0, idempotency_key="1").as_current():
-            assert await names["reserve"](engine, "a", 2) == {"stock": 3}
-    await engine.dispose()
+async def test_the_application_creates_and_pays_once(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    """A retry gets the first response, although the login has used the session, and nothing is logged as a mistake."""
+    monkeypatch.chdir(tmp_path)
+    monkeypatch.setenv("SYNOD_CELL", "local")
+    Path("shop.py").write_text(re.findall(r"```python\n(.*?)```", TEXT, flags=re.DOTALL)[0])
+    shop = runpy.run_path("shop.py")
+    async with shop["engine"].begin() as connection:
+        await connection.run_sync(shop["Base"].metadata.create_all)
+        await connection.execute(sa.text("INSERT INTO users VALUES ('ada')"))
+    requests = [("/orders", "1")] * 2 + [("/orders", "2")] + [("/orders/1/payments?amount=5", "3")] * 2
+    async with shop["app"] as app, httpx2.AsyncClient(transport=httpx2.ASGITransport(app)) as client:
+        responses = [
+            await client.post(f"http://shop{path}", headers={"X-User": "ada", "Idempotency-Key": key})
+            for path, key in requests
+        ]
+    await shop["engine"].dispose()
+    assert [tuple(response.json().values()) for response in responses] == [(1, 0), (1, 0), (2, 0), (1, 5), (1, 5)]
+    assert f"`{responses[-1].text}`" in TEXT
+    assert [record.message for record in caplog.records if record.name == "synod.stores"] == []

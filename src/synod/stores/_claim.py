@@ -13,7 +13,7 @@ _SEPARATOR: Final = "\x1f"
 
 @dataclass(frozen=True, slots=True)
 class Claim:
-    """Who writes, and for which request."""
+    """The writer, and the request that it writes for."""
 
     key: str
     token: int

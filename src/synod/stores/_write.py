@@ -72,7 +72,7 @@ class Write(Generic[Answer]):
 
 
 class Outcome:
-    """What a block's `Write` and its transaction share."""
+    """The state that a block's `Write` and its transaction share."""
 
     __slots__ = ("_site", "answer", "has_discarded", "is_noticed", "is_repeat", "was_applied")
 
