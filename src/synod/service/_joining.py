@@ -108,7 +108,9 @@ class Joining:
             UserError: it can never start.
         """
         if self.member is None and self._refuses_to_join:
-            detail = "this instance has left the service; nothing was done: retry at another one, or start this one again"
+            detail = (
+                "this instance has left the service; nothing was done: retry at another one, or start this one again"
+            )
             raise Problem(503, detail, retry_after_s=1)
         self.is_unattended = self.is_unattended or (self.member is None and self._starting is None)
         try:
@@ -158,7 +160,7 @@ class Joining:
         self._closed_on = None
 
     async def _leave(self) -> None:
-        if self.member is not None:  # it stays visible meanwhile: requests under way still need it
+        if self.member is not None:  # it stays set while it leaves: requests under way still need it
             if self.member.is_stranded or self._is_left_behind:
                 await self.member.discard()
             else:

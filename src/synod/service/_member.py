@@ -143,10 +143,8 @@ class Member:
         _members[self] = os.getpid()
         try:
             for other in self._others():
-                if (
-                    other.is_abandoned and not other.ownership.has_runs
-                ):  # else its keys would be free only at its timeout
-                    await other.discard()
+                if other.is_abandoned and not other.ownership.has_runs:
+                    await other.discard()  # otherwise its keys stay taken until its session times out
             cell = self._cell = await self._client()
             supervisor.follow(cell)
             cell.add_listener(partial(self._log_loss, Stalls.of(cell)))
