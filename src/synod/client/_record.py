@@ -79,9 +79,9 @@ class JobRecord:
     revisions: tuple[str, ...] = ()
     last: tuple[Outcome, ...] = ()
     claim: str = ""
+    more: Mapping[str, Any] = field(default_factory=dict)
     environment: str | None = None
     forget_after: float = 0.0
-    more: Mapping[str, Any] = field(default_factory=dict)
 
     @classmethod
     def decode(cls, data: bytes, path: str) -> JobRecord:
