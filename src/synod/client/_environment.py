@@ -52,8 +52,9 @@ def wrong_environment(what: str, *, owner: str, own: str, takeover: str) -> Wron
     """
     return WrongEnvironment(
         f"{what} belongs to processes {_described(owner)}, but this process runs {_described(own)}; nothing was started, "
-        "because each environment would take the other's work. Give each environment its own chroot, as in "
-        f"SYNOD_CELL=host:2181/{own or owner}. If the other environment has moved or was renamed, {takeover}. To share the "
+        "because each environment would take the other's work. Move one of them to its own chroot, as in "
+        "SYNOD_CELL=host:2181/staging; a new chroot starts empty, so leave production where it is. "
+        f"If the other environment has moved or was renamed, {takeover}. To share the "
         f"work on purpose, as a canary does, set SYNOD_ENV_GROUP={owner!r}"
     )
 
