@@ -19,7 +19,7 @@ async def test_the_application_creates_and_pays_once(
     """A retry gets the first response, although the login has used the session, and nothing is logged as a mistake."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("SYNOD_CELL", "local")
-    Path("shop.py").write_text(re.findall(r"```python\n(.*?)```", TEXT, flags=re.DOTALL)[0])
+    (tmp_path / "shop.py").write_text(re.findall(r"```python\n(.*?)```", TEXT, flags=re.DOTALL)[0])
     shop = runpy.run_path("shop.py")
     async with shop["engine"].begin() as connection:
         await connection.run_sync(shop["Base"].metadata.create_all)
