@@ -2,8 +2,10 @@
 
 import asyncio
 import contextlib
+import re
 import sqlite3
 import uuid
+from pathlib import Path
 from unittest import mock
 
 import httpx2
@@ -12,14 +14,13 @@ import pytest
 from fastapi import Depends, FastAPI, Header
 from fastapi.testclient import TestClient
 from starlette.middleware.gzip import GZipMiddleware
-from test_service_readme import ROOT, python_blocks
 
 import synod
 from client.client_systems import wait_until
 from synod.service import _startup, _unprotected
 from synod.shards import is_creation_key
 
-GUIDE = ROOT / "docs" / "guide" / "keys.md"
+GUIDE = Path(__file__).parents[2] / "docs" / "guide" / "keys.md"
 
 
 def client_of(app):
@@ -239,7 +240,7 @@ def test_a_task_of_the_lifespan_can_call_a_function_and_the_lifespan_cannot(loca
 
 def test_the_websocket_of_the_guide_streams_a_keyed_request(local_hosts, monkeypatch):
     monkeypatch.setenv("SYNOD_CELL", local_hosts)
-    [example] = [block for block in python_blocks(GUIDE) if block.startswith("# talk.py")]
+    [example] = re.findall(r"```python\n(# talk\.py.*?)```", GUIDE.read_text(), flags=re.DOTALL)
     names = {}
     exec(example, names)
     with TestClient(names["app"]) as client, client.websocket_connect("/chats/a/socket") as socket:

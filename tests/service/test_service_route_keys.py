@@ -371,6 +371,25 @@ def test_django_routes_have_marks_converters_and_suffixes(project):
     assert warnings_of(app) == []
 
 
+def test_the_script_name_of_django_is_not_part_of_the_key(project):
+    app, urls = project
+    urls.urlpatterns = [path("orders/<int:pk>", handler(synod.writes()))]
+    with override_settings(FORCE_SCRIPT_NAME="/shop"):
+        assert keys_of(app, "/shop/orders/05", "/orders/5") == ["/orders/5"] * 2
+
+
+def test_unusual_django_patterns_do_not_disturb_other_writes(project):
+    app, urls = project
+    urls.urlpatterns = [
+        path("a/<int:pk>/", include([path("b/<int:pk>", handler())])),
+        re_path(r"^c/(\w+)/(?P<again>\1)$", handler()),
+        re_path(r"^d/(?:page-(?P<page>\d+)/)?$", handler()),
+        re_path(r"^e/\{(?P<name>one|two)\}$", handler()),
+        re_path(r"", handler()),
+    ]
+    assert keys_of(app, "/a/1/b/2", "/c/x/x", "/z", "/a/1", key="/a/{id}") == ["/a/1", None, None, "/a/1"]
+
+
 def test_a_django_pattern_that_is_not_a_template_cannot_have_a_mark(project):
     app, urls = project
     urls.urlpatterns = [re_path(r"^orders?/(\d+)$", handler(synod.writes()))]

@@ -5,7 +5,6 @@ from __future__ import annotations
 import importlib
 import logging
 import re
-import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
 from typing import Any, Final
@@ -22,12 +21,6 @@ _log = logging.getLogger(__name__)
 _CONVERTER: Final = re.compile(r"<(?:(\w+):)?(\w+)>")
 _GROUP: Final = re.compile(r"\((?:\?P<(\w+)>|(?!\?))((?:\\.|\[[^]]*\]|\([^()]*\)|[^()\\[])*)\)")
 _LITERAL: Final = re.compile(r"(?:\\\W|[^\\()[\]{}|?*+^$])*")
-
-
-def is_django(app: object) -> bool:
-    """Return whether an application is Django's ASGI handler."""
-    module = sys.modules.get("django.core.handlers.asgi")
-    return module is not None and isinstance(app, module.ASGIHandler)
 
 
 def django_routes(mount: Route) -> Iterator[Route]:

@@ -107,10 +107,18 @@ def regex_of(path: str, patterns: Mapping[str, str], *, covers_below: bool) -> r
     """
     literals = PARAMETER.split(path.rstrip("/"))[::3]
     regex = re.escape(literals[0])
-    for found, literal in zip(PARAMETER.finditer(path), literals[1:], strict=True):
+    for at, (found, literal) in enumerate(zip(PARAMETER.finditer(path), literals[1:], strict=True)):
         pattern = patterns.get(found[1]) or _PATTERNS.get(found[2], "[^/]+")
-        regex += f"(?P<{found[1]}>{pattern}){re.escape(literal)}"
-    return re.compile(regex + ("(?:/|$)" if covers_below else "/?$"))
+        is_hidden = (
+            found[1] in names(path)[at + 1 :]
+        )  # a route may repeat a name of its mount, and then its value counts
+        regex += f"({'?:' if is_hidden else f'?P<{found[1]}>'}{pattern}){re.escape(literal)}"
+    try:
+        return re.compile(regex + ("(?:/|$)" if covers_below else "/?$"))
+    except re.error:
+        if not patterns:
+            raise
+        return regex_of(path, {}, covers_below=covers_below)  # a pattern may refer to a group by its number
 
 
 def samples(path: str) -> Iterator[dict[str, str]]:

@@ -14,11 +14,11 @@ from typing import Any, Final
 from synod.shards import TYPES
 
 from . import _paths as paths
-from ._django_routes import django_routes, is_django
+from ._django_routes import django_routes
 from ._marks import Unkeyed, mark_of
 from ._route import WEBSOCKET, WRITE_METHODS, Route
 from ._spellings import Parser, converter, of_type
-from ._wrapped import OWN_KEYS, layers, no_application
+from ._wrapped import OWN_KEYS, is_django, layers, no_application
 
 _CLASS_METHODS: Final = ("GET", *WRITE_METHODS, "OPTIONS")
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+import sys
 from collections.abc import Iterator
 from typing import Any, Final
 
@@ -39,12 +40,21 @@ def layer_with(app: object, attribute: str) -> Any:  # noqa: ANN401 -- any appli
     return next((layer for layer in layers(app) if hasattr(layer, attribute)), None)
 
 
+def is_django(app: object) -> bool:
+    """Return whether an application is Django's ASGI handler."""
+    module = sys.modules.get("django.core.handlers.asgi")
+    return module is not None and isinstance(app, module.ASGIHandler)
+
+
 def root_of(app: object) -> str:
     """Return the path that an application removes from its requests' paths, such as `FastAPI(root_path="/api")`.
 
     The application serves both `/api/items/5` and `/items/5`, which is what a proxy sends. So both have the same key.
     """
-    roots = (getattr(layer, "root_path", "") for layer in layers(app))
+    roots = (
+        sys.modules["django.conf"].settings.FORCE_SCRIPT_NAME if is_django(layer) else getattr(layer, "root_path", "")
+        for layer in layers(app)
+    )
     return next((root.rstrip("/") for root in roots if root and isinstance(root, str)), "")
 
 
