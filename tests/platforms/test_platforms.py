@@ -92,7 +92,18 @@ def test_an_application_and_its_tests_run_on_windows(tmp_path):
     """The client, the fixture, `Service` and `Jobs` need no POSIX call."""
     (tmp_path / "shop.py").write_text(APPLICATION)
     (tmp_path / "test_shop.py").write_text(ITS_TESTS)
-    words = [sys.executable, "-m", "pytest", "-q", "--tb=short", "-p", "synod.testing", "-p", "no:cacheprovider", "test_shop.py"]
+    words = [
+        sys.executable,
+        "-m",
+        "pytest",
+        "-q",
+        "--tb=short",
+        "-p",
+        "synod.testing",
+        "-p",
+        "no:cacheprovider",
+        "test_shop.py",
+    ]
     done = run(words, pretending("windows", PYTEST_DISABLE_PLUGIN_AUTOLOAD="1"), tmp_path)
     assert "4 passed" in done.stdout, done.stdout + done.stderr
 

@@ -112,7 +112,6 @@ TYPOS = [
     ({"spare": {"retry": {"atempts": 5}}}, "'spare.retry.atempts'"),
     ({"pools": {"eu": {"max_totl": 5}}}, "'pools.eu.max_totl'"),
     ({"routes": [{"children": [{"children": [{"prefx": "/"}]}]}]}, "'routes.0.children.0.children.0.prefx'"),
-    ({"ratio.high": 5}, "'ratio.high'"),
 ]
 
 
@@ -146,8 +145,15 @@ async def test_an_unknown_name_can_be_forced_and_reset(cell):
         await gateway.change({"future": 1}, force=True)
         await gateway.change({"banner": "hello"})
         with pytest.raises(UserError, match="no field 'future'"):
-            await gateway.editor.change({"future": 2})
+            await gateway.change({"future": 2})
         assert (await gateway.change({}, reset=("future",))).values == {"banner": "hello"}
+
+
+async def test_a_field_of_a_future_build_is_published_with_a_warning(cell, caplog):
+    """Deploy scripts that were written for 0.2.0 do this."""
+    async with Settings(Gateway, PATH, cell=cell), cell.connect() as client:
+        assert (await Editor(client, PATH).change({"shipping_days": 2})).values == {"shipping_days": 2}
+    assert "has no field shipping_days" in caplog.text
 
 
 async def test_models_that_read_other_names_raise_no_false_alarm(cell):

@@ -15,17 +15,6 @@ if TYPE_CHECKING:
 Document = dict[str, Any]
 
 
-def reject_unknown(tried: Tried | None) -> None:
-    """Raise UserError if the instances that tried a change do not know one of its names.
-
-    `Editor.change` detects such names earlier, unless an ACL hides the fields of the instances from this client.
-    """
-    if tried is not None and tried.unknown:
-        raise UserError(
-            f"{tried.by} has no field {', '.join(map(repr, tried.unknown))}; nothing was published. For a future build, force the change"
-        )
-
-
 class _Enough(Exception):
     """A version was tried, and shall not be published."""
 
@@ -64,8 +53,6 @@ async def edit(connect: Callable[[Callable[[], asyncio.Protocol]], Awaitable[obj
         async def check(proposal: Version) -> None:
             nonlocal tried, version
             tried, version = await try_elsewhere(cell, path, proposal), proposal.version
-            if back is None and not force:
-                reject_unknown(tried)
             if asked.get("only_try"):
                 raise _Enough
 

@@ -16,7 +16,6 @@ from synod.base import UserError, printable
 
 from ._options import Command, Group, argument, cell_options, flag, option
 from ._output import print_json, report_errors
-from ._page_settings import reject_unknown
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -58,7 +57,7 @@ def get(path: str, cell: str, as_json: bool, timeout: float) -> None:
 @argument("changes", "NAME=VALUE...", "values as JSON, or as text; pool.size=5 changes one value of a group", nargs=-1)
 @option("--file", metavar="FILE", about="read values from a JSON, YAML or TOML file; - is standard input")
 @option("--reset", metavar="NAME", multiple=True, about="back to the default")
-@flag("--force", about="publish names that no instance knows, such as those of a future build")
+@flag("--force", about="publish names that look misspelled, such as those of a future build")
 @_environment
 @_why
 @cell_options()
@@ -76,7 +75,7 @@ def set_(
 ) -> None:
     """Change settings for all running instances.
 
-    One of them tries the new values first. A name that the application does not know is rejected.
+    One of them tries the new values first. A name that looks misspelled is rejected.
 
     Example: synod settings set /settings/shop discount=10 --why "January sale"
     """
@@ -88,7 +87,7 @@ def set_(
         async def change(editor: Editor) -> Version:
             return await editor.change(values, reset=reset, environment=environment, why=why, by=_me(), force=force)
 
-        _show([_with_editor(cell, timeout, path, change, allows_unknown=force)], as_json=as_json, is_one=True)
+        _show([_with_editor(cell, timeout, path, change)], as_json=as_json, is_one=True)
 
 
 @settings.command("history", cls=Command)
@@ -154,9 +153,7 @@ def _me() -> str:
         return socket.gethostname()
 
 
-def _with_editor(
-    hosts: str, timeout: float, path: str, work: Callable[[Editor], Awaitable[T]], *, allows_unknown: bool = True
-) -> T:
+def _with_editor(hosts: str, timeout: float, path: str, work: Callable[[Editor], Awaitable[T]]) -> T:
     """Call a function with an editor whose versions a running instance tries."""
     from synod.settings import Editor, try_elsewhere
 
@@ -165,8 +162,6 @@ def _with_editor(
     async def connected(cell: Cell) -> T:
         async def check(version: Version) -> None:
             tried = await try_elsewhere(cell, path, version)
-            if not allows_unknown:
-                reject_unknown(tried)
             if tried is None:
                 sys.stderr.write("synod: no instance is running: nothing has checked the values\n")
             elif tried.unknown:

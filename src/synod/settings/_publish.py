@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import inspect
+import logging
 import random
 from collections.abc import Callable, Iterable, Mapping
 from typing import Any, Final
@@ -28,6 +29,8 @@ TRIES_MAX: Final = 10
 
 PAUSE_S: Final = 0.02
 """Maximum pause before the second attempt; that before the third one is twice as long, and so on."""
+
+_log = logging.getLogger(__name__)
 
 
 class _NotThere(NotApplied):
@@ -97,14 +100,14 @@ class Editor:
             why: the reason, for the history.
             by: names the user or program for the history; this process if empty.
             seen: refuse the change if another version than this is the present one.
-            force: also publish names that no instance knows, such as those of a future build.
+            force: also publish unknown names that resemble known ones, such as those of a future build.
 
         Returns:
             The published version.
 
         Raises:
             SettingsChanged: `seen` is not the present version.
-            UserError: a name is unknown, or the values are rejected. Nothing was published.
+            UserError: a name looks misspelled, or the values are rejected. Nothing was published.
         """
         arguments.text(why, "a reason")
         by = by or claims.process_name()
@@ -113,7 +116,9 @@ class Editor:
 
         def make(now: Version) -> Version:
             stored = now.environments.get(environment, {}) if environment else now.values
-            changes, resets = _read(known, values, reset, stored, force=force)
+            changes, resets, unknown = _read(known, values, reset, stored, force=force)
+            if unknown and self._check is None:  # else the instance that tries the version reports them
+                _log.warning("%s has no field %s, which only another build could use", known.owner, ", ".join(unknown))
             after = now.changed(changes, reset=resets, environment=environment, by=by, why=why, latest=last)
             if known.has_old_instances and not force:
                 _reject_dotted_names(changes.keys() & after.names)
@@ -218,8 +223,8 @@ class Editor:
 
 def _read(
     known: Known, values: Mapping[str, Any], reset: Iterable[str], stored: Mapping[str, Any], *, force: bool
-) -> tuple[dict[str, Any], tuple[str, ...]]:
-    """Return the changes and the resets by stored name. A stored value can always be reset, even if its name is unknown."""
+) -> tuple[dict[str, Any], tuple[str, ...], tuple[str, ...]]:
+    """Return the changes and the resets by stored name, and the unknown names. A stored value can always be reset."""
     reader = Reader(known.shape, force=force)
     changes = reader.read(values)
     for field in map(paths.field_of, changes):
@@ -233,9 +238,9 @@ def _read(
         remaining = dict(stored)
         paths.remove(remaining, name)
         resets.append(name if remaining != stored else reader.name(given)[0])
-    if not force:
+    if not force and any(reader.unknown.values()):  # a name that resembles no field may be that of a future build
         reader.check(known.owner)
-    return changes, tuple(resets)
+    return changes, tuple(resets), () if force else tuple(reader.unknown)
 
 
 def _reject_dotted_names(names: Iterable[str]) -> None:
