@@ -40,7 +40,7 @@ from synod.service._exchange import Exchange, Peer
 from synod.service._internal_port import InternalPort, _Connection
 from synod.service._problems import UNAPPLIED
 from synod.shards import Ownership
-from synod.sim import Outcome, Plan, Simulation, run
+from synod.sim import Outcome, Plan, Process, Simulation, run
 
 Protection = Literal["none", "blocks", "fenced"]
 PROTECTIONS: tuple[Protection, ...] = ("none", "blocks", "fenced")
@@ -135,6 +135,7 @@ class Shop:
         self.seen: Counter[str] = Counter()
         self.told: dict[Request, str] = {}
         self._doors: dict[int, Peer] = {}
+        self._process_of: dict[asyncio.AbstractEventLoop, Process] = {}
         self._must_restart: set[int] = set()
         self._instances = [world.process(self.instance, number, forever=True) for number in range(INSTANCES)]
         for number in range(CALLERS):
@@ -153,15 +154,27 @@ class Shop:
             await send(start)
         for step in range(STEPS[request.kind]):
             await (self.unchecked_step if self.protection == "none" else self.fenced_step)(request, step)
+            if step < STEPS[request.kind] - 1 and self.strikes(0.1):
+                asyncio.get_running_loop().call_soon(self.process_here().kill)
             if is_stream:
                 await send({"type": "http.response.body", "body": b"part ", "more_body": True})
         if not is_stream:
             await send(start)
         await send({"type": "http.response.body", "body": b"done"})
 
+    def strikes(self, chance: float) -> bool:
+        """Whether a fault strikes at a vulnerable moment, which the faults at random times rarely hit."""
+        return self.world.now < FAULTS_S and self.world.rng.random() < chance
+
+    def process_here(self) -> Process:
+        return self._process_of[asyncio.get_running_loop()]
+
     async def work(self, request: Request) -> None:
         """Take some time, now and then more than a session timeout."""
         seconds = self.world.rng.choice((0.01, 0.3, 0.3, 6.0 / STEPS[request.kind])) * self.world.rng.uniform(0.5, 1)
+        if self.protection == "none" and seconds > 0.1 and request.kind in ("thread", "shielded") and self.strikes(0.4):
+            seconds = 5.0
+            self.process_here().cut(seconds)
         if request.kind in ("coroutine", "stream"):
             await asyncio.sleep(seconds)
         else:
@@ -199,6 +212,7 @@ class Shop:
     # -- the processes --------------------------------------------------------------------------------------
 
     async def instance(self, number: int) -> None:
+        self._process_of[asyncio.get_running_loop()] = self._instances[number]
         while True:
             keys = {
                 f"POST /items/{{item}}/{kind}/{{id}}": synod.Keyed(
@@ -325,7 +339,7 @@ def _repeatable(seed: int, shops: list[Shop]) -> Iterator[None]:
 
     with pytest.MonkeyPatch.context() as patch, contextlib.ExitStack() as stack:
         patch.setattr(_member.Member, "__init__", initialize_with_name)
-        patch.setattr(_member.Member, "_others", lambda _self: [], raising=False)
+        patch.setattr(_member.Member, "_others", lambda _self: [])
         patch.setattr(_member, "Ownership", partial(Ownership, count=SHARDS))
         patch.setattr(Connection, "__hash__", number_of)
         patch.setattr(_Connection, "__hash__", number_of)

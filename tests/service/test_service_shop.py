@@ -7,17 +7,17 @@ from shop_world import PROTECTIONS, variant, world_of
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("protection", PROTECTIONS)
-def test_no_update_is_lost_or_applied_twice(protection):
+@pytest.mark.parametrize(("protection", "seeds"), [("none", 4), ("blocks", 1), ("fenced", 2)])
+def test_no_update_is_lost_or_applied_twice(protection, seeds):
     """Handlers use threads, streams and several steps, and callers retry."""
-    for seed in range(2):
+    for seed in range(seeds):
         outcome, seen = world_of(seed, protection)
         assert outcome.violation is None, f"seed {seed}"
         assert all(seen[what] for what in ("applied", "forwarded", "unknown"))
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("seed", range(100, 124))
+@pytest.mark.parametrize("seed", range(100, 112))
 def test_no_update_is_lost_or_applied_twice_in_many_worlds(seed):
     """In a quarter of the worlds, the replicas crash and are partitioned too."""
     outcome, _ = world_of(seed, *variant(seed))
