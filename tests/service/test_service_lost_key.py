@@ -118,7 +118,7 @@ class Shop:
             tasks.add_task(self.compute)
             tasks.add_task(self.write)
 
-        def connection() -> Iterator[None]:
+        async def connection() -> AsyncIterator[None]:
             try:
                 yield
             finally:
@@ -185,11 +185,12 @@ async def test_the_dependencies_of_a_def_handler_stay_open_until_it_returns(loca
     async with served(service, cell) as http:
         request = asyncio.create_task(http.post("/items/1/plain"))
         await shop.lose_key(service, cell)
-        await cell.sync("/")  # a round trip, in which a cancellation would have reached the dependency
+        for _ in range(100):  # iterations in which a cancellation would reach the dependency
+            await asyncio.sleep(0)
         assert not request.done()
         shop.gate.set()
         assert (await request).status_code == 503
-    assert shop.events[0] == "computed"
+    assert shop.events == ["computed", "closed"]
 
 
 async def test_a_function_that_loses_its_key_does_not_write_after_its_thread(local_hosts, cell, unique, shop):

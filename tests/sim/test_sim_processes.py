@@ -205,11 +205,11 @@ def test_a_paused_process_stands_still_while_time_goes_on() -> None:
         ("raises", "process raises ended with KeyError: 'lost'"),
         ("hangs", "process hangs get nothing done"),
         ("reports", "the flag is wrong"),
-        ("threads", "NotImplementedError"),
+        ("subprocess", "NotImplementedError"),
     ],
 )
 def test_a_failure_in_a_process_is_reported(main: str, sentence: str) -> None:
-    """An exception, a process that never ends, a violation of the user's own, a thread."""
+    """An exception, a process that never ends, a violation of the user's own, a subprocess."""
 
     def scenario(world: Simulation) -> None:
         async def raises() -> None:
@@ -222,10 +222,10 @@ def test_a_failure_in_a_process_is_reported(main: str, sentence: str) -> None:
         async def reports() -> None:
             world.violated("the flag is wrong")
 
-        async def threads() -> None:
-            await asyncio.to_thread(print)
+        async def subprocess() -> None:
+            await asyncio.create_subprocess_exec("true")
 
-        world.process({"raises": raises, "hangs": hangs, "reports": reports, "threads": threads}[main], name=main)
+        world.process({"raises": raises, "hangs": hangs, "reports": reports, "subprocess": subprocess}[main], name=main)
 
     with pytest.raises(Found) as found:
         check(scenario, seeds=[1], plan=CALM)
