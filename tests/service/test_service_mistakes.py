@@ -187,6 +187,7 @@ def test_the_lines_of_an_instance_are_explained():
     )
     rows = re.findall(r"^\| `([^`]+)`", table, flags=re.MULTILINE)
     names = ("joining", "lifespan", "member", "unprotected", "service_keys", "django_routes")
+    names += ("workers", "write", "unfenced")
     files = [
         *(ROOT / "src/synod/shards").glob("*.py"),
         *(ROOT / "src/synod/service" / f"_{name}.py" for name in names),

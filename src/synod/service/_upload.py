@@ -110,7 +110,7 @@ class Upload:
         except TimeoutError:
             raise NoBody(STALLED, f"the request's body stopped for {pause:g} s") from None
         except OSError as failure:
-            raise NoBody(503, f"there is no room for the request's body: {failure}") from failure
+            raise NoBody(503, f"the request's body cannot be buffered: {failure}") from failure
         if offers_upgrade and not size and (length or (b"transfer-encoding", b"chunked") in scope["headers"]):
             raise NoBody(
                 400,
