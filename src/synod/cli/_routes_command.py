@@ -32,9 +32,10 @@ _INSTEAD_OF_A_KEY: Final = {
 @flag("--check", about="exit with 1 if a write is unprotected or a key is doubtful")
 @json_option
 def routes(app: str, name: str | None, keys: tuple[str, ...], factory: bool, check: bool, as_json: bool) -> None:
-    """List the routes of a service with their keys, and flag the writes that have none.
+    """List the routes of a service with their keys.
 
-    Requests with the same key run one at a time. The application is imported but not started, so no cell is needed.
+    Requests with the same key run one at a time, and writes without a key are flagged. The application is imported but not
+    started, so no cell is needed.
 
     Example: synod routes shop:app
     """

@@ -26,6 +26,7 @@ from ._asgi import Scope, Send
 from ._connection import Broken
 from ._ids import own_chain
 from ._marks import Keyed
+from ._member import Member
 from ._upload import Message, Receive
 
 P = ParamSpec("P")
@@ -186,6 +187,24 @@ class _Answer:
         if members.get("applied") == "no":
             raise NotApplied(f"{name} was not called: {detail}")
         raise OutcomeUnknown(f"{name} may have run in part: {detail}")
+
+
+async def call_in(member: Member, serve: Callable[[Receive], Coroutine[Any, Any, None]], body: bytes) -> None:
+    """Serve a call in the event loop of an instance, which then waits for the call before it leaves."""
+
+    async def serve_counted(receive: Receive) -> None:
+        with member.calling():  # it may outlast its caller
+            await serve(receive)
+
+    async def call() -> None:
+        with member.calling():
+            await as_request(serve_counted, body)
+
+    assert member.loop is not None
+    if member.loop is not asyncio.get_running_loop():  # such as that of `asyncio.run` in a handler's thread
+        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(call(), member.loop))
+    else:
+        await call()
 
 
 async def as_request(serve: Callable[[Receive], Coroutine[Any, Any, None]], body: bytes) -> None:

@@ -13,10 +13,9 @@ Start with `Service.__call__`. `_service_keys` decides the keys, `_write` runs a
 
 from __future__ import annotations
 
-import asyncio
 from asyncio import CancelledError
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import nullcontext, suppress
+from contextlib import suppress
 from functools import partial
 from types import TracebackType
 from typing import Any, Final, ParamSpec, Self, TypeVar
@@ -24,7 +23,7 @@ from urllib.parse import unquote
 
 from synod.base import UserError
 from synod.client import Cell, arguments
-from synod.shards import RUN_S, WAIT_S, Busy, KeyTooLong, without_run
+from synod.shards import RUN_S, WAIT_S, Busy, KeyTooLong
 
 from ._answer import with_farewell
 from ._asgi import App, Scope, Send, writes_by_method
@@ -32,8 +31,7 @@ from ._body_limit import checked_limit
 from ._end import End
 from ._entry import service_path
 from ._forward import OUTSIDE
-from ._functions import PREFIX, KeyedFunction, as_request
-from ._ids import chain_of, passing_on
+from ._functions import PREFIX, KeyedFunction, call_in
 from ._joining import Joining
 from ._lifespan import Lifespan
 from ._marks import Creates, Keyed, Mark
@@ -42,10 +40,10 @@ from ._member_options import internal_ports_of, session_timeout_of
 from ._passage import PASSAGE, Passage
 from ._problems import Problem, without_claim
 from ._question import READY_PATH
+from ._readiness import tell_readiness
 from ._service_keys import RouteKey, ServiceKeys
 from ._startup import Startup
-from ._supervised import supervisor
-from ._unprotected import Unprotected
+from ._unprotected import Unprotected, run_without_key
 from ._upload import Receive
 from ._wrapped import OWN_KEYS, check_application, layer_with, layers, no_application
 from ._write import FORWARD_HEADER, Write
@@ -324,7 +322,7 @@ class Service:
             await self.run_lifespan(self._app, scope, receive, send)
             return
         if scope["type"] != "http":
-            await self._run_without_key(scope, receive, send)
+            await run_without_key(self._app, scope, receive, send)
             return
         if scope["path"].startswith(PREFIX):
             await Problem(404, "functions are called from inside the cluster").answer(send)
@@ -362,26 +360,14 @@ class Service:
         member = self._member
         if member is None or member.loop is None:
             raise UserError(f"the service {self.name} has not started; nothing was done: use `async with` or a server")
-        calling = self._call(member, scope, body, send)
-        if member.loop is not asyncio.get_running_loop():  # such as that of `asyncio.run` in a handler's thread
-            await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(calling, member.loop))
-        else:
-            await calling
-
-    async def _call(self, member: Member, scope: Scope, body: bytes, send: Send) -> None:
-        async def serve(receive: Receive) -> None:
-            with member.calling():  # it may outlast its caller
-                await self._serve(scope, receive, send, is_inside=False)
-
-        with member.calling():
-            await as_request(serve, body)
+        await call_in(member, partial(self._serve, scope, send=send, is_inside=False), body)
 
     async def _serve(self, scope: Scope, receive: Receive, send: Send, *, is_inside: bool) -> None:
         path = scope["path"]
         mount = scope.get("root_path", "")  # where a server or an outer application has mounted this one
         try:
             if path.endswith(READY_PATH) and self._keys.table.local_path(path, mount) == READY_PATH:
-                await self._tell_ready(send)
+                await tell_readiness(self._joining, send)
                 return
             if not self._keys.table.rules:
                 await self._joining.joined()
@@ -395,7 +381,7 @@ class Service:
                 respond = without_claim(send)
                 if mark is None and writes_by_method(scope):
                     respond = self._unprotected.watch(scope, None if rule is None else rule.route, respond)
-                await self._run_without_key(scope, receive, respond)
+                await run_without_key(self._app, scope, receive, respond)
                 return
             member = self._joining.member
             if member is None or member.is_stranded:
@@ -419,19 +405,3 @@ class Service:
                 what = "this instance has ended while it processed the request, which may have been applied"
                 await Problem(503, what, applied=True).answer(send)
             raise
-
-    async def _run_without_key(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Run the application for a request that writes to no key. asyncio reads on in the context of the last one that did."""
-        chain = chain_of(scope) if scope["type"] == "http" else ()  # others still have the headers of their caller
-        # If the scope has "synod", an outer service has a run for the same request.
-        with nullcontext() if "synod" in scope else without_run(), passing_on(chain):
-            await self._app(scope, receive, send)
-
-    async def _tell_ready(self, send: Send) -> None:
-        self._joining.begin()
-        ownership = None if self._member is None else self._member.ownership
-        is_ready = ownership is not None and ownership.is_ready and not supervisor.is_leaving
-        if ownership is not None and ownership.is_drained and not supervisor.is_there:
-            is_ready = False  # a load balancer then leaves this instance out; under `synod run`, others share its port
-        await send({"type": "http.response.start", "status": 200 if is_ready else 503, "headers": []})
-        await send({"type": "http.response.body", "body": b"ready\n" if is_ready else b"not ready\n"})

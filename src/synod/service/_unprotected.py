@@ -1,15 +1,19 @@
-"""Reports writes that have no key: once for each route, or with a 500 response if the service is strict."""
+"""Requests without a key. Writes among them are logged once for each route, or rejected if the service is strict."""
 
 from __future__ import annotations
 
 import logging
 import re
+from contextlib import nullcontext
 from typing import Final
 
-from ._asgi import Scope, Send
+from synod.shards import without_run
+
+from ._asgi import App, Scope, Send
+from ._ids import chain_of, passing_on
 from ._problems import Problem
 from ._route import Route
-from ._upload import Message
+from ._upload import Message, Receive
 
 _log = logging.getLogger(__name__)
 
@@ -24,6 +28,14 @@ CURE: Final = (
 _ID: Final = re.compile(r"(?<=/)(?!v\d+(?:/|$))[^/]*\d[^/]*")
 _NOT_RUN: Final = frozenset({404, 405})
 _NOT_KNOWN_TO_RUN: Final = frozenset({301, 307, 308, *range(400, 500)})
+
+
+async def run_without_key(app: App, scope: Scope, receive: Receive, send: Send) -> None:
+    """Run a request outside any run: asyncio reads a connection's next request in the context of the previous one."""
+    chain = chain_of(scope) if scope["type"] == "http" else ()  # others still have the headers of their caller
+    # If the scope has "synod", an outer service has a run for the same request.
+    with nullcontext() if "synod" in scope else without_run(), passing_on(chain):
+        await app(scope, receive, send)
 
 
 class Unprotected:
