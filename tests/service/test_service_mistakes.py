@@ -194,7 +194,7 @@ def test_the_lines_of_an_instance_are_explained():
     ]
     said = []
     for file in files:
-        for call in re.findall(r"_log\.\w+\(\s*((?:\"[^\"]*\"\s*)+)", file.read_text()):
+        for call in re.findall(r"_log\.\w+\(\s*(?:level, )?((?:\"[^\"]*\"\s*)+)", file.read_text()):
             said.append("".join(re.findall(r'"([^"]*)"', call)))
     assert len(said) > 5
     for line in said:
