@@ -7,13 +7,13 @@ from pathlib import Path
 
 import pytest
 
-from _cells import sentence
+from _cells import sentence, wait_for
 from cli.test_cli_jobs import Run, app, hosts, lines, run  # noqa: F401 -- fixtures
 from synod.base import UserError
 from synod.cli import _crontab, _time_limit
 from synod.cli._crontab import load_crontab, read_crontab
 from synod.client import BlockingCell
-from synod.jobs import _schedule
+from synod.jobs import MEMBERS, Jobs, _schedule, cron
 
 # ruff: noqa: F811 -- the imported fixtures are arguments
 
@@ -185,6 +185,24 @@ def test_staging_does_not_take_the_migration_of_production(
     assert run("once", "--cell", f"{hosts}/{app}", *once)[:2] == (0, "ran\n")
     assert run("jobs", "adopt", "--app", app)[0] == 0
     assert run("once", *once)[:2] == (0, "")
+
+
+def test_staging_cannot_adopt_the_jobs_of_a_production_that_is_up(
+    run: Run, hosts: str, app: str, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Staging's error suggests the command, and production would run no job afterward."""
+
+    @cron("0 3 * * *", name="report")
+    def report() -> None: ...
+
+    monkeypatch.setenv("SYNOD_ENV", "production")
+    with Jobs(app, report, cell=hosts):
+        wait_for(lambda: run("jobs", "adopt", "--app", app)[0] == 0, "a record, which its owner may adopt")
+        wait_for(lambda: run("ls", f"/jobs/{app}/{MEMBERS}")[1], "the process is listed")
+        monkeypatch.setenv("SYNOD_ENV", "staging")
+        code, out, err = run("jobs", "adopt", "--app", app)
+        assert (code, out, "'production' would lose their jobs" in sentence(err)) == (1, "", True)
+        assert run("jobs", "adopt", "--app", app, "--force")[0] == 0
 
 
 def test_the_commands_work_with_the_local_cell(run: Run) -> None:

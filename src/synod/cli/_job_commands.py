@@ -303,8 +303,9 @@ def jobs_forget(name: str, app: str | None, cell: str, as_json: bool, timeout: f
 @jobs.command("adopt")
 @argument("name", "NAME", "of one job; by default all jobs of the application", required=False)
 @option("--app", metavar="NAME", required=True, about="the application whose jobs change their environment")
+@flag("--force", about="also while processes of the application are up")
 @cell_options()
-def jobs_adopt(name: str | None, app: str, cell: str, as_json: bool, timeout: float) -> None:
+def jobs_adopt(name: str | None, app: str, force: bool, cell: str, as_json: bool, timeout: float) -> None:
     """Transfer job records to this SYNOD_ENV.
 
     Use it after an environment was renamed, or has moved to a chroot. Finished revisions still count. Stop the processes of
@@ -319,7 +320,7 @@ def jobs_adopt(name: str | None, app: str, cell: str, as_json: bool, timeout: fl
         from ._run import with_cell
 
         environment = current_environment()
-        names = with_cell(cell, timeout, lambda c: adopt(c, app, name, environment))
+        names = with_cell(cell, timeout, lambda c: adopt(c, app, name, environment, force=force))
         if as_json:
             print_json({"app": app, "environment": environment, "jobs": names})
         else:

@@ -15,7 +15,7 @@ from typing import Any, Final
 
 from synod.base import BadArguments, BadVersion, NoNode, NotEmpty, UserError
 from synod.client import Cell, Delete, JobRecord, Stat
-from synod.jobs import parse_schedule
+from synod.jobs import MEMBERS, parse_schedule
 
 from ._job_names import JOBS, shown
 from ._output import print_json
@@ -173,19 +173,27 @@ def _utc(moment: float | None) -> str | None:
     return None if moment is None else datetime.fromtimestamp(moment, UTC).isoformat()
 
 
-async def adopt(cell: Cell, app: str, name: str | None, environment: str) -> list[str]:
+async def adopt(cell: Cell, app: str, name: str | None, environment: str, *, force: bool = False) -> list[str]:
     """Make an environment the owner of an application's jobs, or of one of them, and return their names.
 
     Raises:
         NoNode: there is no such job.
-        NotEmpty: a process of another environment is running one of them; nothing was changed.
+        NotEmpty: a process of another environment is running one of them or, without `force`, processes of the application
+            are still up; nothing was changed.
     """
     found = [job for job in await find_jobs(cell, app) if name in (None, job.name, job.znode, f"{app}/{job.name}")]
     if not found:
         raise NoNode(f"{app} has no such job; nothing was changed: `synod jobs` lists them")
-    for job in found:
-        if job.is_running and job.record.environment not in (None, environment):  # its outcome would restore the owner
+    foreign = [job for job in found if job.record.environment not in (None, environment)]
+    for job in foreign:
+        if job.is_running:  # its outcome would restore the owner
             raise NotEmpty(f"{job.record.by} is running {job.name!r}; nothing was changed: stop that process first")
+    if foreign and not force and await _children(cell, f"{JOBS}/{app}/{MEMBERS}"):
+        raise NotEmpty(
+            f"processes of {app} are still up, and those with SYNOD_ENV={foreign[0].record.environment!r} would lose their "
+            "jobs; nothing was changed. If that environment is in use, give yours a chroot instead, as in "
+            "SYNOD_CELL=host:2181/staging. Otherwise stop its processes first, or add --force"
+        )
     for job in found:
         await _set_environment(cell, job.path, environment)
     if name is None:

@@ -12,6 +12,7 @@ from ._alembic import migrate_once
 from ._compare import CheckedClock
 from ._jobs import COMMON_APP_NAMES, Jobs
 from ._marks import cron, every, is_job, leader, once
+from ._members import DIRECTORY as MEMBERS
 from ._once import JobFailed, wait_done
 from ._overdue import overdue
 from ._run import JobRun
@@ -20,6 +21,7 @@ from ._zone import is_utc
 
 __all__ = [
     "COMMON_APP_NAMES",
+    "MEMBERS",
     "CheckedClock",
     "JobFailed",
     "JobRun",
