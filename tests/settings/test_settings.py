@@ -602,7 +602,9 @@ async def test_a_running_instance_tries_what_a_command_proposes(cell):
         return done.returncode, done.stdout, done.stderr
 
     code, _, said = await asyncio.to_thread(typed, "set", PATH, "discount=10")
-    assert (code, said) == (0, "synod: no instance is running: nothing has checked the values\n")
+    assert code == 0
+    assert said.startswith("synod: no instance is running: nothing has checked the values.")
+    assert f"the path ({PATH}) and the chroot (none)" in said
     async with Settings(Shop, PATH, cell=cell) as shop:
         code, printed, said = await asyncio.to_thread(typed, "set", PATH, "discount=60")
         assert (code, printed) == (2, "")

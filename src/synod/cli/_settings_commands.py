@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import getpass
 import json
+import os
 import socket
 import sys
 from collections.abc import Awaitable, Callable, Iterable
@@ -87,7 +88,7 @@ def set_(
         async def change(editor: Editor) -> Version:
             return await editor.change(values, reset=reset, environment=environment, why=why, by=_me(), force=force)
 
-        _show([_with_editor(cell, timeout, path, change)], as_json=as_json, is_one=True)
+        _show([_with_editor(cell, timeout, path, change, environment=environment)], as_json=as_json, is_one=True)
 
 
 @settings.command("history", cls=Command)
@@ -153,9 +154,28 @@ def _me() -> str:
         return socket.gethostname()
 
 
-def _with_editor(hosts: str, timeout: float, path: str, work: Callable[[Editor], Awaitable[T]]) -> T:
-    """Call a function with an editor whose versions a running instance tries."""
-    from synod.settings import Editor, try_elsewhere
+def _scope_warning(environment: str, running: set[str]) -> str:
+    """Return a warning if a change for this environment ("" is all) probably reaches other instances than the user meant."""
+    own = os.environ.get("SYNOD_ENV", "")
+    if environment and running and environment not in running:
+        names = ", ".join(map(repr, sorted(running)))
+        return (
+            f"no running instance has SYNOD_ENV={environment!r}, so the change affects none of them; they have {names}"
+        )
+    if not environment and own and running - {own}:
+        names = ", ".join(map(repr, sorted(running - {own})))
+        return (
+            f"the change also applies to the instances with SYNOD_ENV={names}, because this command ignores SYNOD_ENV. "
+            f"If it was meant for {own} only, undo it with `synod settings back`, and repeat it with --env {own}"
+        )
+    return ""
+
+
+def _with_editor(
+    hosts: str, timeout: float, path: str, work: Callable[[Editor], Awaitable[T]], *, environment: str | None = None
+) -> T:
+    """Call a function with an editor whose versions a running instance tries. `environment` is the `--env` of a change."""
+    from synod.settings import Editor, running_environments, try_elsewhere
 
     from ._run import with_cell
 
@@ -163,12 +183,19 @@ def _with_editor(hosts: str, timeout: float, path: str, work: Callable[[Editor],
         async def check(version: Version) -> None:
             tried = await try_elsewhere(cell, path, version)
             if tried is None:
-                sys.stderr.write("synod: no instance is running: nothing has checked the values\n")
+                sys.stderr.write(
+                    "synod: no instance is running: nothing has checked the values. If one should be running, check the "
+                    f"path ({path}) and the chroot ({cell.chroot or 'none'})\n"
+                )
             elif tried.unknown:
                 names = ", ".join(tried.unknown)
                 sys.stderr.write(f"synod: {tried.by} does not know {names}, which only another build could use\n")
 
-        return await work(Editor(cell, path, check))
+        warning = "" if environment is None else _scope_warning(environment, await running_environments(cell, path))
+        result = await work(Editor(cell, path, check))
+        if warning:
+            sys.stderr.write(f"synod: {warning}\n")
+        return result
 
     return with_cell(hosts, timeout, connected)
 

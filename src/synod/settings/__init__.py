@@ -11,6 +11,7 @@ from ._document import Version
 from ._errors import Invalid
 from ._files import parse_file
 from ._input import Typed
+from ._known import running_environments
 from ._publish import Editor, SettingsChanged
 from ._settings import Settings
 from ._trials import Refused, Tried, try_elsewhere
@@ -25,5 +26,6 @@ __all__ = [
     "Typed",
     "Version",
     "parse_file",
+    "running_environments",
     "try_elsewhere",
 ]

@@ -77,6 +77,16 @@ async def known_fields(cell: Cell, path: str) -> Known:
     return Known(shape, f"the application that uses {path}", has_old_instances=bool(old))
 
 
+async def running_environments(cell: Cell, path: str) -> set[str]:
+    """Return the environments of the running instances; nothing unless all of them are known."""
+    try:
+        running = await entries(cell, path)
+    except NoAuth:
+        return set()
+    found = [entry.get("environment") for entry in running.values()]
+    return set() if None in found or len(found) >= 2 * READ_MAX else set(map(str, found))
+
+
 async def store_fields(cell: Cell, path: str, table: object) -> None:
     """Leave the description of a class in the cell, if this client is allowed to."""
     znode, data = f"{path}/fields", json.dumps({"shape": table}, separators=(",", ":")).encode()

@@ -11,7 +11,7 @@ from __future__ import annotations
 import json
 import os
 import re
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any, Generic, TypeVar
 
@@ -43,6 +43,19 @@ class Merged(Generic[T]):
 def variable(path: str, name: str) -> str:
     """Return the environment variable that overrides a field."""
     return re.sub(r"\W", "_", f"{path.rpartition('/')[2]}_{name}").upper()
+
+
+def ignored_variables(model: Model[T], path: str, environ: Mapping[str, str]) -> Iterator[tuple[str, str]]:
+    """Yield the variables that seem to name a value inside a group, such as `SHOP_POOL__SIZE`, each with that group."""
+    if model.reads_nested_variables:
+        return
+    used = {variable(path, name) for name in model.fields}
+    for name in model.fields:
+        groups = [node for node in model.shape[0].fields[name] if node.kind in ("object", "secret")]
+        inside = {variable(path, f"{name}_{key}") for node in groups for key in node.fields}
+        for one in sorted(environ.keys() - used):
+            if one in inside or (groups and one.startswith(f"{variable(path, name)}__")):
+                yield one, name
 
 
 def merge(model: Model[T], path: str, version: Version, environment: str, environ: Mapping[str, str]) -> Merged[T]:

@@ -39,6 +39,7 @@ class Model(Generic[T]):
         required: the fields without a default.
         secret: the fields whose values must not be stored in the cell, as they are a secret or contain one.
         shape: the names and basic types of the fields, at any depth.
+        reads_nested_variables: whether the class itself fills groups from variables, as pydantic-settings can.
 
     Raises:
         UserError: the class is neither a pydantic model nor a dataclass with plain fields.
@@ -76,6 +77,7 @@ class Model(Generic[T]):
         self.fields = tuple(self._types)
         self.secret = frozenset(name for name, kind in self._types.items() if _has_secret(kind))
         self.shape = shape_of(model, self.secret)
+        self.reads_nested_variables = bool(getattr(model, "model_config", {}).get("env_nested_delimiter"))
         self._members = {member.name: member for member in members(model)}
         self._generated = Generated()
 

@@ -22,7 +22,7 @@ from ._document import Version
 from ._errors import Invalid
 from ._input import Reader
 from ._kept import Kept
-from ._layers import Merged, Override, merge, try_everywhere
+from ._layers import Merged, Override, ignored_variables, merge, try_everywhere, variable
 from ._model import Model
 from ._publish import Editor
 from ._trials import Instance
@@ -254,6 +254,13 @@ class Settings(Generic[T]):
         """
         if self._tasks and self._pid == os.getpid():
             raise LocalProtocolError(f"the settings of {self._path} are started already: use one block")
+        for ignored, group in ignored_variables(self._model, self._path, os.environ):
+            _log.warning(
+                "settings: %s: the variable %s has no effect, because a variable sets a whole field: set %s to a JSON object",
+                self._path,
+                ignored,
+                variable(self._path, group),
+            )
         self._pid = os.getpid()
         self._first = asyncio.Event()
         # This may be another cell, as in the next test, so nothing from an earlier start applies.
@@ -323,7 +330,7 @@ class Settings(Generic[T]):
             async for change in cell.watch(self._path):
                 await self._take(cell, change.data)
                 if self._merged is not None:
-                    await instance.report(version=self._merged.version, refused=self._refused)
+                    await instance.report(version=self._merged.version, refused=self._refused, environment=self._place)
                     if serving is None:
                         serving = asyncio.get_running_loop().create_task(instance.serve())
                         await instance.listed()
