@@ -5,7 +5,7 @@ import decimal
 import enum
 import ipaddress
 import uuid
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 from typing import Annotated, NewType
 
 import django
@@ -13,21 +13,23 @@ import litestar
 import pytest
 from django.conf import settings
 from django.conf.urls.i18n import i18n_patterns
+from django.core import mail
 from django.core.handlers.asgi import ASGIHandler
-from django.test import override_settings
+from django.http import HttpResponse
+from django.test import Client, override_settings
 from django.urls import include, path, re_path
 from django.views import View
 from fastapi import APIRouter, Depends, FastAPI, Path
 from litestar.di import NamedDependency, Provide
 from litestar.params import PathParameter
-from pydantic import AfterValidator, BeforeValidator, PositiveInt, SecretStr, StringConstraints
+from pydantic import AfterValidator, BeforeValidator, PositiveInt, SecretStr, StringConstraints, create_model
 from starlette.applications import Starlette
 from starlette.convertors import CONVERTOR_TYPES, Convertor
 from starlette.endpoints import WebSocketEndpoint
 from starlette.routing import Mount, Route, WebSocketRoute
 
 import synod
-from synod.shards import KeyRules, KeyTooLong
+from synod.shards import KeyRules, KeyTooLong, creation_key, run_if_any
 
 ID = "3fa85f64-5717-4562-b3fc-2c963f66afa6"
 
@@ -177,6 +179,43 @@ def test_a_second_path_to_what_may_be_the_same_resource_is_reported(other):
     (warning,) = warnings_of(api({"POST /api/orders/{id}": synod.writes(), f"POST {other}": synod.writes()}))
     assert warning.startswith(f"POST {other} has the key")
     assert "key='/api/orders/{id}'" in warning
+
+
+@pytest.mark.parametrize(
+    ("first", "second"),
+    [
+        ("/shop/orders/{order_id}", "/admin/orders/{order_id}"),
+        ("/orders/{orderId}", "/orders/cancel/{order_id:int}"),
+        ("/category/{category_id}", "/categories/{category_id}"),
+    ],
+)
+def test_paths_that_name_the_same_kind_of_id_are_reported_until_one_key_is_named(first, second):
+    routes = {f"POST {first}": synod.writes(), f"POST {second}": synod.writes()}
+    (warning,) = warnings_of(api(routes))
+    assert warning.startswith(f"POST {second} has the key")
+    same, separate = warning.split("'")[1::2]
+    for key in (separate, same):
+        routes[f"POST {second}"] = synod.writes(key=key)
+        assert warnings_of(api(routes)) == []
+    assert len({row.key.partition("{")[0] for row in synod.Service("shop", api(routes)).route_keys()[0]}) == 1
+
+
+def test_an_action_that_the_key_takes_for_an_id_is_reported():
+    app = api(dict.fromkeys(["PUT /orders/{order_id}", "POST /orders/cancel/{order_id}", "POST /orders/import"]))
+    (warning,) = warnings_of(app, key="/orders/{order_id}")
+    assert warning.startswith("POST /orders/cancel/{order_id} has the key /orders/cancel and")
+    assert "key='/orders/{order_id}'" in warning
+
+
+def test_one_id_for_different_resources_is_not_reported():
+    urls = ["/users/{user_id}", "/carts/{user_id}", "/films/{a}/notes/{note_id}", "/posts/{a}/notes/{note_id}"]
+    assert warnings_of(api({f"POST {url}": synod.writes() for url in [*urls, "/packages/{a}/{version}"]})) == []
+
+
+def test_a_version_parameter_in_a_key_is_reported():
+    (warning,) = warnings_of(api({"POST /api/{version}/orders/{id}/pay": synod.writes()}))
+    assert "key='/api/orders/{id}'" in warning
+    assert warnings_of(api({"POST /api/{version}/orders/{id}/pay": synod.writes("/api/orders/{id}")})) == []
 
 
 def test_one_router_with_different_dependencies_keeps_its_keys():
@@ -369,6 +408,44 @@ def test_django_routes_have_marks_converters_and_suffixes(project):
     assert keys_of(app, *requests) == ["/orders/5"] * 4
     assert keys_of(app, "GET /orders/5/", "GET /orders/5/pay") == [None, None]
     assert warnings_of(app) == []
+
+
+def test_marks_and_types_are_read_from_django_ninja_and_below_api_view(project):
+    """The views have the shape that these libraries give them: the handler is only in a closure."""
+    model = create_model("PathParams", order_id=(int, ...))
+    model.__ninja_param_source__ = "path"
+    operation = SimpleNamespace(methods=["POST"], view_func=handler(synod.writes()), models=[model])
+    holder, decorated = SimpleNamespace(operations=[operation]), handler(synod.writes("/orders/{pk}"))
+
+    def ninja_view(request):
+        return holder.operations
+
+    ninja_view.__module__ = "ninja.operation"
+    api_view = type("WrappedAPIView", (View,), {"post": lambda _, request: decorated(request)}).as_view()
+    app, urls = project
+    urls.urlpatterns = [path("orders/<order_id>/pay", ninja_view), path("gifts/<pk>", api_view)]
+    assert keys_of(app, "/orders/05/pay", "/gifts/5", "PUT /gifts/5") == ["/orders/5", "/orders/5", None]
+
+
+@pytest.mark.parametrize("is_test", [True, False])
+def test_djangos_test_client_gets_keys_and_production_gets_no_pretended_ones(project, monkeypatch, is_test):
+    def show(request, pk=None):
+        run = run_if_any()
+        return HttpResponse(run and f"{run.key} {run.idempotency_key}")
+
+    app, urls = project
+    urls.urlpatterns = [path("orders/<int:pk>/pay", show), path("orders/", show)]
+    service = synod.Service("shop", app, key="/orders/{id}", keys={"POST /orders": synod.creates()})
+    monkeypatch.setattr(synod, "service_under_test", service, raising=False)
+    monkeypatch.setattr(mail, "outbox", [], raising=False)
+    if not is_test:
+        monkeypatch.delattr(mail, "outbox")
+    middleware = ["synod.service.django_test_keys"]
+    with override_settings(ASGI_APPLICATION="synod.service_under_test", MIDDLEWARE=middleware):
+        client = Client(headers={"Idempotency-Key": "a"})
+        responses = [client.post("/orders/05/pay"), client.post("/orders/"), client.get("/orders/5/pay")]
+    expected = ["/orders/5 a", f"{creation_key('/orders', 'a')} a", "None"] if is_test else ["None"] * 3
+    assert [response.content.decode() for response in responses] == expected
 
 
 def test_the_script_name_of_django_is_not_part_of_the_key(project):

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from ._asgi import KeyedRequests, LoadReports, writes_by_method
 from ._discovery import Discovery
+from ._django_tests import django_test_keys
 from ._end import with_true_end
 from ._entry import SERVICES, service_path
 from ._functions import CallFailed, KeyedFunction
@@ -55,6 +56,7 @@ __all__ = [
     "Service",
     "Transport",
     "creates",
+    "django_test_keys",
     "fencing_token",
     "format_report",
     "http_module",

@@ -1,20 +1,25 @@
-"""Reads the routes of a Django project from its URLconf: `path`, `include`, class-based views and simple `re_path` patterns."""
+"""Reads the routes of a Django project from its URLconf: `path`, `include`, class-based views and simple `re_path` patterns.
+
+The views of Django REST framework and django-ninja are recognized by their attributes.
+"""
 
 from __future__ import annotations
 
 import importlib
+import inspect
 import logging
 import re
+import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import replace
-from typing import Any, Final
+from typing import Annotated, Any, Final
 
 from synod.base import UserError
 
 from . import _paths as paths
 from ._marks import mark_of, options_of
 from ._route import WRITE_METHODS, Route
-from ._spellings import converter
+from ._spellings import Parser, converter, of_type
 
 _log = logging.getLogger(__name__)
 
@@ -61,6 +66,13 @@ def _routes_in(patterns: Iterable[Any], prefix: Route, *, is_readable: bool) -> 
 
 def _methods(view: Any, route: Route) -> Iterator[Route]:  # noqa: ANN401 -- a view function with attributes
     """Yield a route for each method of a view. A mark on a whole view applies to its writes only."""
+    operations = _ninja_operations(view)
+    if operations:
+        for operation in operations:
+            function = operation.view_func
+            typed = replace(route, handler=function, parsers=(*route.parsers, *_ninja_parsers(operation)))
+            yield from (replace(typed, method=method, mark=mark_of(function)) for method in operation.methods)
+        return
     owner = getattr(view, "view_class", None) or getattr(view, "cls", None)  # Django's, or a REST framework's
     if owner is None:
         yield from (replace(route, method=method, mark=mark_of(view), handler=view) for method in WRITE_METHODS)
@@ -70,8 +82,34 @@ def _methods(view: Any, route: Route) -> Iterator[Route]:  # noqa: ANN401 -- a v
     for method in ("GET", *WRITE_METHODS):
         name = (getattr(view, "actions", None) or {}).get(method.lower(), method.lower())
         if (function := getattr(owner, name, None)) is not None:
-            whole = (view, owner) if method in WRITE_METHODS else ()
+            decorated = _enclosed(function) if owner.__qualname__ == "WrappedAPIView" else ()  # below `@api_view`
+            whole = (view, owner, *decorated) if method in WRITE_METHODS else ()
             yield replace(route, method=method, mark=mark_of(function, *whole))
+
+
+def _enclosed(function: object) -> list[Any]:
+    """Return the values in a function's closure: both REST frameworks keep the application's handler only there."""
+    return list(inspect.getclosurevars(function).nonlocals.values()) if inspect.isfunction(function) else []
+
+
+def _ninja_operations(view: object) -> list[Any]:
+    """Return the operations that a view of django-ninja dispatches to; nothing for any other view."""
+    view = inspect.unwrap(view)  # type: ignore[arg-type]
+    if getattr(view, "__module__", None) != "ninja.operation":
+        return []
+    holders = [getattr(view, "__self__", None), *_enclosed(view)]  # older versions register a bound method
+    return [operation for holder in holders for operation in getattr(holder, "operations", ())]
+
+
+def _ninja_parsers(operation: Any) -> Iterator[tuple[str, Parser]]:  # noqa: ANN401 -- django-ninja's operation
+    """Yield parsers for the annotations of an operation's path parameters."""
+    for model in operation.models:
+        if getattr(model, "__ninja_param_source__", None) == "path":
+            for name, field in model.model_fields.items():
+                kind = Annotated[field.annotation, *field.metadata] if field.metadata else field.annotation
+                if kind is not str:
+                    parse = sys.modules["pydantic"].TypeAdapter(kind).validate_python
+                    yield field.alias or name, of_type(f"ninja {kind!r}", parse, kind)
 
 
 def _extended(prefix: Route, pattern: Any) -> list[Route]:  # noqa: ANN401 -- one of Django's pattern classes

@@ -8,20 +8,26 @@
     two different named keys for the same path                                  an error
     `/orders/{id}` and `/orders/{id}/items/{sku}`                               a warning
     `/orders/{id}` and `/admin/orders/{id}`, with different handlers            a warning
+    `/shop/orders/{order_id}` and `/admin/orders/{order_id}`                    a warning
+    `/api/{version}/orders/{id}` with two versions                              a warning
 
-The last two are correct in some applications, so their keys stay. A key that the application names is never changed or doubted.
+The last four are correct in some applications, so their keys stay. A key that the application names is never changed or doubted.
 The lowest version wins so that adding `/v2` keeps the keys of `/v1`, and the release that adds it can be rolled out.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Hashable, Iterator, Sequence
 from itertools import permutations
+from typing import Final
 
 from synod.base import UserError
 
 from . import _paths as paths
 from ._route import Route, Rule
+
+_VERSIONED: Final = re.compile(r"(/api)?/v?\{(?:api_?)?version(?::\w+)?\}(/.*\})", re.IGNORECASE)
 
 
 def merged(rules: Sequence[Rule]) -> dict[Route, Rule]:
@@ -109,7 +115,7 @@ def doubts_about(rules: Sequence[Rule], listed: Sequence[Rule]) -> list[str]:
     candidates = [*in_use, *(rule for rule in rules if rule.is_named or not is_readable)]
     by_shape: dict[str, list[Rule]] = {}
     for rule in candidates:
-        if rule.key.endswith("}"):
+        if rule.key.endswith("}") or (rule.is_derived and _entity(rule)):
             by_shape.setdefault(paths.shape(rule.key), []).append(rule)
     on_purpose = {paths.shape(rule.key) for rule in listed}
     reported: set[frozenset[str]] = set()
@@ -125,12 +131,36 @@ def doubts_about(rules: Sequence[Rule], listed: Sequence[Rule]) -> list[str]:
                 f"confirm that with key={rule.key!r}"
             )
             break
-    return messages
+    unnamed = [ours[0] for ours in by_shape.values() if not any(rule.is_named for rule in ours)]
+    return messages + [
+        f"{rule.route} has a different key for each version. If the versions change the same data, give it "
+        f"key={(found[1] or '') + found[2]!r}; if they do not, confirm that with key={rule.key!r}"
+        for rule in unnamed
+        if (found := _VERSIONED.fullmatch(rule.key))
+    ]
+
+
+def _entity(rule: Rule) -> str | None:
+    """Return `order` if the rule writes to a single `{order_id}` below `/orders`, whatever else its path contains.
+
+    With several parameters, such an id may be local to its parent: the items of a cart are not those of an order.
+    """
+    path = (
+        rule.key if paths.names(rule.key) else rule.route.path
+    )  # `/orders/{id}` takes `/orders/cancel/5` for an order
+    found = re.fullmatch(r"([^{]*)\{(\w+?)_?(?:id|pk|uuid)(?::\w+)?\}[^{]*", path.lower())
+    if found is None:
+        return None
+    name = found[2].replace("_", "")
+    collections = paths.segments(re.sub("[-_]", "", found[1]))
+    return name if {name, f"{name}s", f"{name}es", f"{name[:-1]}ies"}.intersection(collections) else None
 
 
 def _suspects(ours: Sequence[Rule], theirs: Sequence[Rule], *, may_nest: bool) -> Iterator[tuple[Rule, Rule, str]]:
     """Yield pairs of rules that may write to one resource, each with the second one's key in the first one's parameters."""
     key, other = ours[0].key, paths.shape(theirs[0].key)
+    if not paths.names(theirs[0].key):
+        return
     core, other_core = paths.without_version(paths.shape(key)), paths.without_version(other)
     for outer in () if may_nest else theirs:
         resource = _resource_of(outer) or other  # a named key may lack the prefix of its route
@@ -139,6 +169,11 @@ def _suspects(ours: Sequence[Rule], theirs: Sequence[Rule], *, may_nest: bool) -
             yield ours[0], outer, _with_parameters(other, "".join(parameters[: resource.count("{}")]))
     if core.endswith(other_core) and not other_core.startswith("/{"):
         yield ours[0], theirs[0], _with_parameters(other, key)
+    entities: dict[str | None, Rule] = {entity: rule for rule in theirs if (entity := _entity(rule))}
+    is_longer = (len(paths.shape(key)), paths.shape(key)) > (len(other), other)  # so naming one key settles the pair
+    for rule in ours if is_longer or "{" not in core else ():
+        if (entity := _entity(rule)) in entities:
+            yield rule, entities[entity], _with_parameters(other, rule.key if "{" in core else rule.route.path)
     if core.count("{}") != other_core.count("{}"):
         return
     twins = {id(rule.route.handler): rule for rule in theirs if rule.route.handler is not None}
