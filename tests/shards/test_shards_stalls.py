@@ -5,8 +5,10 @@ from __future__ import annotations
 import asyncio
 import bdb
 import contextlib
+import gc
 import sys
 import threading
+import weakref
 from collections.abc import AsyncIterator
 
 import pytest
@@ -115,3 +117,15 @@ def test_a_thread_that_is_stopped_in_a_debugger_is_recognized():
     finally:
         resumed.set()
         thread.join()
+
+
+async def test_a_closed_client_is_freed(local_hosts):
+    """Its listeners refer to the watcher, and through a service's instance to the whole application."""
+    async with Cell(local_hosts) as cell:
+        cell.add_listener(lambda _, stalls=Stalls.of(cell): stalls.explain())  # noqa: B008
+    reference = weakref.ref(cell)
+    del cell
+    async with asyncio.timeout(30):
+        while reference() is not None:
+            await asyncio.sleep(_stalls.TICK_S)
+            gc.collect()

@@ -34,7 +34,8 @@ DEVELOPMENT_SESSION_MS_MIN: Final = 86_400_000
 
 _DEBUGGERS: Final = ("bdb", "pdb", "pydevd", "_pydevd_bundle")
 
-_watched: Final[weakref.WeakValueDictionary[Cell, Stalls]] = weakref.WeakValueDictionary()
+_watched: Final[weakref.WeakValueDictionary[int, Stalls]] = weakref.WeakValueDictionary()
+"""By the `id` of the client. As a key, the client would stay alive forever, because its listeners refer to the watcher."""
 
 
 class Stalls:
@@ -51,9 +52,9 @@ class Stalls:
     @classmethod
     def of(cls, cell: Cell) -> Stalls:
         """Watch the running event loop until the client is closed. Each client has one watcher."""
-        stalls = _watched.get(cell)
+        stalls = _watched.get(id(cell))
         if stalls is None:
-            stalls = _watched[cell] = cls(cell)
+            stalls = _watched[id(cell)] = cls(cell)
         return stalls
 
     def explain(self) -> str:
@@ -101,12 +102,12 @@ def _is_in_debugger(top: FrameType) -> bool:
 
 def is_debugged(cell: Cell, seconds: float) -> bool:
     """Return `Stalls.is_debugged` for the client of a development cell. In production, time limits always apply."""
-    stalls = _watched.get(cell)
+    stalls = _watched.get(id(cell))
     is_development = cell.is_in_process or cell.session_timeout_ms >= DEVELOPMENT_SESSION_MS_MIN
     return is_development and stalls is not None and stalls.is_debugged(seconds)
 
 
 def why_lease_ended(cell: Cell) -> str:
     """Return the reason for the runs that are cancelled because the lease of this client has ended."""
-    stalls = _watched.get(cell)
+    stalls = _watched.get(id(cell))
     return (stalls and stalls.explain()) or "its instance has lost the cell"
