@@ -109,6 +109,27 @@ def test_an_orm_object_is_converted_to_the_declared_type(connection: sqlite3.Con
     assert store(connection, SimpleNamespace(paid_at=DAY, secret="s"), Renamed) == Renamed(paid_at=DAY)
 
 
+class Booking(BaseModel):
+    """Like a table class of SQLModel, which validates only in `model_validate`."""
+
+    __table__ = "bookings"
+    price: Decimal
+
+    def __init__(self, **values: Any) -> None:
+        super().__init__(price=Decimal(0))
+        self.__dict__.update(values)
+
+    @classmethod
+    def model_validate(cls, obj: Any, **_: Any) -> Booking:
+        return cls(price=Decimal(obj["price"]))
+
+
+def test_a_table_model_comes_back_with_its_types(connection: sqlite3.Connection) -> None:
+    """The handler may compute with the answer, and pydantic warns when it serializes a field of the wrong type."""
+    for _ in range(2):
+        assert store(connection, Booking(price=Decimal("9.50")), Booking).price == Decimal("9.50")
+
+
 def test_a_decimal_keeps_its_digits(connection: sqlite3.Connection) -> None:
     """A float would round it."""
     assert store(connection, Decimal("0.10000000000000000001")) == "0.10000000000000000001"

@@ -170,13 +170,25 @@ async def test_a_dependency_may_wrap_the_request_in_session_begin(store: Store) 
 async def test_a_test_suite_may_bind_the_session_to_its_own_transaction(store: Store, engine: sa.Engine) -> None:
     """Its fixtures have written in that transaction, which it rolls back after the test."""
     with engine.connect() as connection, Session(connection, join_transaction_mode="create_savepoint") as session:
-        connection.execute(sa.update(User).values(credits=50))
+        connection.execute(sa.update(User).values(credits=40))
+        session.get_one(User, 1).credits += 10
+        session.flush()  # must survive the first block, which finds synod's tables missing
         for _ in range(2):
             user = await log_in(session)
             with synod.fenced(session, **REQUEST):
                 user.credits -= 1
         assert user.credits == 49
     assert await store.look("SELECT credits FROM users") == 10
+
+
+@each(Kind("psycopg-session"))
+async def test_a_test_suite_without_savepoints_is_told_the_option(store: Store, engine: sa.Engine) -> None:
+    """Without them, a block that rolls back would end the test's transaction."""
+    with engine.connect() as connection, Session(connection) as session:
+        connection.execute(sa.update(User).values(credits=50))
+        await log_in(session)
+        with pytest.raises(LocalProtocolError, match="create_savepoint"), synod.fenced(session, **REQUEST):
+            pytest.fail("the body ran")
 
 
 @each(Kind("pysqlite-session"))

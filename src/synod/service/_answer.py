@@ -9,7 +9,7 @@ from collections.abc import Awaitable
 
 from synod.base import LockLost
 from synod.recipes import StaleToken
-from synod.shards import Hold, Run, RunCancelled
+from synod.shards import Hold, Run, RunCancelled, run_if_any
 from synod.stores import IdempotencyKeyReused
 
 from ._asgi import Send
@@ -63,7 +63,7 @@ class Answer:
         return self._send(message)
 
     def _read_headers(self, start: Message) -> None:
-        """Note whether the answer is a stream, and remove `synod-applied`: see `without_claim`."""
+        """Note whether the answer is a stream or a success, and remove `synod-applied`: see `without_claim`."""
         self.status = start.get("status", 0)
         has_length = False
         for name, _ in start.get("headers", ()):
@@ -73,6 +73,8 @@ class Answer:
             elif lower == APPLIED_HEADER:
                 start["headers"] = [pair for pair in start["headers"] if pair[0] != name]
         self._is_stream = not has_length and start.get("status") != 500 and self._hold.cancelled is None
+        if self.status < 400 and (has_length or self.status == 204) and (run := run_if_any()) is not None:
+            run.has_responded = True
 
     async def finish(self) -> None:
         """Send what was held back."""

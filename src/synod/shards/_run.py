@@ -42,6 +42,7 @@ class Run:
         "blocks",
         "chain",
         "fingerprint",
+        "has_responded",
         "has_written",
         "idempotency_key",
         "key",
@@ -76,6 +77,8 @@ class Run:
         """Why `synod.fenced` has refused this run. Some frameworks answer for the error, and do not pass it on."""
         self.has_written = False
         """Whether a block of `synod.fenced` was committed, or may have been: the connection broke during the commit."""
+        self.has_responded = False
+        """Whether the caller was sent a response that reports success and is not a stream."""
         self.blocks = 0
         """The number of `synod.fenced` blocks that the request has entered."""
         self.answered: list[str] = []

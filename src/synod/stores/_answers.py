@@ -78,11 +78,29 @@ def adapter_of(returns: Any) -> Any:
     except ImportError as error:
         raise UserError("synod.fenced(returns=...) needs pydantic 2; nothing was written: install it") from error
     try:
-        return pydantic.TypeAdapter(returns)
+        adapter = pydantic.TypeAdapter(returns)
     except pydantic.PydanticUserError as error:
         raise UserError(
             f"pydantic does not support returns={returns!r}; nothing was written: pass the response model, not an ORM class"
         ) from error
+    is_table = hasattr(returns, "__table__") and hasattr(returns, "model_validate")
+    return _TableAdapter(returns, adapter) if is_table else adapter
+
+
+class _TableAdapter:
+    """The adapter for a table class of SQLModel. Its constructor, which pydantic calls, would leave a `Decimal` a string."""
+
+    def __init__(self, model: Any, adapter: Any) -> None:
+        self._model = model
+        self.dump_python = adapter.dump_python
+
+    def validate_python(self, answer: object, **_: object) -> Any:
+        if isinstance(answer, self._model):  # this loads expired columns, and leaves out relationships
+            answer = {name: getattr(answer, name) for name in self._model.model_fields}
+        return self._model.model_validate(answer, from_attributes=True)
+
+    def validate_json(self, text: str) -> Any:
+        return self._model.model_validate(json.loads(text))
 
 
 def _dump(answer: object, adapter: Any) -> object:

@@ -33,6 +33,8 @@ class Found(enum.Enum):
     NONE = enum.auto()
     JOINABLE = enum.auto()
     """The block can continue it, provided that the database confirms that it has only read."""
+    TEST = enum.auto()
+    """A test's savepoint. The block continues it, although it has written the test's fixtures."""
     ENCLOSING = enum.auto()
     """The framework commits it when the view returns. The block becomes a savepoint in it."""
     FOREIGN = enum.auto()

@@ -21,6 +21,7 @@ from ._answers import adapter_of
 from ._claim import Claim
 from ._driver import Driver, at_once
 from ._drivers import driver_of
+from ._log import warn_of_early_response
 from ._transaction import IdempotencyKeyReused, Transaction, settled
 from ._write import Answer, Write
 
@@ -204,6 +205,8 @@ class Fenced(Generic[Answer]):
         self._driver = driver
         self._claim = claim
         self._transaction: Transaction | None = None
+        self._unanswered: Run | None = None
+        """The request, if it had not responded when the block began."""
 
     def __enter__(self) -> Write[Answer]:
         if self._driver.is_async:
@@ -255,13 +258,16 @@ class Fenced(Generic[Answer]):
                 "written nothing: use one block, or another connection"
             )
         self._transaction = transaction
-        if self._claim.request is not None:
-            self._claim.request.blocks += 1
+        if (request := self._claim.request) is not None:
+            request.blocks += 1
+            self._unanswered = None if request.has_responded else request
         return transaction
 
     def _release(self) -> None:
         call_locked(_mutex, _in_use.pop, id(self._driver.connection), None)
         self._transaction = None
+        if self._unanswered is not None and self._unanswered.has_responded:
+            warn_of_early_response(self._claim.site)
 
     def _refused(self, error: BaseException) -> None:
         """Tell the service why the block did not begin: a framework may answer for the error, and not pass it on."""

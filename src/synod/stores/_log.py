@@ -46,6 +46,17 @@ def warn_of_discarded_writes(site: str, *, is_repeat: bool) -> None:
         )
 
 
+def warn_of_early_response(site: str) -> None:
+    """Report a block that was still open when its request reported success."""
+    if _is_due("early", site):
+        logger.warning(
+            "%s: the response was sent before this synod.fenced block had committed, so a caller can be told of success "
+            "for a write that then fails. Put the block into the handler. If it is in a FastAPI dependency with yield, you "
+            'can also declare that with Depends(..., scope="function").',
+            site,
+        )
+
+
 def report_other_cell(claim: Claim, highest: int) -> None:
     """Report a higher token than the key's current owner has: this cell cannot have issued it."""
     assert claim.run is not None

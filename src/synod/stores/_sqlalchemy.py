@@ -110,7 +110,7 @@ class Session(Connection):
         # Test suites bind a session to a savepoint in a transaction that has written their fixtures and is never committed.
         is_in_test = isinstance(self._bind, self._library.Connection) and self._bind.in_nested_transaction()
         if is_in_test and not self.has_pending() and not self.connection.in_nested_transaction():
-            return Found.NONE
+            return Found.TEST
         return await super().find()
 
     async def rollback(self) -> None:

@@ -106,12 +106,13 @@ class Transaction:
         """
         found, probe = await self._driver.find(), self._driver.sql.probe
         has_written, has_tables = False, True
-        if found is Found.JOINABLE and probe is not None:
+        if found in (Found.JOINABLE, Found.TEST) and probe is not None:
             [(has_written, has_tables)] = await self._driver.run(probe, {})
-        if found is Found.FOREIGN or has_written:
+        if found is Found.FOREIGN or (has_written and found is not Found.TEST):
             raise LocalProtocolError(
                 "a transaction is open already, and it may have unfenced changes or locks, or was begun explicitly; the block "
-                "did not start, and the transaction is unchanged: move its writes into the block, or commit or roll back first"
+                "did not start, and the transaction is unchanged: move its writes into the block, or commit or roll back first. "
+                'If a test binds a Session to its own transaction, pass join_transaction_mode="create_savepoint"'
             )
         if found is Found.ENCLOSING and not self._claim.is_final:
             raise LocalProtocolError(
