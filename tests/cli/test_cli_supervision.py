@@ -12,6 +12,7 @@ import subprocess
 import sys
 from pathlib import Path
 
+import httpx2
 import pytest
 from test_cli_run import APP, TWO_CLIENTS, Running, refuses, run  # noqa: F401 -- a fixture
 
@@ -125,24 +126,68 @@ def test_the_drain_covers_the_longest_run_or_the_log_says_so(run, flags, drain_s
 
 
 @pytest.mark.slow
-def test_a_restart_waits_for_a_free_internal_port(run):  # noqa: F811 -- the fixture
-    """An instance that drains still has its port. Without the wait, the second restart would fail."""
-    first = next(port for port in free_ports(20) if refuses(port + 1))
-    running = run(1, flags=("--linger", "0", "--internal-ports", f"{first}-{first + 1}"))
-    assert not refuses(first) or not refuses(first + 1)
+def test_a_restart_waits_for_the_first_free_internal_port(run):  # noqa: F811 -- the fixture
+    """An instance that drains still has its port, and the oldest may have a stream that lasts for the whole drain time."""
+    first = next(port for port in free_ports(20) if refuses(port + 1) and refuses(port + 2))
+    running = run(1, flags=("--linger", "0", "--internal-ports", f"{first}-{first + 2}"))
+    requests = []
+    try:
+        for count, name in enumerate(("long", "short"), 1):
+            (running.directory / name).touch()
+            requests.append(running.post_in_background(name))
+            running.process.send_signal(signal.SIGHUP)
+            wait_for(lambda: "".join(running.said).count("are serving") == count, "the restart")  # noqa: B023 -- called here
+        running.process.send_signal(signal.SIGHUP)
+        running.wait_said("all internal ports are in use")
+        (running.directory / "short").unlink()
+        wait_for(lambda: "".join(running.said).count("are serving") == 3, "the third restart")
+        assert requests[0].is_alive()
+    finally:
+        for name in ("long", "short"):
+            (running.directory / name).unlink(missing_ok=True)
+        for request in requests:
+            request.join()
+    wait_for(lambda: "".join(running.said).count("all instances were restarted") == 3, "all restarts")
+    assert [status for status, _ in running.answers] == [200, 200]
+
+
+@pytest.mark.slow
+def test_an_earlier_restart_is_not_reported_as_the_success_of_a_failed_one(run):  # noqa: F811 -- the fixture
+    """A deploy script waits for one of two lines after its SIGHUP, while the previous deploy may still be draining."""
+    running = run(1)
     busy = running.directory / "busy"
     busy.touch()
     long = running.post_in_background("busy")
     try:
         running.process.send_signal(signal.SIGHUP)
         running.wait_said("the new instances are serving")
+        (running.directory / "shop.py").write_text("def broken(:\n")
         running.process.send_signal(signal.SIGHUP)
-        running.wait_said("all internal ports are in use")
+        running.wait_said("the restart failed")
     finally:
         busy.unlink()
         long.join()
-    wait_for(lambda: "".join(running.said).count("all instances were restarted") == 2, "both restarts")
-    assert [status for status, _ in running.answers] == [200]
+    wait_for(lambda: len(running.children()) == 1, "the end of the old instance")
+    assert running.post("1")[0] == 200
+    assert running.end() == 0
+    assert "the restart is complete" not in "".join(running.said)
+    assert "were restarted" not in "".join(running.said)
+
+
+@pytest.mark.slow
+def test_a_request_that_outlasts_the_drain_leaves_no_traceback(run):  # noqa: F811 -- the fixture
+    """Server-sent events do that at every reload and deploy. A `CancelledError` that a handler lets escape is still logged."""
+    more = "async def buggy(request):\n    raise asyncio.CancelledError('a bug')\napp.add_route('/buggy', buggy)\n"
+    running = run(1, more=more, flags=("--linger", "0", "--drain", "0"))
+    assert httpx2.get(f"http://127.0.0.1:{running.port}/buggy", trust_env=False, timeout=60).is_server_error
+    (running.directory / "busy").touch()
+    long = running.post_in_background("busy")
+    assert running.end() == 0
+    long.join()
+    log = "".join(running.said)
+    assert "Cancel 1 running task" in log
+    assert "CancelledError: a bug" in log
+    assert log.count("Exception in ASGI application") == 1
 
 
 @pytest.mark.parametrize(

@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import logging
 import math
 import os
 import signal
@@ -128,6 +129,10 @@ class Instance(uvicorn.Server):
     def has_runs(self) -> bool:
         """Whether a run is under way here, also one that came from another instance."""
         return any(service.has_runs for service in (self._service, *self._others))
+
+    def is_worth_logging(self, record: logging.LogRecord) -> bool:
+        """Filter out the traceback of each request that uvicorn cancels after the drain. It logs their number as well."""
+        return not (self.should_exit and record.exc_info and isinstance(record.exc_info[1], asyncio.CancelledError))
 
     @contextlib.contextmanager
     def capture_signals(self) -> Iterator[None]:
@@ -245,5 +250,6 @@ def run_instance(
             each.drain_s = drain_s
     config = config_for(with_true_end(with_lifespan(app, service, others)))
     instance = Instance(service, config, listening, linger_s=linger_s, others=others, heartbeat=heartbeat)
+    logging.getLogger("uvicorn.error").addFilter(instance.is_worth_logging)
     instance.run(sockets=[listening])
     return 0 if instance.started else os.EX_SOFTWARE

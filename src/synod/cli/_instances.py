@@ -95,6 +95,9 @@ class Instances:
         self._planned = 0  # instances that start after a pause
         self._is_filling = False  # whether missing instances are replaced
         self._is_announced = False
+        self._unannounced = (
+            0  # restarts whose old instances still run; each gets its line, since scripts may count them
+        )
         self._pause_s = AGAIN_S
 
     @property
@@ -241,9 +244,12 @@ class Instances:
         if not await self.start_all():
             log.error("an instance did not start: see the messages above")
             return 1
+        announcing: asyncio.Task[None] | None = None
         while True:
             await self.restart_wanted.wait()
             self.restart_wanted.clear()
+            if announcing is not None:  # a deploy script would take that report for the result of this restart
+                announcing.cancel()
             log.info("restarting the instances in %s", self._releases.current().directory)
             if link := self._releases.ignored_link():
                 log.warning(
@@ -253,7 +259,12 @@ class Instances:
                 )
             if await self._replace_all():
                 self._check_drain()
-                self._spawn(self._announce_restart([each for each in self._running if each.is_stopping]))
+                log.info("the new instances are serving; waiting for the old ones to finish their requests")
+                self._unannounced += 1
+                announcing = self._spawn(self._announce_restart([each for each in self._running if each.is_stopping]))
+            else:
+                self._unannounced = 0
+                _say("the restart failed")
 
     async def _replace_all(self) -> bool:
         """Replace the instances one by one, and return whether that was done. An old one leaves when the new one is ready."""
@@ -274,20 +285,21 @@ class Instances:
         """Wait while draining instances occupy the last internal ports."""
         limit = self._options.processes_max
         while limit is not None and len(self._running) >= limit:
-            leaving = next((each for each in self._running if each.left.is_set()), None)
-            if leaving is None:
+            exits = [self._spawn(each.ended.wait()) for each in self._running if each.left.is_set()]
+            if not exits:
                 return
-            log.info("all internal ports are in use; waiting for instance %d to exit", leaving.pid)
-            await leaving.ended.wait()
+            log.info("all internal ports are in use; waiting for an old instance to exit")
+            await asyncio.wait(exits, return_when=asyncio.FIRST_COMPLETED)
 
     async def _announce_restart(self, old: list[Process]) -> None:
         """Report the restart once no old code runs any more: a deploy script may then delete the old release."""
-        log.info("the new instances are serving; waiting for the old ones to finish their requests")
         for process in old:
             await process.ended.wait()
         if not self.is_stopping:
             log.info("the restart is complete")
-            _say("all instances were restarted")
+            for _ in range(self._unannounced):
+                _say("all instances were restarted")
+            self._unannounced = 0
 
     # -- end ------------------------------------------------------------------------------------------
 
