@@ -119,9 +119,9 @@ def test_a_thread_that_is_stopped_in_a_debugger_is_recognized():
         thread.join()
 
 
-async def test_a_closed_client_is_freed(local_hosts):
+async def test_a_closed_client_is_freed():
     """Its listeners refer to the watcher, and through a service's instance to the whole application."""
-    async with Cell(local_hosts) as cell:
+    async with Cell("local") as cell:
         cell.add_listener(lambda _, stalls=Stalls.of(cell): stalls.explain())  # noqa: B008
     reference = weakref.ref(cell)
     del cell
