@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from concurrent.futures import Future
+
 import pytest
 
 import synod
@@ -36,3 +38,29 @@ def test_a_cancelled_run_may_write_until_it_loses_its_key() -> None:
     run.lose("another instance may have its key")
     with pytest.raises(synod.LockLost, match="another instance may have its key"):
         run.check_may_write()
+
+
+@pytest.mark.parametrize("learns_by", [Run.check_may_write, Run.check])
+def test_a_cancelled_thread_is_stopped_by_its_next_block(learns_by):
+    """Otherwise a `def` handler would ignore its cancel button and its time limit. Its cleanup may write."""
+    run = Run("/items/a", 5, lambda: 1.0)
+    run.works.add(Future())
+    run.cancel("it took more than 60 s")
+    with pytest.raises(synod.LockLost, match="more than 60 s"):
+        learns_by(run)
+    run.cancel("the instance is leaving")
+    run.check_may_write()
+
+
+async def test_a_stream_that_is_saving_in_a_thread_may_finish():
+    """A browser closes the stream and sends the cancel request at the same moment."""
+
+    async def stream():
+        yield b"text"
+
+    run = Run("/items/a", 5, lambda: 1.0)
+    run.streams.append(stream())
+    run.works.add(Future())
+    run.cancel("a newer request has replaced it")
+    run.check_may_write()
+    assert run.lost

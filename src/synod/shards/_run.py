@@ -38,6 +38,7 @@ class Run:
         "_lease_left",
         "_lost",
         "_released",
+        "_unaware",
         "answered",
         "blocks",
         "chain",
@@ -90,11 +91,16 @@ class Run:
         self._lease_left = lease_left
         self._lost = ""
         self._released = ""
+        self._unaware: tuple[Future[Any], ...] = ()
+        """The threads that were working when the run was cancelled, until the handler has learned of the cancellation."""
 
     @property
     def left(self) -> float:
         """Seconds for which the key is still safe if the cell does not answer any more; 0 when it is lost."""
-        return 0.0 if self._lost else max(0.0, self._lease_left())
+        if not self._lost:
+            return max(0.0, self._lease_left())
+        self._unaware = ()
+        return 0.0
 
     @property
     def lost(self) -> bool:
@@ -128,20 +134,31 @@ class Run:
         """Raise an error if a `synod.fenced` block of this run must be refused, whatever its fencing token.
 
         A run that was cancelled by a newer request, a timeout or a shutdown holds its key until its cleanup has finished,
-        so the cleanup may write. An expired lease is no reason to refuse either: the store's token check decides then.
+        so the cleanup may write. A thread gets no `CancelledError`, so one block is refused to stop it, unless it has noticed
+        the cancellation through `check`, `lost` or `left`. An expired lease is no reason to refuse: the store's token check
+        decides then.
 
         Raises:
-            LockLost: the key was lost, or the request has ended. The next run of the key may have the same token.
+            LockLost: the key was lost, the request has ended, or its thread must stop. The next run of the key may have the
+                same token.
         """
-        if self._released:
+        if self._released or not all(work.done() for work in self._unaware):
+            self._unaware = ()
             raise LockLost(
-                f"this request has lost {self.key}: {self._released}; this block has written nothing, and earlier blocks "
-                "of the request may have written: stop"
+                f"this request has lost {self.key}: {self._released or self._lost}; this block has written nothing, and "
+                "earlier blocks of the request may have written: stop"
             )
 
     def cancel(self, reason: str) -> None:
         """Record that the run must stop, although it still holds its key. The first reason is kept."""
+        if not self._lost and not self._is_streaming:
+            self._unaware = tuple(self.works)
         self._lost = self._lost or reason
+
+    @property
+    def _is_streaming(self) -> bool:
+        """Whether a generator produces the response. It is stopped at its next `yield`, and may already be saving its text."""
+        return self.streams is None or any(getattr(stream, "ag_frame", None) for stream in self.streams)
 
     def lose(self, reason: str = "") -> None:
         """Note that the key is lost, or that the request has ended while its threads go on. The first reason stays."""
