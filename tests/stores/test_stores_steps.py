@@ -88,6 +88,29 @@ def test_a_failed_step_keeps_its_number(connection: sqlite3.Connection) -> None:
     assert add(connection, 0) == 1
 
 
+def test_a_retry_may_skip_a_conditional_step(connection: sqlite3.Connection) -> None:
+    """The step after it must not be taken for the one that the first attempt has committed."""
+    for fails in (True, False):
+        with attempt():
+            if not connection.execute("SELECT stock FROM items").fetchone()[0]:
+                with synod.fenced(connection, final=False):
+                    add(connection, 1)
+            if not fails:
+                with synod.fenced(connection, final=False):
+                    add(connection, 10)
+    assert add(connection, 0) == 11
+
+
+def test_a_step_is_recognized_after_a_release_has_moved_its_line(connection: sqlite3.Connection) -> None:
+    """Deployments cause retries."""
+    for edit in ("", "    print(end='')\n"):
+        names = {"synod": synod, "add": add}
+        exec(f"def pay(db):\n{edit}    with synod.fenced(db, final=False):\n        add(db, 1)", names)
+        with attempt():
+            names["pay"](connection)
+    assert add(connection, 0) == 1
+
+
 def test_named_steps_may_differ_between_attempts(connection: sqlite3.Connection) -> None:
     """A name is also recognized under the same lock. Using it twice in one attempt would drop a write, and is refused."""
     for names in (["a"], ["bb", "a"]):
@@ -105,10 +128,15 @@ def test_named_steps_may_differ_between_attempts(connection: sqlite3.Connection)
 
 def test_another_request_cannot_continue_the_steps(connection: sqlite3.Connection) -> None:
     """It has the same idempotency key and another body."""
-    with attempt(), synod.fenced(connection, final=False):
-        pass
-    with attempt(fingerprint="g"), pytest.raises(synod.IdempotencyKeyReused), synod.fenced(connection, final=False):
-        pytest.fail("the body ran")
+
+    def step() -> None:
+        with synod.fenced(connection, final=False):
+            pass
+
+    with attempt():
+        step()
+    with attempt(fingerprint="g"), pytest.raises(synod.IdempotencyKeyReused):
+        step()
 
 
 def test_a_step_is_not_stored_as_the_answer_of_its_request(connection: sqlite3.Connection) -> None:

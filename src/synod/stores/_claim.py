@@ -2,7 +2,10 @@
 
 from __future__ import annotations
 
+import dis
+import functools
 from dataclasses import dataclass
+from types import CodeType
 from typing import Final
 
 from synod.shards import Run, is_creation_key
@@ -22,7 +25,7 @@ class Claim:
     is_final: bool
     """Whether this block completes the request. The blocks before it are the request's steps."""
     step: str | None
-    """The name of the step. Steps without a name are numbered."""
+    """The name of the step. Steps without a name are numbered, separately for each place in the code."""
     returns: object
     """The type of the answer, or None for plain JSON."""
     idle_timeout_ms: int | None
@@ -30,8 +33,14 @@ class Claim:
     """The request to a service that provided the key and the token, unless the caller passed them."""
     request: Run | None
     """The request to a service in which the block runs, even if the caller passed the key and the token."""
-    site: str
-    """The file and line of the block, for log messages."""
+    code: CodeType
+    """The function that contains the block."""
+    line: int
+
+    @property
+    def site(self) -> str:
+        """The file and line of the block, for log messages."""
+        return f"{self.code.co_filename}:{self.line}"
 
     @property
     def resource(self) -> str:
@@ -47,9 +56,22 @@ class Claim:
         return self.run is not None and is_creation_key(self.key)
 
     def step_id(self, number: int | str = "") -> str:
-        """Return the id under which this step is recorded. Without a number, return the prefix of the numbered steps."""
-        return f"{self.id}{_SEPARATOR}#{number}" if self.step is None else f"{self.id}{_SEPARATOR}={self.step}"
+        """Return the id under which this step is recorded. Without a number, return the prefix for this place's steps."""
+        name = f"#{_place(self.code, self.line)}#{number}" if self.step is None else f"={self.step}"
+        return f"{self.id}{_SEPARATOR}{name}"
 
     def note_of(self, step_id: str) -> str:
         """Return the entry for a step in `Run.answered`. A request can have steps for several keys."""
         return f"{self.resource}{_SEPARATOR}{step_id}"
+
+
+@functools.lru_cache(maxsize=1024)
+def _place(code: CodeType, line: int) -> str:
+    """Return a name such as `checkout.2` for the second block of a function.
+
+    A retry that skips a conditional block must not give that block's record to the next one. The line number would not do
+    as the name: it changes with most releases, and deployments cause retries.
+    """
+    uses = (one.positions for one in dis.get_instructions(code) if one.argval == "fenced")
+    lines = {use.lineno for use in uses if use is not None and use.lineno is not None}
+    return f"{code.co_name}.{sum(other <= line for other in lines)}"

@@ -6,8 +6,8 @@ the interface to a database library, `_failures` the meaning of its errors, and 
 
 from __future__ import annotations
 
-import inspect
 import math
+import sys
 import threading
 from types import TracebackType
 from typing import Any, Final, Generic, overload
@@ -112,8 +112,9 @@ def fenced(
             `key`: then also pass `synod.current_run().idempotency_key`, or a retry is applied again.
         fingerprint: a hash of the request, to detect a different request with the same idempotency key.
         final: whether this block completes the request. Pass False for every block but the last. Such a block is a step:
-            it is recorded by its number, and applied once too.
-        step: a name that identifies the step instead of its number. Implies `final=False`.
+            it is recorded by its place in its function and, in a loop, by its iteration, and is applied once too.
+        step: a name that identifies the step instead. Use it in a loop whose items can differ between attempts.
+            Implies `final=False`.
         returns: the type of `write.answer`, such as a pydantic model or a dataclass. Requires pydantic. Without it, the
             answer comes back as plain JSON data.
         idle_timeout_s: how long the block may run without a statement before PostgreSQL ends it. Defaults to 5 seconds.
@@ -133,6 +134,7 @@ def fenced(
             idempotency_key, fingerprint = run.idempotency_key, run.fingerprint
     elif key is None or token is None:
         raise UserError(f"{_BOTH_WAYS}; only one of them was given, and nothing was written")
+    caller = sys._getframe(1)  # noqa: SLF001 -- a documented function
     claim = Claim(
         key=_checked("key", key),
         token=token_of(token, key),
@@ -144,7 +146,8 @@ def fenced(
         idle_timeout_ms=None if idle_timeout_s is None else _milliseconds(idle_timeout_s),
         run=run,
         request=run_if_any(),
-        site=_caller(),
+        code=caller.f_code,
+        line=caller.f_lineno,
     )
     if returns is not None:
         adapter_of(returns)  # fail before the block has done its work
@@ -162,14 +165,6 @@ def _present_run() -> Run:
         return current_run()
     except UserError as error:
         raise UserError(f"{_BOTH_WAYS}; nothing was written") from error
-
-
-def _caller() -> str:
-    """Return the file and line from which `fenced` was called."""
-    frame = inspect.currentframe()
-    for _ in range(2):
-        frame = frame.f_back if frame else None
-    return f"{frame.f_code.co_filename}:{frame.f_lineno}" if frame else "synod.fenced"
 
 
 def _milliseconds(seconds: object) -> int:

@@ -40,8 +40,8 @@ def warn_of_discarded_writes(site: str, *, is_repeat: bool) -> None:
         logger.warning(
             "%s: an earlier attempt of this request committed a step with the same number or name, so the writes of this "
             "synod.fenced block were rolled back. Values computed from them, such as new ids, were not stored. Skip the "
-            "work if write.was_applied, and pass results to later blocks in write.answer. If attempts can run different "
-            "blocks, name each block with step=.",
+            "work if write.was_applied, and pass results to later blocks in write.answer. In a loop whose items can differ "
+            "between attempts, this drops the write of another item: name each block with step= and the item's id.",
             site,
         )
 

@@ -212,7 +212,7 @@ class Transaction:
         return text
 
     async def _step_id(self) -> str:
-        """Return the id of this step: its name, or one more than the number of steps that this attempt has passed.
+        """Return the id of this step: its name, or one more than the number of times that this attempt has passed it.
 
         A block that fails is not counted, so trying it again gives it the same number. Outside a request to a service,
         an attempt is recognized by its token.
