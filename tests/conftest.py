@@ -127,3 +127,14 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> Scheduling:
     return Scheduling(config, log)
+
+
+@pytest.fixture(autouse=True)
+def _no_variable_leaks() -> Iterator[None]:
+    """Fail a test that leaves a cell in the environment. It would break some later test, depending on their order."""
+    before = os.environ.get("SYNOD_CELL")
+    yield
+    after = os.environ.pop("SYNOD_CELL", None)
+    if before is not None:
+        os.environ["SYNOD_CELL"] = before
+    assert after == before

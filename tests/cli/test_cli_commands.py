@@ -61,6 +61,8 @@ STAT = [
     "pzxid",
 ]
 COMMANDS = [
+    "migrate",
+    "routes",
     "format",
     "serve",
     "up",

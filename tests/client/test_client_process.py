@@ -84,6 +84,7 @@ def test_threads_that_waited_for_a_failed_start_fail_with_it(monkeypatch: pytest
 
     monkeypatch.setattr(_process, "BlockingCell", unavailable)
     monkeypatch.setattr(_process, "time", Clock)
+    monkeypatch.setattr(_process, "_failure", None)  # that of an earlier test has a time of the real clock
 
     def ask(_: int) -> str:
         with pytest.raises(Unavailable) as told:

@@ -60,7 +60,7 @@ def test_a_setting_is_changed_and_an_instance_drained(tmp_path, browser):
             page = browser(f"http://127.0.0.1:{cell.http_ports[0]}/#settings", viewport={"width": 390, "height": 800})
             page.get_by_role("button", name="Set another value").click()
             dialog = page.get_by_role("dialog")
-            dialog.get_by_label("Name").fill("discount")
+            dialog.get_by_label("Name", exact=True).fill("discount")
             dialog.get_by_label("Value").fill("much")
             dialog.get_by_role("button", name="Try it").click()
             dialog.get_by_role("alert").get_by_text("nothing was published").wait_for()

@@ -166,6 +166,7 @@ def test_a_long_value_can_be_read(cell, browser):
         assert page.evaluate(where) == before
         assert before[0] == 2_000
         page.get_by_text("no children").wait_for(state="hidden")
+        page.close()  # else it would ask for the deleted znode
         client.delete("/long", recursive=True)
 
 
