@@ -129,12 +129,10 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> Schedulin
     return Scheduling(config, log)
 
 
-@pytest.fixture(autouse=True)
-def _no_variable_leaks() -> Iterator[None]:
-    """Fail a test that leaves a cell in the environment. It would break some later test, depending on their order."""
-    before = os.environ.get("SYNOD_CELL")
-    yield
-    after = os.environ.pop("SYNOD_CELL", None)
-    if before is not None:
-        os.environ["SYNOD_CELL"] = before
-    assert after == before
+@pytest.hookimpl(wrapper=True)
+def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> Iterator[None]:
+    """Fail a module that leaves a cell in the environment. It would break some later test, depending on their order."""
+    result = yield
+    if nextitem is None or nextitem.path != item.path:
+        assert os.environ.pop("SYNOD_CELL", None) is None
+    return result

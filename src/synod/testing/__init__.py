@@ -56,6 +56,8 @@ def _synod_test_isolation() -> Iterator[None]:
     cells = sys.modules.get("synod.testing._cell")
     with _local_cell_forgotten(), contextlib.nullcontext() if cells is None else cells.faults_undone():
         yield
+    if (cells := sys.modules.get("synod.testing._cell")) is not None:
+        cells.forget_closed_cells()
 
 
 @pytest.fixture(autouse=True, scope="module")

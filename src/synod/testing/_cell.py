@@ -26,6 +26,9 @@ _SESSION_MS_MIN: Final = 100
 _open: Final[list[CellFixture]] = []
 """The fixtures that are open, oldest first. `SYNOD_CELL` names the last one."""
 
+_closed: Final[dict[str, dict[str, str | None]]] = {}
+"""The addresses of the cells that the present test has stopped, each with the variables from before its start."""
+
 
 class CellClock:
     """The clock of schedules, for this process and its cell. Sessions, timeouts and `time.time()` do not go by it."""
@@ -153,11 +156,8 @@ class CellFixture:
         if later:  # a session's fixture that started after a module's: the variables keep naming its cell
             later[0]._variables = self._variables  # noqa: SLF001 -- same class
             return
-        for name, value in self._variables.items():
-            if value is None:
-                os.environ.pop(name, None)
-            else:
-                os.environ[name] = value
+        _set_variables(self._variables)
+        _closed[self.hosts] = self._variables
 
     def __enter__(self) -> Self:
         return self
@@ -166,6 +166,20 @@ class CellFixture:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         self.close()
+
+
+def _set_variables(variables: dict[str, str | None]) -> None:
+    for name, value in variables.items():
+        if value is None:
+            os.environ.pop(name, None)
+        else:
+            os.environ[name] = value
+
+
+def forget_closed_cells() -> None:
+    """Remove a stopped cell from the environment. A `monkeypatch` that outlives the fixture puts its address back."""
+    _set_variables(_closed.get(os.environ.get("SYNOD_CELL", ""), {}))
+    _closed.clear()
 
 
 @contextlib.contextmanager
