@@ -88,6 +88,20 @@ def test_a_failed_step_keeps_its_number(connection: sqlite3.Connection) -> None:
     assert add(connection, 0) == 1
 
 
+def test_an_unnamed_step_in_a_loop_is_reported_before_any_retry(connection: sqlite3.Connection, caplog) -> None:
+    """A retry with other items would lose their writes."""
+    with attempt():
+        for item in range(3):
+            with synod.fenced(connection, step=f"item-{item}"):
+                add(connection, 1)
+        assert not caplog.records
+        for _ in range(3):
+            with synod.fenced(connection, final=False):
+                add(connection, 1)
+    [warning] = caplog.messages
+    assert "Name each pass" in warning
+
+
 def test_a_retry_may_skip_a_conditional_step(connection: sqlite3.Connection) -> None:
     """The step after it must not be taken for the one that the first attempt has committed."""
     for fails in (True, False):

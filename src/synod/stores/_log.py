@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import math
 import time
 from typing import Final
 
@@ -17,9 +18,9 @@ _logged_at: Final[dict[tuple[str, str], float]] = {}
 """When each mistake was last logged. The keys are places in the code and names of services, so this stays small."""
 
 
-def _is_due(mistake: str, place: str) -> bool:
+def _is_due(mistake: str, place: str, quiet_s: float = _QUIET_S) -> bool:
     now, last = time.monotonic(), _logged_at.get((mistake, place))
-    if last is not None and now - last < _QUIET_S:
+    if last is not None and now - last < quiet_s:
         return False
     _logged_at[mistake, place] = now
     return True
@@ -42,6 +43,16 @@ def warn_of_discarded_writes(site: str, *, is_repeat: bool) -> None:
             "synod.fenced block were rolled back. Values computed from them, such as new ids, were not stored. Skip the "
             "work if write.was_applied, and pass results to later blocks in write.answer. In a loop whose items can differ "
             "between attempts, this drops the write of another item: name each block with step= and the item's id.",
+            site,
+        )
+
+
+def warn_of_unnamed_loop(site: str) -> None:
+    """Report a step without a name that one request passes twice. Only a retry would show the damage, so warn before one."""
+    if _is_due("loop", site, math.inf):
+        logger.warning(
+            "%s: one request has passed this synod.fenced block with final=False more than once. A retry skips as many passes "
+            "as were committed, even if it works on other items. Name each pass, as in step=f'invoice-{invoice.id}'.",
             site,
         )
 

@@ -25,7 +25,7 @@ from ._answers import decode, encode
 from ._claim import Claim
 from ._driver import COMMIT_REFUSED, Commit, Driver, Found
 from ._failures import Failure, failure_of, is_refusal, is_unanswered
-from ._log import report_other_cell, warn_of_lost_connection
+from ._log import report_other_cell, warn_of_lost_connection, warn_of_unnamed_loop
 from ._sql import COUNT_STEPS, FORGET_KEY, IDLE_MS_MAX, LIMITS, UNFINISHED
 from ._write import Outcome, Write
 
@@ -227,7 +227,10 @@ class Transaction:
             return prefix
         if claim.request is not None:
             noted = claim.note_of(prefix)
-            return claim.step_id(1 + sum(note.startswith(noted) for note in claim.request.answered))
+            passes = sum(note.startswith(noted) for note in claim.request.answered)
+            if passes:
+                warn_of_unnamed_loop(claim.site)
+            return claim.step_id(1 + passes)
         values = {**self._values, "prefix": prefix, "of_token": f"[{claim.token},%"}
         [(passed,)] = await self._driver.run(COUNT_STEPS, values)
         return claim.step_id(1 + passed)
