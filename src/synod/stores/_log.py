@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import math
 import time
 from typing import Final
 
@@ -18,9 +17,9 @@ _logged_at: Final[dict[tuple[str, str], float]] = {}
 """When each mistake was last logged. The keys are places in the code and names of services, so this stays small."""
 
 
-def _is_due(mistake: str, place: str, quiet_s: float = _QUIET_S) -> bool:
+def _is_due(mistake: str, place: str, *, once: bool = False) -> bool:
     now, last = time.monotonic(), _logged_at.get((mistake, place))
-    if last is not None and now - last < quiet_s:
+    if last is not None and (once or now - last < _QUIET_S):
         return False
     _logged_at[mistake, place] = now
     return True
@@ -49,7 +48,7 @@ def warn_of_discarded_writes(site: str, *, is_repeat: bool) -> None:
 
 def warn_of_unnamed_loop(site: str) -> None:
     """Report a step without a name that one request passes twice. Only a retry would show the damage, so warn before one."""
-    if _is_due("loop", site, math.inf):
+    if _is_due("loop", site, once=True):
         logger.warning(
             "%s: one request has passed this synod.fenced block with final=False more than once. A retry skips as many passes "
             "as were committed, even if it works on other items. Name each pass, as in step=f'invoice-{invoice.id}'.",
