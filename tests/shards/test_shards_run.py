@@ -46,10 +46,25 @@ def test_a_cancelled_thread_is_stopped_by_its_next_block(learns_by):
     run = Run("/items/a", 5, lambda: 1.0)
     run.works.add(Future())
     run.cancel("it took more than 60 s")
-    with pytest.raises(synod.LockLost, match="more than 60 s"):
-        learns_by(run)
-    run.cancel("the instance is leaving")
-    run.check_may_write()
+    saved = False
+    with pytest.raises(synod.LockLost, match="more than 60 s"):  # noqa: PT012 -- the cleanup is under test
+        try:
+            learns_by(run)
+        finally:
+            run.cancel("the instance is leaving")
+            run.check_may_write()
+            saved = True
+    assert saved
+
+
+def test_a_cancelled_thread_that_catches_the_error_stays_stopped():
+    """Otherwise a batch that logs each item's errors would skip one item, ignore the cancellation, and report success."""
+    run = Run("/items/a", 5, lambda: 1.0)
+    run.works.add(Future())
+    run.cancel("a newer request has replaced it")
+    for _ in range(2):
+        with pytest.raises(synod.LockLost, match="replaced it"):
+            run.check_may_write()
 
 
 async def test_a_stream_that_is_saving_in_a_thread_may_finish():

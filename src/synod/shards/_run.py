@@ -7,6 +7,7 @@ clock or a pause breaks, the store must refuse: it compares `Run.token`.
 from __future__ import annotations
 
 import contextlib
+import sys
 import time
 from collections.abc import Callable, Iterator
 from concurrent.futures import Future
@@ -134,16 +135,16 @@ class Run:
         """Raise an error if a `synod.fenced` block of this run must be refused, whatever its fencing token.
 
         A run that was cancelled by a newer request, a timeout or a shutdown holds its key until its cleanup has finished,
-        so the cleanup may write. A thread gets no `CancelledError`, so one block is refused to stop it, unless it has noticed
-        the cancellation through `check`, `lost` or `left`. An expired lease is no reason to refuse: the store's token check
-        decides then.
+        so the cleanup may write. A thread gets no `CancelledError`, so its blocks are refused to stop it, unless it is handling
+        an exception or has noticed the cancellation through `check`, `lost` or `left`. Refusing only one block would make a loop
+        that catches each item's errors skip one item and report success. An expired lease is no reason to refuse: the store's
+        token check decides then.
 
         Raises:
             LockLost: the key was lost, the request has ended, or its thread must stop. The next run of the key may have the
                 same token.
         """
-        if self._released or not all(work.done() for work in self._unaware):
-            self._unaware = ()
+        if self._released or (not all(work.done() for work in self._unaware) and sys.exception() is None):
             raise LockLost(
                 f"this request has lost {self.key}: {self._released or self._lost}; this block has written nothing, and "
                 "earlier blocks of the request may have written: stop"
