@@ -178,6 +178,7 @@ async def test_a_test_suite_may_bind_the_session_to_its_own_transaction(store: S
             with synod.fenced(session, **REQUEST):
                 user.credits -= 1
         assert user.credits == 49
+        assert connection.scalar(sa.text("SHOW idle_in_transaction_session_timeout")) == "0"
     assert await store.look("SELECT credits FROM users") == 10
 
 

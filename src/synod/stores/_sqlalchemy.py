@@ -113,6 +113,11 @@ class Session(Connection):
             return Found.TEST
         return await super().find()
 
+    async def run(self, statement: str, values: Values) -> Rows:
+        if self._core().in_nested_transaction():
+            values = {**values, "idle_max": "0"}  # in a test's savepoint, the limit would last until the test ends
+        return await super().run(statement, values)
+
     async def rollback(self) -> None:
         if self.progress is Commit.CONFIRMED:
             self.connection.close()  # after a failed `after_commit` hook, a session allows nothing else
