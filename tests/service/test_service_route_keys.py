@@ -3,6 +3,7 @@
 import datetime as dt
 import decimal
 import enum
+import functools
 import ipaddress
 import uuid
 from types import ModuleType, SimpleNamespace
@@ -425,6 +426,16 @@ def test_marks_and_types_are_read_from_django_ninja_and_below_api_view(project):
     app, urls = project
     urls.urlpatterns = [path("orders/<order_id>/pay", ninja_view), path("gifts/<pk>", api_view)]
     assert keys_of(app, "/orders/05/pay", "/gifts/5", "PUT /gifts/5") == ["/orders/5", "/orders/5", None]
+
+
+def test_the_documentation_of_django_ninja_is_not_a_write(project):
+    """Otherwise `synod routes --check` would fail for every project that uses the library."""
+    view = handler()
+    view.__module__ = "ninja.openapi.views"
+    app, urls = project
+    urls.urlpatterns = [path("api/docs", functools.partial(view, api=None))]
+    rows, _ = synod.Service("shop", app, key="/orders/{id}").route_keys()
+    assert [row.method for row in rows] == ["GET"]
 
 
 @pytest.mark.parametrize("is_test", [True, False])

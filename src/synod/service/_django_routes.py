@@ -66,6 +66,9 @@ def _routes_in(patterns: Iterable[Any], prefix: Route, *, is_readable: bool) -> 
 
 def _methods(view: Any, route: Route) -> Iterator[Route]:  # noqa: ANN401 -- a view function with attributes
     """Yield a route for each method of a view. A mark on a whole view applies to its writes only."""
+    if getattr(getattr(inspect.unwrap(view), "func", None), "__module__", None) == "ninja.openapi.views":
+        yield replace(route, method="GET")  # django-ninja's schema and documentation, which the application cannot mark
+        return
     operations = _ninja_operations(view)
     if operations:
         for operation in operations:
