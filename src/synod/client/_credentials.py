@@ -32,7 +32,7 @@ from ._hosts import Address, is_local, parse_hosts, split_chroot
 if TYPE_CHECKING:
     from synod.certs import Pem
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.client._credentials")
 
 CONFIG: Final = "SYNOD_CONFIG"
 TOKEN_FILE: Final = "SYNOD_TOKEN_FILE"  # noqa: S105 -- the name of a variable

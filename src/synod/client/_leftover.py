@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from ._cell import Cell
     from ._lease import Lease
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.client._leftover")
 
 
 class Leftover:

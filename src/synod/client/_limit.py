@@ -46,7 +46,7 @@ if TYPE_CHECKING:
     from ._blocking import BlockingCell
     from ._cell import Cell
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.client._limit")
 
 WithoutCell = Literal["share", "refuse", "allow"]
 

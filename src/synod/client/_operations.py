@@ -79,7 +79,7 @@ from ._transaction import Transaction
 from ._watch import Changes
 from ._watches import CHILD, Watcher
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.client._operations")
 
 T = TypeVar("T")
 

@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from alembic.config import Config
     from alembic.runtime.migration import MigrationStep
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.jobs._alembic")
 
 _one_at_a_time: Final = threading.Lock()
 """Alembic keeps the running migration in module globals, so two threads must not run `env.py` concurrently."""

@@ -30,7 +30,7 @@ from ._zone import is_utc
 if TYPE_CHECKING:
     from synod.embedded import LocalCell
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.jobs._jobs")
 
 PATH: Final = "/jobs"
 """The znode below which each application has its own."""

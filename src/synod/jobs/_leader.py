@@ -23,7 +23,7 @@ from ._run import Caller, JobRun
 if TYPE_CHECKING:
     from synod.client import Cell
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.jobs._leader")
 
 PAUSE_MIN_S: Final = 1.0
 PAUSE_MAX_S: Final = 60.0

@@ -28,7 +28,7 @@ from synod.client import Claim, claims
 
 from ._marks import Job
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.jobs._run")
 
 THREADS_MAX: Final = 64
 """Maximum number of plain functions that one process runs at a time; others wait for a free thread."""

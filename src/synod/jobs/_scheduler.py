@@ -36,7 +36,7 @@ from ._run import STOP_S, Caller, JobRun
 if TYPE_CHECKING:
     from synod.client import Cell
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.jobs._scheduler")
 
 SLEEP_MAX_S: Final = 10.0
 """Maximum time between two looks at the wall clock, which may have been set."""

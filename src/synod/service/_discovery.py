@@ -24,7 +24,7 @@ from synod.recipes import Cache
 from ._entry import decode_entry, service_path
 from ._reports import Reports
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.service._discovery")
 
 TOGETHER_S: Final = 10.0
 """Maximum time between the session ends of instances that lose the cell together: their last pings differ in time."""

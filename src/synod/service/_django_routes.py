@@ -21,7 +21,7 @@ from ._marks import mark_of, options_of
 from ._route import WRITE_METHODS, Route
 from ._spellings import Parser, converter, of_type
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.service._django_routes")
 
 _CONVERTER: Final = re.compile(r"<(?:(\w+):)?(\w+)>")
 _GROUP: Final = re.compile(r"\((?:\?P<(\w+)>|(?!\?))((?:\\.|\[[^]]*\]|\([^()]*\)|[^()\\[])*)\)")

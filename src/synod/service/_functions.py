@@ -37,7 +37,7 @@ FAILED: Final = 500
 
 _PARAMETER: Final = re.compile(r"\{(\w+)\}")
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.service._functions")
 _serving: set[asyncio.Task[None]] = set()  # the loop keeps only weak references
 
 

@@ -21,7 +21,7 @@ from ._member import Member
 from ._problems import Problem
 from ._supervised import supervisor
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.service._joining")
 
 
 class Joining:

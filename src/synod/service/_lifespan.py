@@ -28,7 +28,7 @@ from typing import Final
 from ._asgi import App, Scope, Send
 from ._upload import Message, Receive
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.service._lifespan")
 
 _OF_REQUESTS: Final = ("body", "client", "headers", "method", "more_body", "path", "query_string", "raw_path", "scheme")
 """Names that only the scope and the messages of a request have."""

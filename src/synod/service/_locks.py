@@ -25,7 +25,7 @@ from synod.recipes import Lock
 from ._fork import Home
 from ._keys import key_bytes, lock_path
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.service._locks")
 
 TRY_S: Final = 1.0
 """Maximum wait of a caller that tries once. It covers the reply of a healthy cell, not the release by another holder."""

@@ -40,7 +40,7 @@ from ._question import ask
 from ._supervised import supervisor
 from ._workers import report_sibling_workers, server_of_worker
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.service._member")
 
 SESSION_MS: Final = 4_000
 """Default session timeout of an instance: after this time, others take over the keys of one that has died unseen."""

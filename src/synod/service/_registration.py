@@ -54,7 +54,7 @@ from ._entry import decode_entry, encode_entry, is_address, mark_of, new_service
 from ._fork import Home
 from ._keys import key_name
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.service._registration")
 
 RETRY_S: Final = 0.2  # after an error of the cell, which elects a new leader within about a second
 

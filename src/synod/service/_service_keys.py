@@ -21,7 +21,7 @@ from ._route import WEBSOCKET, Rule
 from ._routes import routes_of
 from ._wrapped import layer_with, root_of
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.service._service_keys")
 
 _DRAWS_MAX: Final = 200
 """Maximum number of random keys that an instance tries in order to find one that it owns."""

@@ -28,7 +28,7 @@ CLOSE_S: Final = 5.0
 
 _FRAMEWORKS: Final = ("starlette.", "fastapi.", "sse_starlette.", "litestar.", "django.")
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.service._streams")
 
 
 class _Noting:

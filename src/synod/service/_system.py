@@ -36,7 +36,7 @@ from ._router import PolicyChoice, now_micros
 from ._sender import REQUEST_TIMEOUT_S, NodeError, NodeLost, NodeUnreachable, Sender
 from ._transport import Transport
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.service._system")
 
 LOCK_TIMEOUT_S: Final = 10.0
 

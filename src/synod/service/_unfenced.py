@@ -14,7 +14,7 @@ from typing import Final
 from ._asgi import Scope
 from ._member import Member
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.service._unfenced")
 
 ROUTES_MAX: Final = 1_000
 """Maximum number of routes that one instance warns about."""

@@ -15,7 +15,7 @@ from ._problems import Problem
 from ._route import Route
 from ._upload import Message, Receive
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.service._unprotected")
 
 UNKNOWN_ROUTES_MAX: Final = 100
 """Maximum number of warnings for paths that match no known route, since callers can invent any number of them."""

@@ -17,7 +17,7 @@ from typing import Final
 
 from synod._platform import claim_name
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.service._workers")
 
 _SERVERS: Final = frozenset({"granian", "gunicorn", "hypercorn", "uvicorn"})
 

@@ -45,7 +45,7 @@ from ._streams import close_streams, note_streams
 from ._unfenced import warn_unfenced
 from ._upload import LEFT, Message, NoBody, Receive, Upload
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.service._write")
 
 UPLOAD_S: Final = 10.0
 """Maximum time without a byte of a request's body. Nothing is held while it is read."""

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from ._document import Version
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.settings._kept")
 
 
 class Kept:

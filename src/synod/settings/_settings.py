@@ -30,7 +30,7 @@ from ._trials import Instance
 if TYPE_CHECKING:
     from synod.embedded import LocalCell
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.settings._settings")
 
 T = TypeVar("T")
 

@@ -25,7 +25,7 @@ from ._document import Version
 from ._known import as_object, entries, fields_of, store_fields
 from ._shape import Shape, encode
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.settings._trials")
 
 TURN_S: Final = 1.0
 """How long an instance waits for each one before it to answer."""

@@ -21,7 +21,7 @@ from ._templates import KeyRules
 if TYPE_CHECKING:
     from synod.client import Cell
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.shards._directory")
 
 ROOT: Final = "/shards"
 

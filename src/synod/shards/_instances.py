@@ -20,7 +20,7 @@ from synod.client import waiting
 if TYPE_CHECKING:
     from synod.client import Cell, State
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.shards._instances")
 
 REFUSED_S: Final = 1.0
 """Pause in seconds before this instance compares the settings again, while others run with different ones."""

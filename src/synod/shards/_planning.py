@@ -25,7 +25,7 @@ from ._watching import Watching
 if TYPE_CHECKING:
     from synod.client import Cell
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.shards._planning")
 
 REFUSED_S: Final = 1.0
 """Pause in seconds before the next attempt after the cell has refused, such as for an ACL."""

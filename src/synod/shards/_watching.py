@@ -31,7 +31,7 @@ from ._suspects import TICK_S, Evidence, Reply, Verdict, ring_of, watched_by
 if TYPE_CHECKING:
     from synod.client import Cell
 
-_log = logging.getLogger(__name__)
+_log = logging.getLogger("synod.shards._watching")
 
 Ask = Callable[[Instance], Awaitable[Reply]]
 """Asks another instance whether it answers, for at most a second."""
