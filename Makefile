@@ -88,16 +88,16 @@ searching := -m pytest --quiet --numprocesses 2 --dist worksteal --timeout 3600 
 
 # Many seeds and every crash point, on the compiled core.
 .thorough-seeds:
-	nice -n 19 .venv-compiled/bin/python $(searching) tests/storage tests/sim tests/shards tests/paxos/test_paxos_model.py
+	nice -n 19 .venv-compiled/bin/python $(searching) tests/core/storage tests/tools/sim tests/framework/shards tests/core/paxos/test_paxos_model.py
 
 # Searches inspect each object, so they need the pure core.
 .thorough-searches:
-	nice -n 19 $(bin)/python $(searching) tests/paxos/test_paxos_exhaustive.py tests/model tests/recipes
+	nice -n 19 $(bin)/python $(searching) tests/core/paxos/test_paxos_exhaustive.py tests/core/model tests/client/recipes
 
 # These mostly wait, for processes and timers.
 .thorough-cells:
-	$(in_memory) $(bin)/pytest --quiet --numprocesses 4 --dist worksteal -m thorough tests/bench tests/cli tests/client tests/demo \
-	  tests/interop tests/server tests/service tests/stores tests/testing tests/torment tests/tree
+	$(in_memory) $(bin)/pytest --quiet --numprocesses 4 --dist worksteal -m thorough tests/bench tests/tools/cli tests/client tests/tools/demo \
+	  tests/interop tests/server tests/framework/service tests/framework/stores tests/integrations/testing tests/tools/torment tests/core/tree
 
 lint: .venv/.tests
 	$(bin)/ruff check --quiet .
@@ -112,7 +112,7 @@ platforms: .venv/.tests
 	$(bin)/mypy --no-error-summary --config-file .ci/mypy-windows.ini --cache-dir .mypy_cache/windows
 
 # The core compiled by mypyc has an environment of its own. The other one is editable and pure.
-hot := $(wildcard src/synod/base/_change.py src/synod/base/_invariant.py src/synod/paxos/*.py src/synod/tree/*.py src/synod/replica/*.py src/synod/wire/*.py src/synod/storage/*.py src/synod/server/*.py)
+hot := $(wildcard src/synod/base/_change.py src/synod/base/_invariant.py src/synod/core/paxos/*.py src/synod/core/tree/*.py src/synod/core/replica/*.py src/synod/wire/*.py src/synod/core/storage/*.py src/synod/server/*.py)
 compiled: .venv-compiled/.made
 
 # Without the tests of the simulator, which is not compiled. `make test` checks that both cores give the same traces.
@@ -121,17 +121,17 @@ test-compiled: .venv-compiled/.made
 	@$(MAKE) --no-print-directory --jobs=2 $(in_order) .test-compiled-core .test-compiled-server
 
 .test-compiled-core:
-	.venv-compiled/bin/python -m pytest --quiet --numprocesses 2 -m 'not slow and not thorough' tests/wire tests/tree tests/replica tests/storage
+	.venv-compiled/bin/python -m pytest --quiet --numprocesses 2 -m 'not slow and not thorough' tests/wire tests/core/tree tests/core/replica tests/core/storage
 
 .test-compiled-server:
-	.venv-compiled/bin/python -m pytest --quiet --numprocesses 2 -m 'not slow and not thorough' tests/paxos tests/server
+	.venv-compiled/bin/python -m pytest --quiet --numprocesses 2 -m 'not slow and not thorough' tests/core/paxos tests/server
 
 # Tests of the command line and the HTTP rooms with the oldest dependencies that a user may have.
 # Deprecation warnings are ignored, here and in the programs that a test starts, as an old library may cause them in a newer one.
 test-lowest: .venv-lowest/.made
 	$(in_memory) PYTHONWARNINGS=ignore::DeprecationWarning .venv-lowest/bin/python -m pytest --quiet --numprocesses 2 -m 'not slow' \
-	  -W ignore::DeprecationWarning tests/cli/test_cli_commands.py tests/cli/test_cli_serve.py \
-	  tests/service/test_service_asgi.py tests/service/test_service_readme.py tests/service/test_service_transport.py
+	  -W ignore::DeprecationWarning tests/tools/cli/test_cli_commands.py tests/tools/cli/test_cli_serve.py \
+	  tests/framework/service/test_service_asgi.py tests/framework/service/test_service_readme.py tests/framework/service/test_service_transport.py
 
 # Tests of what changes between versions of Python: signals, threads, event loops, sqlite3, and warnings, which are errors here.
 test-newest: .venv/.made
@@ -140,9 +140,9 @@ test-newest: .venv/.made
 	else echo 'Skipped: there is no newer Python here. Name one with make test-newest PYTHON_NEWEST=/path/to/python3.x'; fi
 
 .test-newest: .venv-newest/.made
-	$(in_memory) .venv-newest/bin/python -m pytest --quiet --numprocesses 2 --dist worksteal -m 'not slow' tests/embedded \
-	  tests/base/test_base_mutex.py tests/cli/test_cli_commands.py tests/cli/test_cli_serve.py tests/recipes/test_recipes_guards.py \
-	  tests/service/test_service_asgi.py tests/service/test_service_system.py tests/service/test_service_transport.py
+	$(in_memory) .venv-newest/bin/python -m pytest --quiet --numprocesses 2 --dist worksteal -m 'not slow' tests/server/embedded \
+	  tests/base/test_base_mutex.py tests/tools/cli/test_cli_commands.py tests/tools/cli/test_cli_serve.py tests/client/recipes/test_recipes_guards.py \
+	  tests/framework/service/test_service_asgi.py tests/framework/service/test_service_system.py tests/framework/service/test_service_transport.py
 
 # A small Debian with systemd, and the wheels that synod needs on its Python. tests/deploy makes machines of them.
 # It is built in memory, because dpkg syncs each package, which takes minutes on a busy disk.

@@ -1,4 +1,4 @@
-"""Compiles the hot rooms of a wheel with mypyc: all of them, or none.
+"""Compiles the hot packages of a wheel with mypyc: all of them, or none.
 
 `SYNOD_COMPILE=1` requires this, `SYNOD_COMPILE=0` disables it. By default it is done if there are a C compiler and
 Python's headers, and if it fails, the wheel is pure Python. Editable installs are always pure.
@@ -17,16 +17,16 @@ from typing import Any
 
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
-HOT_ROOMS = ("paxos", "tree", "replica")
+HOT_PACKAGES = ("core/paxos", "core/tree", "core/replica")
 HOT_MODULES = (
     "base/_change.py",
     "base/_invariant.py",
     "wire/_frames.py",
     "wire/_jute.py",
-    "storage/_segment.py",
-    "storage/_log.py",
-    "storage/_ring.py",
-    "storage/_store.py",
+    "core/storage/_segment.py",
+    "core/storage/_log.py",
+    "core/storage/_ring.py",
+    "core/storage/_store.py",
     "server/_metrics.py",
     "server/_disk.py",
     "server/_tls.py",
@@ -87,8 +87,8 @@ class CompileHook(BuildHookInterface):
         try:
             package = Path("src/synod")
             modules = [str(package / module) for module in HOT_MODULES]
-            for room in HOT_ROOMS:
-                modules += sorted(str(path) for path in (package / room).glob("_*.py") if path.name != "__init__.py")
+            for hot in HOT_PACKAGES:
+                modules += sorted(str(path) for path in (package / hot).glob("_*.py") if path.name != "__init__.py")
             work = self._work = Path(tempfile.mkdtemp(prefix="synod-build-"))
             extensions = mypycify(
                 # A cache of its own: CI checks types at the same time, and a shared cache would be locked.

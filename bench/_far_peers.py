@@ -12,7 +12,7 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from synod.replica import Hello, decode_message
+from synod.core.replica import Hello, decode_message
 
 from ._links import FAR, NEAR, Links
 from .peers import COMPILED_PYTHON, SynodCell, ZooKeeper, free_ports, zookeeper_command

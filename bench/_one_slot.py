@@ -5,8 +5,8 @@ from __future__ import annotations
 from functools import partial
 from unittest.mock import patch
 
-from synod.cli import main
-from synod.replica import PaxosOptions
+from synod.core.replica import PaxosOptions
+from synod.tools.cli import main
 
 if __name__ == "__main__":
     with patch("synod.server._config.PaxosOptions", partial(PaxosOptions, in_flight_slots_far=1)):

@@ -19,12 +19,12 @@ from types import FrameType
 from typing import Final
 
 from synod.base import MILLISECOND, SECOND, Configuration, Member, Micros, ReplicaId
-from synod.replica import Ready, Replica, ReplicaOptions
-from synod.storage import Identity, MemoryFileSystem, Store, StoreOptions, format_directory
-from synod.tree import Tree
+from synod.core.replica import Ready, Replica, ReplicaOptions
+from synod.core.storage import Identity, MemoryFileSystem, Store, StoreOptions, format_directory
+from synod.core.tree import Tree
 from synod.wire import OP_CREATE, OP_GET_DATA, OP_SET_DATA, ConnectRequest, encode_connect_request, framed
 
-ROOMS: Final = ("base", "wire", "paxos", "tree", "replica")
+PACKAGES: Final = ("base", "wire", "core/paxos", "core/tree", "core/replica")
 REPEATS: Final = 3
 CELL: Final = Configuration("c" * 32, tuple(Member(i, f"127.0.0.1:{i}") for i in (1, 2, 3)))
 HOPS_MAX: Final = 10_000
@@ -116,10 +116,11 @@ class Cell:
 @contextmanager
 def counted(calls: Counter[str]) -> Iterator[None]:
     """Count the calls of Python functions in the core, by file."""
-    rooms = tuple(f"{Path(sys.modules['synod'].__path__[0]) / room}/" for room in ROOMS)
+    folders = tuple(f"{Path(sys.modules['synod'].__path__[0]) / package}/" for package in PACKAGES)
+    assert all(Path(folder).is_dir() for folder in folders), "a package has moved"
 
     def count(frame: FrameType, event: str, _: object) -> None:
-        if event == "call" and frame.f_code.co_filename.startswith(rooms):
+        if event == "call" and frame.f_code.co_filename.startswith(folders):
             calls["/".join(frame.f_code.co_filename.split("/")[-2:])] += 1
 
     sys.setprofile(count)

@@ -18,11 +18,11 @@ from typing import Final
 import httpx2
 import uvloop
 
-from synod.service._asgi import Scope, Send
-from synod.service._exchange import Exchange, Peer
-from synod.service._forward import forward
-from synod.service._internal_port import InternalPort
-from synod.service._upload import Message, Receive
+from synod.framework.service._asgi import Scope, Send
+from synod.framework.service._exchange import Exchange, Peer
+from synod.framework.service._forward import forward
+from synod.framework.service._internal_port import InternalPort
+from synod.framework.service._upload import Message, Receive
 
 ROUNDS: Final = 5
 REQUESTS: Final = 2_000

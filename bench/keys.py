@@ -40,7 +40,7 @@ from statistics import median
 from typing import Any, Final, NamedTuple
 
 import synod
-from synod.shards import Directory, Instance
+from synod.framework.shards import Directory, Instance
 
 from ._gaps import gaps_table, measure_gaps
 from ._keyed_app import FASTAPI, SERVICE

@@ -28,8 +28,8 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
+from synod.core.storage import Identity, RealFileSystem, format_directory
 from synod.server import load_config
-from synod.storage import Identity, RealFileSystem, format_directory
 
 JARS: Final = Path("/usr/share/java")
 ZOOKEEPER_NEEDS: Final = (

@@ -18,7 +18,7 @@ from opentelemetry.sdk.trace import TracerProvider
 
 import synod
 from synod.base import Sink, hook
-from synod.telemetry import OpenTelemetry
+from synod.integrations.telemetry import OpenTelemetry
 
 ROUNDS = 60
 AT_ONCE = 500

@@ -25,8 +25,8 @@ from bench.peers import LOOK_S, SynodCell, fetched, format_replica, four_letter_
 
 from _forks import Forked, started
 from synod.base import NotApplied, OutcomeUnknown
-from synod.cli import main
 from synod.client import BlockingCell
+from synod.tools.cli import main
 
 T = TypeVar("T")
 
@@ -51,7 +51,7 @@ replicas need the cores for what is tested."""
 
 FEW_SHARDS = """
 from functools import partial
-from synod.service import _member
+from synod.framework.service import _member
 _member.Ownership = partial(_member.Ownership, count=32)
 """
 """The first lines of an application for `synod.Service`: each instance takes a lock for each of its shards, which costs

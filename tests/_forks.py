@@ -3,7 +3,7 @@
 A replica takes half a second of a core to start, of which imports take 0.4 s, and the tests start some hundred replicas.
 `started` does the same as `subprocess.Popen`, but the new process is a copy of a small server that has only imported modules:
 it has one thread and has run no code of a replica. If that command starts `synod` again, as `synod up` and `synod run` do, this
-is a fork as well: see `Child`. `tests/cli/test_cli_serve.py` and `synod torment`, and the tests that start `synod up` and
+is a fork as well: see `Child`. `tests/tools/cli/test_cli_serve.py` and `synod torment`, and the tests that start `synod up` and
 `synod run` with `subprocess`, show that the commands start in interpreters of their own.
 
 This module is also the program of that server: see `_serve`.
@@ -29,17 +29,18 @@ import time
 import traceback
 from collections.abc import Callable, Mapping, Sequence
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from typing import IO, NoReturn, Self
 
 _PRELOADED = (
     "synod.server._admin",
-    "synod.cli._app",
-    "synod.cli._guard",
-    "synod.cli._locked",
-    "synod.cli._instance",
-    "synod.cli._instances",
-    "synod.recipes",
+    "synod.tools.cli._app",
+    "synod.tools.cli._guard",
+    "synod.tools.cli._locked",
+    "synod.tools.cli._instance",
+    "synod.tools.cli._instances",
+    "synod.client.recipes",
     "uvicorn.protocols.http.httptools_impl",
     "uvloop",
 )
@@ -257,7 +258,7 @@ def _take(arguments: Sequence[str], environment: Mapping[str, str]) -> None:
     if "PYTHONUNBUFFERED" in environment:
         sys.stdout.reconfigure(write_through=True)
     # Its import has looked for the supervisor, in the environment of another process.
-    if service := sys.modules.get("synod.service"):
+    if service := sys.modules.get("synod.framework.service") or sys.modules.get("synod.service"):
         vars(service.supervisor).update(vars(type(service.supervisor).of_environment()))
 
 
@@ -303,7 +304,7 @@ def _run_here(
             for fd, mode, buffering, errors in ((0, "r", -1, None), (1, "w", -1, None), (2, "w", 1, "backslashreplace"))
         )
         _take(arguments, environment)
-        import_module("synod.cli").main()
+        _main()
     except SystemExit as ended:
         code = ended.code or 0
     except BaseException:  # noqa: BLE001 -- as at the end of any program
@@ -318,10 +319,15 @@ def _run_here(
         os._exit(code if isinstance(code, int) else 1)
 
 
+def _main() -> None:
+    """Run the `synod` command of this version, or of a frozen release, which has it in another package."""
+    import_module("synod.tools.cli" if find_spec("synod.tools") else "synod.cli").main()
+
+
 def preload() -> None:
     """Import what commands need, so that forks of this process need not."""
     gc.disable()
-    for name in ("synod.cli", *_PRELOADED):
+    for name in ("synod.tools.cli", "synod.cli._app", *_PRELOADED):
         with contextlib.suppress(ModuleNotFoundError):  # in an earlier release
             import_module(name)
     gc.freeze()
@@ -333,4 +339,4 @@ if __name__ == "__main__":
     preload()
     _serve(socket.socket(fileno=int(sys.argv[1])))
     subprocess.Popen = Child  # type: ignore[misc]
-    import_module("synod.cli").main()
+    _main()

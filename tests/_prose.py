@@ -151,8 +151,13 @@ def rooms() -> dict[str, list[Path]]:
     found = {"docs": sorted(page for page in pages if "zh" not in re.split(r"[./]", str(page.relative_to(ROOT))))}
     for top in (ROOT / "src" / "synod", ROOT / "tests"):
         for path in sorted(top.rglob("*.py")):
-            found.setdefault("top" if path.parent == top else path.relative_to(top).parts[0], []).append(path)
+            found.setdefault("top" if path.parent == top else _package_of(path.relative_to(top)), []).append(path)
     return found
+
+
+def _package_of(path: Path) -> str:
+    """Return the name of the innermost package that is no mere group, such as `paxos` for `core/paxos/_gate.py`."""
+    return path.parts[:-1][:2][-1] if path.parts[0] != "django" else "django"
 
 
 def phrases_in(files: list[Path]) -> list[Phrase]:

@@ -14,8 +14,9 @@ from pathlib import Path
 from xdist.scheduler import LoadScopeScheduling
 from xdist.workermanage import WorkerController
 
-_COMPUTING = tuple(
-    f"tests/{room}/" for room in ("balance", "model", "paxos", "replica", "shards", "sim", "tree", "wire")
+_COMPUTING = (
+    *(f"tests/core/{package}/" for package in ("model", "paxos", "replica", "tree")),
+    *(f"tests/{package}/" for package in ("framework/balance", "framework/shards", "tools/sim", "wire")),
 )
 
 _BACKGROUND_WORKER = "gw5"
@@ -47,9 +48,11 @@ class Scheduling(LoadScopeScheduling):
         path, _, name = nodeid.partition("::")
         if path.startswith("tests/interop/"):
             return "tests/interop/"
-        if path.startswith(("tests/client/", "tests/recipes/", "tests/service/")) and _OF_REAL_SYSTEMS.search(name):
+        if path.startswith(
+            ("tests/client/", "tests/client/recipes/", "tests/framework/service/")
+        ) and _OF_REAL_SYSTEMS.search(name):
             return "tests of client_systems"
-        if path.startswith("tests/stores/") and _OF_POSTGRES.search(nodeid):
+        if path.startswith("tests/framework/stores/") and _OF_POSTGRES.search(nodeid):
             return "tests of PostgreSQL"
         return path if _has_module_fixtures(self.config.rootpath / path) else nodeid
 

@@ -22,10 +22,10 @@ import pytest
 import _forks
 import _peers
 from _scheduling import Scheduling, take_priority
-from stores.postgres_server import programs
+from framework.stores.postgres_server import programs
 from synod.base import is_compiled
-from synod.storage import Ring
-from synod.torment import why_no_namespaces
+from synod.core.storage import Ring
+from synod.tools.torment import why_no_namespaces
 
 # Some machines forbid Python to keep compiled modules: each of the processes that tests start, about a thousand, would
 # compile all of synod again, for 0.3 s of a core, and each worker all tests.

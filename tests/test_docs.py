@@ -23,15 +23,16 @@ import synod.service
 from _cases import in_one_test
 from _cells import wait_for
 from synod.balance import POLICY_NAMES
-from synod.cli import _reference
-from synod.cli._app import app
 from synod.server import config_keys, load_config
 from synod.server._words import STATUS
 from synod.testing import CellFixture
-from synod.torment import FAULTS
+from synod.tools.cli import _reference
+from synod.tools.cli._app import app
+from synod.tools.torment import FAULTS
 
 ROOT = Path(__file__).parent.parent
 DOCUMENTS = [*sorted(ROOT.glob("*.md")), *sorted(ROOT.glob("docs/**/*.md"))]
+MUTANTS = {patch.stem for patch in (ROOT / "tests" / "mutants").rglob("*.patch")}
 README = (ROOT / "README.md").read_text()
 
 
@@ -102,7 +103,7 @@ def test_cited_tests_mutants_and_make_targets_exist(document: Path) -> None:
             assert re.search(rf"def {name}\(", (ROOT / path).read_text()), f"{path}::{name}"
     for mutants in re.findall(r"[Mm]utants?:? ((?:`[\w-]+`(?:, )?)+)", text):
         for mutant in re.findall(r"`([\w-]+)`", mutants):
-            assert (ROOT / "tests" / "mutants" / f"{mutant}.patch").exists(), mutant
+            assert mutant in MUTANTS
     makefile = (ROOT / "Makefile").read_text()
     for target in re.findall(r"`make ([\w-]+)", text):
         assert re.search(rf"^{target}:", makefile, flags=re.MULTILINE), target
@@ -143,7 +144,7 @@ EXAMPLES = [
     pytest.param(example, id=f"{name}-{number}")
     for name in GUIDES
     for number, example in enumerate(blocks("python", (ROOT / "docs" / "guide" / f"{name}.md").read_text()), 1)
-    if name != "requests" or "Discovery(" in example  # tests/service has the others, which need processes
+    if name != "requests" or "Discovery(" in example  # tests/framework/service has the others, which need processes
 ]
 
 
@@ -357,7 +358,7 @@ def rows(text: str, name: str) -> list[list[str]]:
 def test_the_list_of_commands_is_that_of_the_code() -> None:
     """Every command, argument, option and default, as `--help` explains it."""
     page = reference("cli")
-    assert _reference.replaced(page) == page, "run: python -m synod.cli._reference docs/reference/cli.md"
+    assert _reference.replaced(page) == page, "run: python -m synod.tools.cli._reference docs/reference/cli.md"
 
 
 def test_the_reference_says_that_run_makes_a_cell_of_its_own() -> None:

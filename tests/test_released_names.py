@@ -59,7 +59,7 @@ def is_of_another_library(kind, member):
 
 def commands(command=None, name="$ synod"):
     """Yield each command with its arguments and options, in the form of `parameters_of`."""
-    command = command or importlib.import_module("synod.cli._app").app
+    command = command or importlib.import_module("synod.tools.cli._app").app
     arguments = [one for one in command.params if isinstance(one, click.Argument)]
     options = [one for one in command.params if isinstance(one, click.Option)]
     yield (

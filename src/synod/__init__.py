@@ -6,7 +6,7 @@
         async with cell.lock("/locks/report") as lock:
             print(lock.fencing_token)
 
-The rooms are loaded when they are first used. Read docs/ARCHITECTURE.md for what is where.
+The packages are loaded when they are first used. Read docs/ARCHITECTURE.md for what is where.
 
 PYTEST_DONT_REWRITE: pytest leaves the asserts of this package as they are; see `synod.testing`.
 """
@@ -50,9 +50,7 @@ if TYPE_CHECKING:
         connect,
         process_cell,
     )
-    from synod.embedded import LocalCell, local
-    from synod.jobs import JobFailed, JobRun, Jobs, cron, every, leader, migrate_once, once
-    from synod.recipes import (
+    from synod.client.recipes import (
         Barrier,
         BlockingBarrier,
         BlockingCounter,
@@ -70,7 +68,8 @@ if TYPE_CHECKING:
         StaleToken,
         TokenGuard,
     )
-    from synod.service import (
+    from synod.framework.jobs import JobFailed, JobRun, Jobs, cron, every, leader, migrate_once, once
+    from synod.framework.service import (
         DistributedSystem,
         Keyed,
         Request,
@@ -80,37 +79,38 @@ if TYPE_CHECKING:
         unkeyed,
         writes,
     )
-    from synod.settings import Settings
-    from synod.shards import Run, current_run
-    from synod.stores import IdempotencyKeyReused, fenced
+    from synod.framework.settings import Settings
+    from synod.framework.shards import Run, current_run
+    from synod.framework.stores import IdempotencyKeyReused, fenced
+    from synod.server.embedded import LocalCell, local
 
-_ROOMS = {
+_PACKAGES = {
     "BadVersion": "base",
-    "Barrier": "recipes",
-    "BlockingBarrier": "recipes",
+    "Barrier": "client.recipes",
+    "BlockingBarrier": "client.recipes",
     "BlockingCell": "client",
-    "BlockingCounter": "recipes",
-    "BlockingDoubleBarrier": "recipes",
-    "BlockingQueue": "recipes",
-    "Cache": "recipes",
+    "BlockingCounter": "client.recipes",
+    "BlockingDoubleBarrier": "client.recipes",
+    "BlockingQueue": "client.recipes",
+    "Cache": "client.recipes",
     "Cell": "client",
     "Change": "client",
     "Check": "client",
     "ConnectionLoss": "base",
-    "Counter": "recipes",
+    "Counter": "client.recipes",
     "Create": "client",
     "Delete": "client",
-    "DistributedSystem": "service",
-    "DoubleBarrier": "recipes",
-    "Election": "recipes",
-    "JobFailed": "jobs",
-    "JobRun": "jobs",
-    "Jobs": "jobs",
-    "Keyed": "service",
-    "IdempotencyKeyReused": "stores",
+    "DistributedSystem": "framework.service",
+    "DoubleBarrier": "client.recipes",
+    "Election": "client.recipes",
+    "JobFailed": "framework.jobs",
+    "JobRun": "framework.jobs",
+    "Jobs": "framework.jobs",
+    "Keyed": "framework.service",
+    "IdempotencyKeyReused": "framework.stores",
     "Limit": "client",
-    "LocalCell": "embedded",
-    "Lock": "recipes",
+    "LocalCell": "server.embedded",
+    "Lock": "client.recipes",
     "LockLost": "base",
     "LockNotAcquired": "base",
     "LoginRequired": "base",
@@ -120,39 +120,42 @@ _ROOMS = {
     "NotEmpty": "base",
     "OperationTimeout": "base",
     "OutcomeUnknown": "base",
-    "Queue": "recipes",
-    "RWLock": "recipes",
-    "Request": "service",
-    "Run": "shards",
-    "Semaphore": "recipes",
-    "Service": "service",
+    "Queue": "client.recipes",
+    "RWLock": "client.recipes",
+    "Request": "framework.service",
+    "Run": "framework.shards",
+    "Semaphore": "client.recipes",
+    "Service": "framework.service",
     "SessionExpired": "base",
     "SetData": "client",
-    "Settings": "settings",
-    "SqliteGuard": "recipes",
-    "StaleToken": "recipes",
+    "Settings": "framework.settings",
+    "SqliteGuard": "client.recipes",
+    "StaleToken": "client.recipes",
     "Stat": "client",
     "SynodError": "base",
-    "TokenGuard": "recipes",
+    "TokenGuard": "client.recipes",
     "TooOld": "base",
-    "Transport": "service",
+    "Transport": "framework.service",
     "Unavailable": "client",
     "UserError": "base",
     "WrongEnvironment": "client",
     "connect": "client",
-    "creates": "service",
-    "cron": "jobs",
-    "current_run": "shards",
-    "every": "jobs",
-    "fenced": "stores",
-    "leader": "jobs",
-    "local": "embedded",
-    "migrate_once": "jobs",
-    "once": "jobs",
+    "creates": "framework.service",
+    "cron": "framework.jobs",
+    "current_run": "framework.shards",
+    "every": "framework.jobs",
+    "fenced": "framework.stores",
+    "leader": "framework.jobs",
+    "local": "server.embedded",
+    "migrate_once": "framework.jobs",
+    "once": "framework.jobs",
     "process_cell": "client",
-    "unkeyed": "service",
-    "writes": "service",
+    "unkeyed": "framework.service",
+    "writes": "framework.service",
 }
+
+_MODULES = ("balance", "jobs", "recipes", "service", "settings", "stores")
+"""Public modules that a program may reach as attributes, as in `synod.service.CallFailed`, without importing them."""
 
 __all__ = [
     "BadVersion",
@@ -226,9 +229,11 @@ __all__ = [
 
 
 def __getattr__(name: str) -> object:
-    room = _ROOMS.get(name)
-    if room is None:
+    if name in _MODULES:
+        return importlib.import_module(f"synod.{name}")
+    package = _PACKAGES.get(name)
+    if package is None:
         raise AttributeError(f"module 'synod' has no attribute {name!r}")
-    value = getattr(importlib.import_module(f"synod.{room}"), name)
+    value = getattr(importlib.import_module(f"synod.{package}"), name)
     globals()[name] = value
     return value

@@ -2,6 +2,6 @@
 
 from __future__ import annotations
 
-from synod.cli import main
+from synod.tools.cli import main
 
 main()

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 
 import synod.base
 from _cases import in_one_test
-from synod import balance, shards, sim
+from synod import balance, sim
 from synod.base import (
     BALLOT_ZERO,
     REPLICA_ID_MAX,
@@ -37,6 +37,7 @@ from synod.base import (
     error_for_code,
     invariant,
 )
+from synod.framework import shards
 
 CELL = "0123456789abcdef" * 2
 

@@ -11,8 +11,8 @@ import sys
 from collections import defaultdict
 
 from _seeds import run_by_hand
-from recipes.recipes_world import Limits, Story
-from recipes.recipes_world import run_story as run_named
+from client.recipes.recipes_world import Limits, Story
+from client.recipes.recipes_world import run_story as run_named
 from synod.client import Cell, Claim
 from synod.sim import Outcome, Simulation
 

@@ -22,7 +22,7 @@ from typing import Self
 
 import pytest
 
-import synod.embedded
+import synod.server.embedded
 from _peers import JVM, SynodCell, ZooKeeper
 from synod.base import SECOND, NoNode, SynodError
 from synod.client import Cell, connect
@@ -41,7 +41,7 @@ _users: dict[str, int] = {}
 
 def _start(name: str, directory: Path, stack: contextlib.ExitStack) -> str:
     if name == "local":
-        return stack.enter_context(synod.embedded.local(session_timeout_ms_min=200)).hosts
+        return stack.enter_context(synod.server.embedded.local(session_timeout_ms_min=200)).hosts
     if name == "cell":
         return stack.enter_context(SynodCell(directory, settings={"session.timeout_ms_min": 1_000})).hosts
     return stack.enter_context(ZooKeeper(directory, replicas=1, tick_ms=500, jvm=JVM)).hosts

@@ -53,7 +53,7 @@ async def test_every_api_refuses_it(empty):
 def test_commands_refuse_it(empty, command, monkeypatch):
     """They would otherwise ask whatever cell runs on this machine."""
     environment, cure = empty
-    monkeypatch.setattr("synod.cli._survey.first_cell", lambda _: pytest.fail("the default addresses were used"))
+    monkeypatch.setattr("synod.tools.cli._survey.first_cell", lambda _: pytest.fail("the default addresses were used"))
     done = typed(command, environment=environment)
     assert (done.returncode, cure in done.stderr) == (2, True), done.stderr
 

@@ -8,7 +8,7 @@ import contextlib
 import pytest
 
 import synod
-from recipes.recipes_world import in_calm_world
+from client.recipes.recipes_world import in_calm_world
 
 
 def left_after(story) -> list[bytes]:

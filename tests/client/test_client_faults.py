@@ -21,7 +21,7 @@ import pytest
 from client_calls import CALLS, prepare
 
 import synod
-import synod.tree._watches as watches_module
+import synod.core.tree._watches as watches_module
 from client.client_systems import (
     PATIENCE_S,
     Relay,

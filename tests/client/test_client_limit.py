@@ -13,7 +13,7 @@ import pytest
 import synod
 from client.client_systems import wait_until
 from client.limit_world import WANTS, plan_of, play
-from recipes.recipes_world import in_calm_world
+from client.recipes.recipes_world import in_calm_world
 from synod.base import BadArguments, UserError
 from synod.client import Unavailable, _limit
 from synod.sim import Plan

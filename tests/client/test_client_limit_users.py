@@ -13,7 +13,7 @@ import pytest
 
 import synod
 from client.limit_world import plan_of, play
-from recipes.recipes_world import in_calm_world
+from client.recipes.recipes_world import in_calm_world
 from synod.base import BadArguments, Unimplemented
 from synod.client import Cell
 

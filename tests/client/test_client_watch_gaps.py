@@ -7,7 +7,7 @@ import asyncio
 import pytest
 
 import synod
-from recipes.recipes_world import in_calm_world
+from client.recipes.recipes_world import in_calm_world
 from synod.client import Create, Delete
 
 

@@ -30,7 +30,7 @@ from _cells import PATIENCE_S, PAUSE_S, SYNOD, synod, wait_for
 from _forks import Child, preload
 from synod.base import NotApplied, OutcomeUnknown
 from synod.client import BlockingCell
-from synod.torment._namespaces import NetworkNamespaces, _ip
+from synod.tools.torment._namespaces import NetworkNamespaces, _ip
 
 NAMES = {i: f"db{i}.example.test" for i in IDS}
 HOSTS = ",".join(f"{name}:2181" for name in NAMES.values())

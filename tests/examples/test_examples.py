@@ -16,7 +16,7 @@ import httpx
 import pytest
 
 from _cells import PATIENCE_S, clean_environment, free_ports, wait_for
-from stores import postgres_server
+from framework.stores import postgres_server
 
 pytestmark = pytest.mark.slow
 

@@ -14,10 +14,10 @@ from alembic.config import Config
 
 from _cells import wait_for
 from synod.base import LockLost, LockNotAcquired, UserError
-from synod.cli._app import app
 from synod.client import BlockingLock
 from synod.jobs import migrate_once
 from synod.testing import CellFixture
+from synod.tools.cli._app import app
 
 REVISION = """
 from alembic import op

@@ -29,9 +29,9 @@ from apscheduler.triggers.interval import IntervalTrigger
 from _cells import wait_for
 from client.client_systems import PATIENCE_S, wait_until
 from synod.apscheduler import SKIPPED, Once
-from synod.apscheduler._once import _distance
 from synod.base import BadArguments, UserError
 from synod.client import JobRecord, WrongEnvironment
+from synod.integrations.apscheduler._once import _distance
 from synod.testing import CellFixture
 
 TESTS = Path(__file__).parents[1]

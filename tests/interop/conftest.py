@@ -20,7 +20,7 @@ from kazoo.client import KazooClient
 from kazoo.handlers.threading import KazooTimeoutError
 
 from _peers import JVM, Peer, SynodCell, ZooKeeper, nudge
-from synod.tree import FEATURE_LEVEL
+from synod.core.tree import FEATURE_LEVEL
 
 SESSION_TIMEOUT_MS_MIN = 1_000
 SESSION_TIMEOUT_MS_MAX = 10_000

@@ -13,7 +13,7 @@ from pydantic import BaseModel
 import synod
 from _cells import synod as typed
 from client.client_systems import PATIENCE_S, shared, unique_root, wait_until
-from synod.shards import Ownership
+from synod.framework.shards import Ownership
 
 pytestmark = pytest.mark.requires("zookeeper")
 
@@ -34,7 +34,7 @@ def team(ensemble):
 async def test_a_service_loses_no_update_when_an_instance_leaves(team, monkeypatch):
     """Writes to one key run one at a time, whichever instance receives them, and `Transport` finds the owner."""
     monkeypatch.setenv("SYNOD_SESSION_TIMEOUT_MS", "20000")
-    monkeypatch.setattr("synod.service._member.Ownership", partial(Ownership, count=8))
+    monkeypatch.setattr("synod.framework.service._member.Ownership", partial(Ownership, count=8))
     api, stock = FastAPI(), dict.fromkeys("abc", 0)
 
     @api.post("/items/{sku}")

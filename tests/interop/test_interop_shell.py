@@ -11,7 +11,7 @@ import pytest
 from interop_wire import BARRIER, GET, SUPER, Reader, Wire, read, wait_until
 
 from _peers import Peer, SynodCell
-from synod.tree import FEATURE_LEVEL
+from synod.core.tree import FEATURE_LEVEL
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("zookeeper")]
 

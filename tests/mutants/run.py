@@ -107,7 +107,7 @@ def main() -> int:
     parser.add_argument("names", nargs="*", help="only these")
     parser.add_argument("--jobs", type=int, default=2)
     arguments = parser.parse_args()
-    patches = [p for p in sorted(HERE.glob("*.patch")) if not arguments.names or p.stem in arguments.names]
+    patches = [p for p in sorted(HERE.rglob("*.patch")) if not arguments.names or p.stem in arguments.names]
     if unknown := set(arguments.names) - {patch.stem for patch in patches}:
         parser.error(f"there is no mutant {min(unknown)!r}: see the patches in {HERE}")
     began = time.monotonic()

@@ -23,7 +23,7 @@ diff --git a/code.py b/code.py
 
 def test_every_mutant_fits_the_code_and_names_its_killer() -> None:
     """A patch that no longer applies proves nothing. Without this test, only a run of all mutants would show it."""
-    patches = sorted(HERE.glob("*.patch"))
+    patches = sorted(HERE.rglob("*.patch"))
     assert len(patches) > 100
     assert [patch.name for patch in patches if not fits(patch, ROOT)] == []
     killers = {patch.name: killer_of(patch) for patch in patches}

@@ -26,7 +26,7 @@ from kazoo.handlers.threading import KazooTimeoutError
 
 import synod
 from _forks import Child, preload
-from synod.torment._namespaces import NetworkNamespaces
+from synod.tools.torment._namespaces import NetworkNamespaces
 
 VOTERS, SITE = (1, 2, 3), 4
 EVERY_S = 0.1

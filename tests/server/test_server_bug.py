@@ -9,11 +9,11 @@ import pytest
 
 from _cells import config_document
 from synod.base import Ballot, Corruption, Entry, InvariantViolation, RemoteProtocolError, StorageError
-from synod.cli._backup import verify
+from synod.core.storage import Identity, RealFileSystem, Store, format_directory
+from synod.core.tree import Tree
 from synod.server import _run, parse_config, serve
 from synod.server._host import Host
-from synod.storage import Identity, RealFileSystem, Store, format_directory
-from synod.tree import Tree
+from synod.tools.cli._backup import verify
 
 pytestmark = pytest.mark.requires("pure")  # methods of compiled classes cannot be replaced
 

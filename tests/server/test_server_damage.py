@@ -9,8 +9,8 @@ import pytest
 
 from _cells import SETTINGS, RealCell, comes_to_be, http, sentence, synod, wait_for
 from synod.client import BlockingCell
-from synod.storage import RealFileSystem, load_identity
-from synod.storage._log import Log
+from synod.core.storage import RealFileSystem, load_identity
+from synod.core.storage._log import Log
 
 pytestmark = pytest.mark.slow
 

@@ -9,9 +9,9 @@ import pytest
 
 from _cells import wait_for
 from synod.base import Ballot, Configuration, Entry, Member, NoSpace
-from synod.replica import DiskWrite, SnapshotInstall, SnapshotRead, SnapshotWrite, TransferRead, TransferWrite
+from synod.core.replica import DiskWrite, SnapshotInstall, SnapshotRead, SnapshotWrite, TransferRead, TransferWrite
+from synod.core.storage import Identity, MemoryFileSystem, Store, StoreOptions, format_directory
 from synod.server._disk import Disk
-from synod.storage import Identity, MemoryFileSystem, Store, StoreOptions, format_directory
 
 CELL = "0123456789abcdef" * 2
 

@@ -14,9 +14,9 @@ from pathlib import Path
 import pytest
 
 from synod.base import Ballot, Configuration, Entry, Member, StorageError
-from synod.replica import DiskWrite, LogRead, SnapshotWrite
+from synod.core.replica import DiskWrite, LogRead, SnapshotWrite
+from synod.core.storage import Identity, RealFileSystem, Ring, Store, StoreOptions, format_directory
 from synod.server._disk import Disk
-from synod.storage import Identity, RealFileSystem, Ring, Store, StoreOptions, format_directory
 
 pytestmark = pytest.mark.requires("io_uring")
 

@@ -17,7 +17,7 @@ from bench.peers import format_replica, four_letter_word
 import synod
 from _cells import PATIENCE_S, SETTINGS, SYNOD, RealCell, paused, wait_for
 from _forks import started
-from synod.torment._fault_proxy import FaultProxy
+from synod.tools.torment._fault_proxy import FaultProxy
 
 SCRIPT = Path(__file__).with_name("edge_site.py")
 

@@ -15,10 +15,10 @@ import pytest
 from bench.peers import format_replica, free_ports
 
 from _cells import Replica, config_document, contents, listening, says_ok, sentence, synod, write_config
-from synod.cli import main
+from synod.core.storage import Identity, RealFileSystem, format_directory
 from synod.server import load_config, parse_config
 from synod.server._dangers import dangers, has_directory
-from synod.storage import Identity, RealFileSystem, format_directory
+from synod.tools.cli import main
 
 LIBC = ctypes.CDLL(None)
 PR_CAPBSET_DROP, CAP_DAC_OVERRIDE, CAP_DAC_READ_SEARCH = 24, 1, 2

@@ -25,8 +25,8 @@ from _cells import PATIENCE_S, Replica, config_document, http, says_ok, wait_for
 from synod._platform import raise_open_files_limit
 from synod.base import BadArguments
 from synod.client import BlockingCell
+from synod.core.storage import Identity, MemoryFileSystem, format_directory
 from synod.server import Server, load_config
-from synod.storage import Identity, MemoryFileSystem, format_directory
 from synod.wire import FrameSplitter
 
 FRAME_BYTES_MAX = 1_048_575

@@ -14,7 +14,7 @@ from test_server_tls import answer_to, call, close, comes, serial, shown
 from _certificates import replica_files
 from _tls import client_context, serving, user_files
 from synod.client import connect
-from synod.replica import USERS, digest_identity, token_hash, user_record
+from synod.core.replica import USERS, digest_identity, token_hash, user_record
 from synod.server._run import Server
 
 OPERATORS = {"auth": {"operators": ["CN=admin,O=prod"]}}

@@ -14,8 +14,8 @@ from bench.peers import format_replica
 
 from _cells import PATIENCE_S, config_document, write_config
 from synod.base import Ballot
-from synod.paxos import Heartbeat, Paxos, encode
-from synod.replica import Hello, decode_message, encode_message
+from synod.core.paxos import Heartbeat, Paxos, encode
+from synod.core.replica import Hello, decode_message, encode_message
 from synod.server import _peers, load_config
 from synod.server._run import Server
 

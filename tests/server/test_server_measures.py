@@ -13,11 +13,11 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from _cells import STEADY, RealCell, http, paused, synod, wait_for
 from synod.base import Ballot
-from synod.cli._member import show_members
-from synod.cli._status import details_table, silent_members, table
 from synod.client import BlockingCell
-from synod.replica import Note
+from synod.core.replica import Note
 from synod.server._metrics import FAMILIES, Histogram, Measures
+from synod.tools.cli._member import show_members
+from synod.tools.cli._status import details_table, silent_members, table
 
 ROOT = Path(__file__).parents[2]
 
@@ -75,7 +75,7 @@ def test_every_line_that_a_replica_writes_is_explained() -> None:
     explained = "\n".join(line for line, _ in rows("log"))
     source = "\n".join(
         path.read_text()
-        for room in ("paxos", "replica", "server")
+        for room in ("core/paxos", "core/replica", "server")
         for path in sorted((ROOT / "src/synod" / room).glob("*.py"))
     )
     calls = re.findall(r'(?:_note|\bNote)\(\s*"[\w-]+",\s*f?"([^"]+)"', source)

@@ -16,9 +16,9 @@ from kazoo.exceptions import KazooException
 
 from _cells import PATIENCE_S, PAUSE_S, SETTINGS, STEADY, SYNOD, RealCell, sentence, synod, wait_for
 from synod.base import ConfigError, Configuration, Member, SynodError
-from synod.cli._operator import operate
 from synod.server import load_config
 from synod.server._config import joining_config  # as the leader's answer holds it
+from synod.tools.cli._operator import operate
 
 pytestmark = pytest.mark.slow
 

@@ -9,7 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 from _cells import STEADY, RealCell, http, paused, synod, wait_for
-from synod.paxos import PaxosOptions
+from synod.core.paxos import PaxosOptions
 from synod.server._admin import _stoppable
 
 pytestmark = pytest.mark.slow

@@ -154,7 +154,7 @@ asyncio.run(main())
 
 CUT = """
 import subprocess, sys
-from synod.torment import NetworkNamespaces
+from synod.tools.torment import NetworkNamespaces
 spaces = NetworkNamespaces()
 host = spaces.lay((1, 2))[1].peer.partition(":")[0]
 pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}

@@ -7,10 +7,10 @@ import struct
 from collections.abc import Callable
 
 from _cells import config_document
+from synod.core.storage import Identity, RealFileSystem, format_directory
 from synod.server import parse_config
 from synod.server._clients import ClientConnection
 from synod.server._host import Host
-from synod.storage import Identity, RealFileSystem, format_directory
 from synod.wire import OP_PING
 
 CONNECT = struct.pack(">iiqiqi", 44, 0, 0, 30_000, 0, 16) + bytes(16)

@@ -17,13 +17,13 @@ import pytest
 from _cells import STEADY, RealCell, Replica, sentence, synod, wait_for
 from synod.base import BALLOT_ZERO, SECOND, Change, ConfigError, Configuration, Member, RemoteProtocolError
 from synod.client import BlockingCell
-from synod.replica import Hello, Ready, ReplicaOptions
-from synod.replica import Replica as Core
-from synod.replica._parts import Parts
+from synod.core.replica import Hello, Ready, ReplicaOptions
+from synod.core.replica import Replica as Core
+from synod.core.replica._parts import Parts
+from synod.core.storage import Identity, MemoryFileSystem, Store, format_directory
+from synod.core.tree import Tree
 from synod.server import replay
 from synod.server._recorder import FRAME, INPUTS, MAGIC, OutputHash, Recorder, put, start_of, take
-from synod.storage import Identity, MemoryFileSystem, Store, format_directory
-from synod.tree import Tree
 
 RECORDED = {**STEADY, "recorder.bytes": 64 << 20}
 

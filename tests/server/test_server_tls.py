@@ -18,7 +18,7 @@ from _certificates import replica_files
 from _tls import client_context, serving, user_files, written
 from synod.base import Ballot
 from synod.certs import CertError, Files, explain, load
-from synod.replica import Hello, decode_message, encode_message
+from synod.core.replica import Hello, decode_message, encode_message
 from synod.server import _dangers, _peers, _renewal, load_config
 from synod.server._dangers import dangers
 from synod.server._run import Server

@@ -20,7 +20,7 @@ from _certificates import authority
 from _tls import TlsCell, client_context, user_files
 from synod.base import LoginRequired, NotApplied, OutcomeUnknown
 from synod.client import BlockingCell, connect
-from synod.torment import why_no_namespaces
+from synod.tools.torment import why_no_namespaces
 
 pytestmark = pytest.mark.slow
 

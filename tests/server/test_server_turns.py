@@ -7,10 +7,10 @@ import os
 import pytest
 
 from _cells import config_document
-from synod.replica import Ready
+from synod.core.replica import Ready
+from synod.core.storage import Identity, RealFileSystem, format_directory
 from synod.server import parse_config
 from synod.server._host import Host
-from synod.storage import Identity, RealFileSystem, format_directory
 
 pytestmark = pytest.mark.requires("pure")  # methods of compiled classes cannot be replaced
 

@@ -25,7 +25,7 @@ from _cells import PATIENCE_S, PAUSE_S, SETTINGS, RealCell, wait_for
 from releases import LEVELS, RELEASES, unpacked
 from synod.base import QuotaExceeded
 from synod.client import BlockingCell
-from synod.tree import FEATURE_LEVEL
+from synod.core.tree import FEATURE_LEVEL
 from synod.wire import CREATE_CONTAINER, CREATE_TTL, Create
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), pytest.mark.timeout(400)]
@@ -38,7 +38,7 @@ def next_one(tmp_path_factory) -> Path:
     """A copy of the working tree that knows one more feature level."""
     directory = tmp_path_factory.mktemp("next")
     shutil.copytree(ROOT / "src" / "synod", directory / "synod", ignore=shutil.ignore_patterns("*.so"))
-    batch = directory / "synod" / "tree" / "_batch.py"
+    batch = directory / "synod" / "core" / "tree" / "_batch.py"
     text, count = re.subn(
         rf"^FEATURE_LEVEL: Final = {FEATURE_LEVEL}$",
         f"FEATURE_LEVEL: Final = {FEATURE_LEVEL + 1}",
@@ -232,5 +232,5 @@ def test_the_copy_is_of_a_release_and_small() -> None:
         assert path.stat().st_size < 900_000
         with lzma.open(path) as file, tarfile.open(fileobj=file) as archive:
             names = set(archive.getnames())
-        assert {"synod/__main__.py", "synod/replica/_replica.py", "synod/server/_run.py"} <= names
-        assert not any(name.startswith(("synod/sim/", "synod/demo/")) for name in names)
+        assert {"synod/__main__.py", "synod/core/replica/_replica.py", "synod/server/_run.py"} <= names
+        assert not any(name.startswith(("synod/tools/sim/", "synod/tools/demo/")) for name in names)

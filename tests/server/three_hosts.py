@@ -22,7 +22,7 @@ from _tls import client_context, user_files
 from synod.base import SynodError
 from synod.certs import Request, issue, replica_uri
 from synod.client import BlockingCell
-from synod.torment._namespaces import NetworkNamespaces, _ip
+from synod.tools.torment._namespaces import NetworkNamespaces, _ip
 
 CLONE_NEWNS = 0x00020000
 IDS = (1, 2, 3)

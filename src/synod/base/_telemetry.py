@@ -108,4 +108,4 @@ def find_telemetry() -> None:
     """Send measurements to OpenTelemetry if this program has imported it. This never fails."""
     if hook.sink is None and "opentelemetry" in sys.modules:
         with contextlib.suppress(Exception):  # another package of this name, or too old a version
-            hook.sink = importlib.import_module("synod.telemetry").sink()
+            hook.sink = importlib.import_module("synod.integrations.telemetry").sink()

@@ -72,7 +72,7 @@ class _Shared:
                 "run `synod up`, and name its cell by SYNOD_CELL or the argument `cell`"
             )
         # Imported by name: a client depends on the server only if it asks for this cell.
-        embedded = importlib.import_module("synod.embedded")
+        embedded = importlib.import_module("synod.server.embedded")
         self.replica: _Replica = embedded.local(session_timeout_ms_min=SESSION_TIMEOUT_MS)
         self.users: set[User] = set()
         self.is_kept = False

@@ -22,7 +22,7 @@ from django.db import close_old_connections, connections
 from django.utils.module_loading import module_has_submodule
 
 from synod.base import SynodError
-from synod.jobs import COMMON_APP_NAMES, Jobs, is_job
+from synod.framework.jobs import COMMON_APP_NAMES, Jobs, is_job
 
 from ._project import project_name
 

@@ -22,7 +22,7 @@ from uvicorn import Config as UvicornConfig
 from uvicorn import Server
 
 from synod import __version__
-from synod.page import Events, Shared, Sight, page_routes
+from synod.server.page import Events, Shared, Sight, page_routes
 
 from ._callers import ask_callers
 from ._https import Doorkeeper, Https, sight_of

@@ -1,6 +1,6 @@
 """`POST /operator/backup`: the state of the whole cell as one file, while the cell keeps running.
 
-The file is a header and a snapshot of this replica, at a slot that was chosen after the request came. `synod.replica`
+The file is a header and a snapshot of this replica, at a slot that was chosen after the request came. `synod.core.replica`
 explains the choice of the slot, and docs/FORMATS.md the format.
 """
 
@@ -15,8 +15,8 @@ from starlette.requests import Request
 from starlette.responses import Response, StreamingResponse
 
 from synod.base import NotApplied, OutcomeUnknown
-from synod.replica import Backup
-from synod.storage import BackupHeader, File
+from synod.core.replica import Backup
+from synod.core.storage import BackupHeader, File
 
 if TYPE_CHECKING:
     from ._host import Host

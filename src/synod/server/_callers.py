@@ -1,4 +1,4 @@
-"""Asks the callers of services to report which instances they avoid: see `synod.page`."""
+"""Asks the callers of services to report which instances they avoid: see `synod.server.page`."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ import json
 from typing import TYPE_CHECKING, Final
 
 from synod.base import SynodError
-from synod.page import CALLERS, guard_of
+from synod.server.page import CALLERS, guard_of
 from synod.wire import PERM_CREATE, PERM_DELETE, PERM_READ, Create, SetData
 
 from ._inside import Request, acl_of, ask_as_operator

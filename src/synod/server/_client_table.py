@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from synod.base import MILLISECOND
-from synod.replica import Connection
+from synod.core.replica import Connection
 
 from ._clients import ClientConnection
 from ._tls import TlsConnection

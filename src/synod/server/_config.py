@@ -28,7 +28,7 @@ from synod.base import (
     text_of,
 )
 from synod.certs import Files
-from synod.replica import PaxosOptions, ReplicaOptions
+from synod.core.replica import PaxosOptions, ReplicaOptions
 
 from ._logging import LogFormat
 from ._names import is_number

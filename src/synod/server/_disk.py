@@ -24,8 +24,16 @@ from collections.abc import Callable, Iterator
 from typing import Final, Protocol
 
 from synod.base import Corruption, NoSpace, Slot, StorageError
-from synod.replica import DiskWrite, LogRead, SnapshotInstall, SnapshotRead, SnapshotWrite, TransferRead, TransferWrite
-from synod.storage import Composed, Store
+from synod.core.replica import (
+    DiskWrite,
+    LogRead,
+    SnapshotInstall,
+    SnapshotRead,
+    SnapshotWrite,
+    TransferRead,
+    TransferWrite,
+)
+from synod.core.storage import Composed, Store
 
 ROOM_RETRY_S: Final = 0.5
 """Time between two attempts to write to a full disk."""

@@ -30,8 +30,8 @@ from synod.base import (
     StorageError,
     is_compiled,
 )
-from synod.replica import JUMP_MS, LogRead, Ready, SnapshotRead, proved
-from synod.storage import (
+from synod.core.replica import JUMP_MS, LogRead, Ready, SnapshotRead, proved
+from synod.core.storage import (
     File,
     FileSystem,
     RealFileSystem,

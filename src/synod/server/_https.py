@@ -16,9 +16,9 @@ from starlette.responses import JSONResponse, PlainTextResponse, Response
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from synod.certs import explain, subject_of
-from synod.page import PAGE_PATHS, Sight
-from synod.replica import proved
-from synod.tree import SUPER, X509
+from synod.core.replica import proved
+from synod.core.tree import SUPER, X509
+from synod.server.page import PAGE_PATHS, Sight
 
 from ._host import GREETING_S
 from ._tls import HANDSHAKE, TlsConnection

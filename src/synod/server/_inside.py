@@ -29,7 +29,7 @@ from synod.wire import (
 from ._clients import ClientConnection
 
 if TYPE_CHECKING:
-    from synod.tree import Znode
+    from synod.core.tree import Znode
 
     from ._host import Host
 

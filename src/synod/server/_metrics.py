@@ -10,7 +10,7 @@ from collections.abc import Callable
 from typing import Final, Literal
 
 from synod.base import SECOND, Ballot, Micros, ReplicaId
-from synod.replica import Note
+from synod.core.replica import Note
 
 Kind = Literal["gauge", "counter", "histogram"]
 

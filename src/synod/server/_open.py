@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from synod.base import Corruption, DataDirError, Micros, Rng, Slot
-from synod.replica import Replica, Tree, UnknownCommand
-from synod.storage import FileSystem, Store, StoreOptions
+from synod.core.replica import Replica, Tree, UnknownCommand
+from synod.core.storage import FileSystem, Store, StoreOptions
 
 from ._config import Config
 from ._recorder import Recorder, start_of

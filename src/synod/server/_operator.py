@@ -31,7 +31,7 @@ from synod.base import (
     UserError,
     is_loopback,
 )
-from synod.replica import Lagging
+from synod.core.replica import Lagging
 
 from ._backup import backup
 from ._config import checked_address, joining_config
@@ -40,7 +40,7 @@ from ._page_actions import Edit, PageActions, Refused, because
 from ._status import peer_status
 
 if TYPE_CHECKING:
-    from synod.page import Shared
+    from synod.server.page import Shared
 
     from ._host import Host
 

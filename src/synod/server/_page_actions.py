@@ -12,8 +12,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import NotApplied, SynodError, UserError, printable
-from synod.page import DRAINS, Shared, Sight, entries_of, guard_of, holder_named, wishes
-from synod.tree import SUPER
+from synod.core.tree import SUPER
+from synod.server.page import DRAINS, Shared, Sight, entries_of, guard_of, holder_named, wishes
 from synod.wire import READ_ACL, Create, Delete
 
 from ._inside import Request, acl_of, ask_as_operator, connect_inside

@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Any, Final, cast
 from synod._platform import detect_dead_peer
 from synod.base import RemoteProtocolError
 from synod.base import printable as without_controls
-from synod.replica import KIND_FIRST, CallAgain, Departed, Hello, RolledBackDisk, decode_message
+from synod.core.replica import KIND_FIRST, CallAgain, Departed, Hello, RolledBackDisk, decode_message
 
 from ._config import Address
 from ._tls import HANDSHAKE

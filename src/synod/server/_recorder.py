@@ -30,8 +30,8 @@ from zlib import crc32
 
 from synod import __version__
 from synod.base import Ballot, Change, Entry, RemoteProtocolError
-from synod.replica import Hello, Ready, Recovered, Replica, decode_message, encode_message
-from synod.storage import give_away
+from synod.core.replica import Hello, Ready, Recovered, Replica, decode_message, encode_message
+from synod.core.storage import give_away
 
 logger = logging.getLogger("synod.server")
 

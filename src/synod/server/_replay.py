@@ -27,7 +27,7 @@ from synod.base import (
     Slot,
     UserError,
 )
-from synod.replica import PaxosOptions, Replica, ReplicaOptions, Tree
+from synod.core.replica import PaxosOptions, Replica, ReplicaOptions, Tree
 
 from ._recorder import FORMAT, FRAME, INPUTS, MAGIC, OutputHash, entries_of, take
 

@@ -18,7 +18,7 @@ from typing import TYPE_CHECKING, Any
 from synod._platform import raise_open_files_limit
 from synod.base import DataDirError, SynodError, UserError, refuse_without_checks
 from synod.certs import CertError
-from synod.storage import FileSystem, StoreOptions
+from synod.core.storage import FileSystem, StoreOptions
 
 from ._clients import ClientConnection
 from ._config import Address, Config

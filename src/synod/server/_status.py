@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from synod.base import MILLISECOND
-from synod.replica import Replica
+from synod.core.replica import Replica
 
 
 def replica_status(replica: Replica) -> dict[str, object]:

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from synod.replica import Replica
+from synod.core.replica import Replica
 
 from ._config import Config
 from ._words import ClientLine

@@ -1,0 +1,93 @@
+"""Paxos and the tree, joined to one deterministic replica of a cell.
+
+May import paxos, tree, wire and base. It has no sockets, disks or clocks. Read `_replica.Replica.ready` first, with the
+table of parts in `_parts`; then `_front` (clients), `_leadership` (the leader) and `_liveness` (sessions).
+"""
+
+from __future__ import annotations
+
+from synod.core.paxos import LogRead, Note, PaxosOptions
+from synod.core.tree import Tree, UnknownCommand
+
+from ._age import JUMP_MS
+from ._backup import Backup
+from ._clock import CellClock
+from ._connection import Connection
+from ._liveness import Deadlines
+from ._login import USERS, digest_identity, proved, token_hash, user_record
+from ._member_change import ChangeStatus, Lagging
+from ._messages import (
+    KIND_FIRST,
+    PEER_PROTOCOL_VERSION,
+    ChangeAsk,
+    DigestAsk,
+    DigestReport,
+    Forward,
+    Hello,
+    Met,
+    ReplicaMessage,
+    SnapshotAsk,
+    SnapshotChunk,
+    Touch,
+    TouchAck,
+    decode_message,
+    encode_message,
+)
+from ._options import GROUP_BYTES_MAX, ReadMode, ReplicaOptions
+from ._peer_history import CallAgain, Departed, Overtaken, RolledBackDisk
+from ._ready import DiskWrite, Ready, SnapshotInstall, SnapshotRead, SnapshotWrite, TransferRead, TransferWrite
+from ._recovered import Recovered
+from ._replica import Replica
+from ._touches import Touches
+
+__all__ = [
+    "GROUP_BYTES_MAX",
+    "JUMP_MS",
+    "KIND_FIRST",
+    "PEER_PROTOCOL_VERSION",
+    "USERS",
+    "Backup",
+    "CallAgain",
+    "CellClock",
+    "ChangeAsk",
+    "ChangeStatus",
+    "Connection",
+    "Deadlines",
+    "Departed",
+    "DigestAsk",
+    "DigestReport",
+    "DiskWrite",
+    "Forward",
+    "Hello",
+    "Lagging",
+    "LogRead",
+    "Met",
+    "Note",
+    "Overtaken",
+    "PaxosOptions",
+    "ReadMode",
+    "Ready",
+    "Recovered",
+    "Replica",
+    "ReplicaMessage",
+    "ReplicaOptions",
+    "RolledBackDisk",
+    "SnapshotAsk",
+    "SnapshotChunk",
+    "SnapshotInstall",
+    "SnapshotRead",
+    "SnapshotWrite",
+    "Touch",
+    "TouchAck",
+    "Touches",
+    "TransferRead",
+    "TransferWrite",
+    "Tree",
+    "UnknownCommand",
+    "decode_message",
+    "digest_identity",
+    "encode_message",
+    "proved",
+    "token_hash",
+    "user_record",
+]

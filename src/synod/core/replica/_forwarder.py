@@ -1,0 +1,262 @@
+"""What this replica sends to the leader on behalf of its clients.
+
+These are their writes, the touches of their sessions, and the question up to which slot everything is chosen: a
+linearizable read waits for the answer.
+
+The leader may be this replica itself: then the same things go to its `Leadership`.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from typing import Final
+
+from synod.base import BALLOT_ZERO, MILLISECOND, Ballot, Micros, ReplicaId, Slot
+from synod.core.paxos import Paxos
+from synod.core.tree import Tree
+
+from ._age import StateAge
+from ._client_sessions import READ_ONLY
+from ._front import Front
+from ._leadership import Leadership
+from ._messages import Forward
+from ._options import ReplicaOptions
+from ._peers import Peers
+from ._ready import Ready
+
+FORWARD_BYTES_MAX: Final = 1 << 20
+"""Maximum size of the groups in one Forward; a batch is as long."""
+
+FORWARD_WINDOW_BYTES: Final = 2 << 20
+"""Maximum size of the clients' writes on their way to the leader. Touches, reads and votes stand behind them: at 100
+Mbit/s for 0.2 s."""
+
+
+RESEND_BACKOFF_MAX: Final = 8
+"""Maximum wait before the groups that are not applied are sent again, as a multiple of the first one. Each wait is twice the
+last: on a narrow link they may only be on their way, and every copy would delay what follows."""
+
+ASK_EVERY: Final = 5 * MILLISECOND
+"""Minimum time between two questions while the answer to the first is under way, as between two slots of a distant leader.
+On one network the answer is there before."""
+
+ASKS_MAX: Final = 8
+"""Maximum number of questions under way. They are spread over a round trip, so that a read waits for an eighth of one at most
+before its question leaves."""
+
+
+class Forwarder:
+    """The way from the clients of this replica to the leader.
+
+    Args:
+        front: the clients.
+        peers: the connections.
+        paxos: knows the leader, and asks the quorum.
+        outage: after this time without a leader clients are disconnected, and the time is none of their silence.
+        options: of the replica.
+        age: told what the answers to reads say about the age of the state.
+        now: the time.
+    """
+
+    def __init__(
+        self,
+        front: Front,
+        peers: Peers,
+        paxos: Paxos,
+        *,
+        outage: Micros,
+        options: ReplicaOptions,
+        age: StateAge,
+        now: Micros,
+    ) -> None:
+        self._front = front
+        self._peers = peers
+        self._paxos = paxos
+        self._outage = outage
+        # A narrow link may need an election timeout for a write, and as long for the slot that comes back with it.
+        self._resend_first = max(options.resend_after, 2 * options.paxos.election_timeout)
+        self._resend_after = self._resend_first
+        self.leader: ReplicaId | None = None
+        self.ballot = BALLOT_ZERO
+        self._age = age
+        # The asks that are under way: each with the round of reads that waits for it, and when it was made by the clock of
+        # this process and by that of the age.
+        self._read_asks: deque[tuple[int, int, Micros, Micros]] = deque()
+        self._ask_took: Micros = 0  # the time of the latest answer to one
+        # The slot that must be applied before a round of reads, the round, when it was asked for, and when answered.
+        self._granted: deque[tuple[Slot, int, Micros, Micros]] = deque()
+        self._led_at = now  # when reads could be served last
+        self._written_at = now  # when the cell could write last
+
+    @property
+    def is_connected(self) -> bool:
+        """Whether the leader is a peer that can be sent something."""
+        return self.leader is not None and self.leader != self._peers.me and self.leader in self._peers.connected
+
+    def follow(self, leader: ReplicaId | None, ballot: Ballot) -> None:
+        """Another replica leads, or under another ballot: send it everything again."""
+        self.leader, self.ballot = leader, ballot
+        self.send_again()
+
+    def send_again(self) -> None:
+        """Whatever was sent to the leader may be lost: send it again."""
+        self._resend_after = self._resend_first
+        self._front.outbox.send_again()
+        self._front.touches.leader_changed()
+
+    # -- writes ------------------------------------------------------------------------------------------
+
+    def forward(self, leadership: Leadership | None, tree: Tree, promised: Ballot, out: Ready) -> None:
+        """Hand the groups that the leader has not been sent to it."""
+        outbox = self._front.outbox
+        if leadership is not None:
+            for group in outbox.unsent(FORWARD_WINDOW_BYTES):  # clients of other replicas want their turn
+                leadership.batcher.add_group(group, tree.origins)
+            return
+        leader = self.leader
+        if leader is None or not self.is_connected:
+            return
+        if promised == BALLOT_ZERO:
+            return  # peers take a replica that has sent requests and promised nothing for one with a wiped disk
+        part: list[bytes] = []
+        size = 0
+        for group in outbox.unsent(FORWARD_WINDOW_BYTES):
+            if part and size + len(group) > FORWARD_BYTES_MAX:
+                out.send(leader, Forward(tuple(part)))
+                part, size = [], 0
+            part.append(group)
+            size += len(group)
+        if part:
+            out.send(leader, Forward(tuple(part)))
+
+    def resend(self, now: Micros) -> None:
+        """Send the groups again if none of them was applied for long."""
+        outbox = self._front.outbox
+        stuck = outbox.stuck_since()
+        if stuck is not None and now - stuck >= self._resend_after:
+            outbox.send_again()
+            outbox.restart_timer(now)
+            self._resend_after = min(2 * self._resend_after, RESEND_BACKOFF_MAX * self._resend_first)
+
+    # -- reads -------------------------------------------------------------------------------------------
+
+    def ask(self, now: Micros) -> None:
+        """Ask the quorum once on behalf of all reads that have come since the last ask, unless that has just left."""
+        due = self.next_ask_at()
+        if due is not None and now >= due:
+            self._front.reads_gathered = False
+            self._read_asks.append((self._paxos.ask(now), self._front.reading, now, self._age.ask(now)))
+            self._front.reading += 1
+
+    def next_ask_at(self) -> Micros | None:
+        """When the next ask may leave. None while only an answer makes room for it."""
+        if not self._read_asks:
+            return 0
+        if len(self._read_asks) >= ASKS_MAX:
+            return None
+        return self._read_asks[-1][2] + max(ASK_EVERY, self._ask_took // ASKS_MAX)
+
+    def granted(self, ask: int, slot: Slot, now: Micros) -> None:
+        """A quorum has answered: everything that was chosen before the ask is at or below this slot."""
+        if self._read_asks and ask == self._read_asks[0][0]:
+            _, round_, left_at, asked_at = self._read_asks.popleft()
+            self._granted.append((slot, round_, asked_at, now))
+            self._ask_took = now - left_at
+
+    def serve_reads(self, applied: Slot) -> None:
+        """Serve the rounds of reads whose slot is applied."""
+        while self._granted and self._granted[0][0] <= applied:
+            _, round_, asked_at, _ = self._granted.popleft()
+            self._age.confirm(asked_at)
+            self._front.confirm(round_)
+
+    def is_behind(self, now: Micros) -> bool:
+        """Whether this replica has waited for an outage to apply a slot that the leader named, or for the leader's answer.
+
+        The latter happens if this replica hears its leader and is not heard.
+        """
+        if self._read_asks and now - self._read_asks[0][2] >= self._outage + 2 * min(self._ask_took, self._outage):
+            return True
+        return bool(self._granted) and now - self._granted[0][3] >= self._outage
+
+    # -- touches -----------------------------------------------------------------------------------------
+
+    def touch(self, leadership: Leadership | None, tree: Tree, now: Micros, out: Ready) -> None:
+        """Start a round of touches if a leader hears it; there is something to say."""
+        touches = self._front.touches
+        touches.note_wait(now)
+        if not self._is_heard(leadership):
+            return
+        touches.retry_refused(now)
+        oldest = 0
+        if now - touches.answered_at > self._outage:
+            oldest = now - self._patience()
+            self._front.close_unheard(oldest)
+        touch = touches.start(tree.sessions, now, oldest)
+        if leadership is not None:
+            leadership.take_touch(self._peers.me, touch, tree, now)
+        elif self.leader is not None:
+            out.send(self.leader, touch)
+
+    def touch_answered(self, round_: int, refused: Iterable[int], tree: Tree, now: Micros) -> None:
+        """The leader has answered a round of touches."""
+        touches = self._front.touches
+        # The sessions of an earlier round went along with the latest one. A late refusal would report them once more.
+        counts = touches.awaits(round_)
+        for session in touches.answered(round_, refused, now):
+            self._front.pong(session)
+        if counts:
+            touches.refuse([session for session in refused if session in tree.sessions], now)
+        if touches.probes and (self._paxos.behind or tree.slot < self._paxos.chosen_mark):
+            self._front.close_timed_out(now)
+
+    def next_touch_at(self, leadership: Leadership | None) -> Micros | None:
+        """When the next round of touches starts. None while no leader hears it: no clock makes one come."""
+        due = self._front.touches.next_deadline()
+        return due if due is not None and self._is_heard(leadership) else None
+
+    def _is_heard(self, leadership: Leadership | None) -> bool:
+        if leadership is not None:
+            return leadership.deadlines is not None
+        return self.is_connected
+
+    # -- without a leader --------------------------------------------------------------------------------
+
+    def _patience(self) -> Micros:
+        """How long clients wait here for a leader.
+
+        It is an outage, or a third of the shortest session served if that is longer. That is enough for the cell to
+        elect, and for the client to reach another replica within its session.
+        """
+        return max(self._outage, self._front.smallest_timeout_ms() * MILLISECOND // 3)
+
+    def is_cut_off(self, can_read: bool, now: Micros) -> bool:
+        """Note whether the cell works. True if it has not for an outage: clients may have to be disconnected."""
+        if not self._front.read_only:
+            self._written_at = now
+        if can_read:
+            self._led_at = now
+        # To look through all sessions for the shortest costs more than the whole turn, so that is left for later.
+        return now - (self._written_at if can_read else self._led_at) >= self._outage
+
+    def is_isolated(self, now: Micros) -> bool:
+        """Whether no leader with a quorum was heard for an outage."""
+        return now - self._led_at >= self._outage
+
+    def close_waiting(self, can_read: bool, why: str, now: Micros) -> None:
+        """Disconnect clients that have waited for too long: their requests get an unknown outcome, in bounded time.
+
+        If reads can be served, these are the clients that wait for a write; otherwise all.
+        """
+        limit = self._patience()
+        if now - (self._written_at if can_read else self._led_at) < limit:
+            return
+        for c in list(self._front.connections.values()):
+            if c.is_local:
+                continue
+            if can_read:
+                if c.awaits_log and now - c.opened_at >= limit:
+                    self._front.close(c, f"{READ_ONLY}; requests in flight may or may not be applied")
+            elif now - max(c.opened_at, self._led_at) >= limit:
+                self._front.close(c, f"this replica {why}; requests in flight may or may not be applied")

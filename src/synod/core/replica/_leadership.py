@@ -1,0 +1,403 @@
+"""What a replica does while it leads: it proposes batches, and keeps the deadlines of all sessions.
+
+A `Leadership` belongs to one ballot. It is made when phase 1 has succeeded, and dropped when the ballot is lost, with
+all that waited here: replicas send their groups and touches again to the next leader. It *serves* from when the opening
+batch of its ballot is applied, since only then it knows all that was chosen before.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Iterable
+from typing import Final
+
+from synod.base import MILLISECOND, SECOND, Ballot, Micros, ReplicaId, Slot
+from synod.core.paxos import Paxos
+from synod.core.tree import (
+    PROPOSER_LEVEL,
+    ZOOKEEPER_LEVEL,
+    Addresses,
+    Tree,
+    encode_addresses,
+    encode_awake,
+    encode_batch,
+    encode_digest_now,
+    encode_expire,
+    encode_opening,
+    encode_raise,
+    encode_silent,
+    group_header,
+)
+
+from ._backlog import LagPatience
+from ._batch_delay import BatchDelay
+from ._batcher import Batcher
+from ._clock import READ_EVERY, CellClock
+from ._levels import OBSERVER_AWAY_MAX, Levels
+from ._liveness import Deadlines
+from ._messages import Touch, TouchAck
+from ._options import ReplicaOptions
+from ._peers import Peers
+
+BATCH_DELAY_MAX: Final = 4 * MILLISECOND
+"""Maximum time from one proposal to the next while fewer requests wait than the last slot carried, and a voter that
+keeps up has not answered for that slot. A slot costs as much for one request as for forty. A leader that runs ahead of
+its slower follower fills slots with half of what is on its way (measured: 38 instead of 30 requests in a slot at 64:1).
+Where a round trip is longer than this, nothing waits."""
+
+TTL_LOG_EVERY: Final = 5 * SECOND
+"""Maximum time between two batches while there are znodes with a time to live. The next leader goes on from the cell time
+that was logged: so a change of the leader makes them live longer by at most this much, and the time without a leader."""
+
+HEARTBEATS_AWAY: Final = 4
+"""Number of heartbeats after which a peer that is heard again was away, with the touches of its clients."""
+
+
+class Leadership:
+    """The leader of one ballot.
+
+    Args:
+        ballot: that phase 1 was won with.
+        paxos: takes the proposals.
+        peers: the members, and what they know.
+        clock: the cell time.
+        options: of the replica.
+        patience: how long this replica may lag in applying while it leads.
+        now: the time.
+    """
+
+    def __init__(
+        self,
+        ballot: Ballot,
+        *,
+        paxos: Paxos,
+        peers: Peers,
+        clock: CellClock,
+        options: ReplicaOptions,
+        patience: LagPatience,
+        now: Micros,
+    ) -> None:
+        self.ballot = ballot
+        self._paxos = paxos
+        self._peers = peers
+        self._clock = clock
+        self._options = options
+        self.deadlines: Deadlines | None = None
+        """Of the sessions; None until this leader serves."""
+        self.batcher = Batcher(options.batch_bytes_max)
+        self.batch_delay = BatchDelay(now)
+        self._levels = Levels()
+        # Of other replicas, before this leader serves, by origin, boot and number: they come again until they are applied.
+        self._early_groups: dict[tuple[ReplicaId, int, int], bytes] = {}
+        self._early_touches: dict[ReplicaId, Touch] = {}
+        self.touches: list[tuple[ReplicaId, TouchAck]] = []
+        """Answers that wait for the next ask."""
+        self._touch_asks: dict[int, list[tuple[ReplicaId, TouchAck]]] = {}  # and those that wait for its answer
+        self._look_at = now
+        self._skipped_look = False
+        # Sessions that were found due, after this many groups of clients; and those found silent. See `_log_verdict`.
+        self._condemned: deque[tuple[int, list[int]]] = deque()
+        self._silent: list[tuple[int, Micros]] = []
+        self._ticked_at = now
+        self._rested_at = now  # when a batch was last proposed with no slot open
+        self._lagged: Micros = 0  # how much longer it lagged than not, while it led
+        self._patience = patience
+        self._settling: deque[tuple[Slot, tuple[int, ...]]] = deque()  # sessions with records in a slot
+        self._reap_looked_ms = 0  # cell time of the last look for znodes that are due
+        self._addresses: tuple[Addresses, Addresses] | None = (
+            None  # those of the state, and those proposed in their place
+        )
+        heartbeats = -(-options.paxos.election_timeout // options.paxos.heartbeat)
+        self._marks = deque((paxos.chosen_mark,), maxlen=heartbeats + 1)  # of what was chosen, at the last heartbeats
+
+    def serve(self, tree: Tree, now: Micros) -> bool:
+        """Give the sessions their deadlines, once the opening batch of this ballot is applied. False until then."""
+        if tree.opening_ballot != self.ballot:
+            return False
+        began = self._clock.start(tree.cell_time_ms, now)
+        deadlines = self.deadlines = Deadlines(
+            self.ballot,
+            soon=self._options.paxos.election_timeout,
+            outage=self._clock.outage if self._clock.interrupted else 0,
+            began=began,
+        )
+        deadlines.begin(tree.sessions)
+        self._look_at = now + READ_EVERY
+        groups, self._early_groups = self._early_groups, {}
+        for group in groups.values():
+            self.batcher.add_group(group, tree.origins)
+        early, self._early_touches = self._early_touches, {}
+        for peer, touch in early.items():
+            self.take_touch(peer, touch, tree, now)
+        return True
+
+    def next_deadline(self, now: Micros) -> Micros | None:
+        """When this leader has something to do, at the latest."""
+        due = None if self.deadlines is None else self._look_at
+        if self.batcher and self._waits(now):
+            propose_at = self.batch_delay.until if self.batch_delay.active else self._clock.logged_at + BATCH_DELAY_MAX
+            due = propose_at if due is None else min(due, propose_at)
+        return due
+
+    def heartbeat(self, mark: Slot) -> None:
+        """Note the mark at each heartbeat."""
+        self._marks.append(mark)
+
+    def is_slow(self, now: Micros, *, lags: bool) -> bool:
+        """Whether another replica should lead, because this one has applied slots too late for long. Call it at each tick."""
+        elapsed = min(now - self._ticked_at, self._options.paxos.heartbeat)  # this process may have been paused
+        self._ticked_at = now
+        self._lagged = max(0, self._lagged + (elapsed if lags else -elapsed))
+        if self._lagged < self._patience.lags_max(now):
+            return False
+        self._lagged = 0
+        self._patience.asked(now)
+        return True
+
+    @property
+    def settled_mark(self) -> Slot | None:
+        """The mark of an election timeout ago, which even a distant replica has reached. None until this leader serves."""
+        return None if self.deadlines is None else self._marks[0]
+
+    # -- proposing ---------------------------------------------------------------------------------------
+
+    def take_groups(self, groups: Iterable[bytes], tree: Tree) -> None:
+        """Groups of another replica have come."""
+        if self.deadlines is None:
+            for group in groups:  # those before them may not be applied here yet
+                origin, boot, seq, _ = group_header(group)
+                self._early_groups[origin, boot, seq] = group
+            return
+        for group in groups:
+            self.batcher.add_group(group, tree.origins)
+
+    def log_digest(self) -> None:
+        """Have all replicas take a digest of their state at one slot."""
+        if self.deadlines is not None:
+            self.batcher.add_command(encode_digest_now())
+
+    def expire(self, session: int, tree: Tree) -> None:
+        """End a session, though its client may live; for tests of clients."""
+        self.batcher.add_command(encode_expire(session, tree.sessions[session].attach_epoch, self.ballot))
+
+    def open(self, tree: Tree, now: Micros, wall_ms: int) -> None:
+        """Propose the first batch of the ballot."""
+        batch = encode_batch(
+            feature_level=tree.feature_level,
+            cell_time_ms=tree.cell_time_ms,
+            wall_ms=wall_ms,
+            commands=[encode_opening(self.ballot)],
+        )
+        self._paxos.propose_opening(batch, now)
+
+    def log_sessions(self, tree: Tree, now: Micros) -> bool:
+        """Log what the deadlines have found. False while nothing else may be proposed."""
+        deadlines = self.deadlines
+        if deadlines is None:
+            return False
+        due = bool(self._condemned) and self.batcher.taken >= self._condemned[0][0]
+        if (due or self._silent) and not self._log_verdict(deadlines, tree, now):
+            return False
+        for session in deadlines.take_clear_due() if deadlines.clear_due else ():
+            self.batcher.add_command(encode_awake(session, tree.sessions[session].attach_epoch, self.ballot))
+        return True
+
+    def _log_verdict(self, deadlines: Deadlines, tree: Tree, now: Micros) -> bool:
+        """Log the expiries and silences that were found, but for sessions of which a frame has been applied since.
+
+        A frame may have been on its way through the log when its session was judged, and is acknowledged when it is
+        applied. So the records wait until everything that was proposed is applied, and until then nothing else is
+        proposed. An expiry also waits for the groups of clients that had come and were not proposed yet. False while
+        that lasts.
+        """
+        if not self._paxos.at_rest or tree.slot < self._paxos.chosen_mark:
+            return False
+        sessions, batcher = tree.sessions, self.batcher
+        while self._condemned and batcher.taken >= self._condemned[0][0]:
+            _, found = self._condemned.popleft()
+            for session in deadlines.condemned(found, self._clock.read(now)):
+                batcher.add_command(encode_expire(session, sessions[session].attach_epoch, self.ballot))
+        for session, heard in deadlines.still_silent(self._silent):
+            since = -(-heard // MILLISECOND)  # no touch up to the end of that millisecond is missed
+            batcher.add_command(encode_silent(session, sessions[session].attach_epoch, self.ballot, since))
+        self._silent = []
+        return True
+
+    def propose(self, tree: Tree, now: Micros, wall_ms: int) -> None:
+        """Propose what waits, as long as slots are free."""
+        paxos, batcher, delay, deadlines = self._paxos, self.batcher, self.batch_delay, self.deadlines
+        if tree.feature_level < tree.supported_level:
+            self._raise_level(tree, now)
+        if delay.under_way and paxos.at_rest:
+            delay.chosen(batcher.items, now)
+        while paxos.can_propose and (batcher or self._time_is_due(tree, now)) and not self._waits(now):
+            if tree.feature_level < PROPOSER_LEVEL and self._drains(now):
+                break
+            slot = paxos.propose(self._next_batch(tree, now, wall_ms), now)
+            self._clock.logged_at = now
+            delay.proposed(batcher.items_taken, now)
+            if deadlines is not None and not batcher.urgent:
+                self._settling.append((slot, deadlines.proposed()))
+
+    def _drains(self, now: Micros) -> bool:
+        """Whether the next batch waits until the open slots are chosen, so that cell time is logged: see `_next_batch`."""
+        if self._paxos.at_rest:
+            self._rested_at = now
+        return now - self._rested_at >= self._options.paxos.election_timeout
+
+    def _next_batch(self, tree: Tree, now: Micros, wall_ms: int) -> bytes:
+        """Close the next batch. If it may be chosen after batches of a later leader, it must not move cell time there.
+
+        So it names this ballot. At a feature level without that, only the slot right after the chosen ones has a new cell
+        time: no later leader begins before that slot.
+        """
+        cell_time_ms = self._clock.read(now) // MILLISECOND
+        proposer: Ballot | None = None
+        if tree.feature_level >= PROPOSER_LEVEL:
+            proposer = self.ballot
+        elif not self._paxos.at_rest:
+            cell_time_ms = tree.cell_time_ms
+        return self.batcher.take(
+            feature_level=tree.feature_level, cell_time_ms=cell_time_ms, wall_ms=wall_ms, proposer=proposer
+        )
+
+    def _raise_level(self, tree: Tree, now: Micros) -> None:
+        """Have the feature level raised once every member knows a higher one."""
+        peers = self._peers
+        others = [
+            member.id
+            for member in peers.configuration.members
+            if member.id != peers.me
+            and (member.role != "observer" or peers.absence(member.id, now) < OBSERVER_AWAY_MAX)
+        ]
+        level = self._levels.to_raise(tree.feature_level, tree.supported_level, others, peers.connected, peers.hellos)
+        if level is not None:
+            self.batcher.add_command(encode_raise(level))
+
+    def _waits(self, now: Micros) -> bool:
+        """Whether the next slot waits for more requests: see `BatchDelay`, and otherwise `BATCH_DELAY_MAX`."""
+        batcher = self.batcher
+        if batcher.urgent or batcher.full:
+            return False
+        if self.batch_delay.active:
+            return self.batch_delay.should_wait(batcher.items, now)
+        return not batcher.as_many_again and now - self._clock.logged_at < BATCH_DELAY_MAX and self._paxos.outpaced
+
+    def _time_is_due(self, tree: Tree, now: Micros) -> bool:
+        """Whether cell time must be logged although there is nothing else to propose.
+
+        The next leader must know for how long a session was silent, and how much of a time to live is over. And empty
+        containers, and znodes whose time to live is over, are deleted when cell time passes a mark, at the same slot on
+        every replica.
+        """
+        if self.deadlines is None:
+            return False
+        if self.deadlines.silent and now - self._clock.logged_at >= self._options.paxos.election_timeout:
+            return True
+        if tree.ttls.count and now - self._clock.logged_at >= TTL_LOG_EVERY:
+            return True
+        if not tree.idle and not tree.ttls.count:
+            return False
+        looked_ms, self._reap_looked_ms = self._reap_looked_ms, self._clock.read(now) // MILLISECOND
+        return tree.would_reap(looked_ms, self._reap_looked_ms)
+
+    def log_addresses(self, tree: Tree) -> None:
+        """Log where the members serve clients, if the state has other addresses than they say.
+
+        A member that is away keeps the address that the state has.
+        """
+        if self.deadlines is None or tree.feature_level < ZOOKEEPER_LEVEL:
+            return
+        peers, options = self._peers, self._options
+        told: Addresses = {peers.me: (options.client_address, options.http_address)}
+        for peer in peers.connected:
+            told[peer] = (peers.hellos[peer].client, peers.hellos[peer].http)
+        known = tree.addresses
+        members = [member.id for member in peers.configuration.members]
+        news = {id_: told[id_] for id_ in members if id_ in told and told[id_][0] and told[id_] != known.get(id_)}
+        if news and self._addresses != (known, news):
+            self._addresses = (known, news)
+            self.batcher.add_command(encode_addresses(news))
+
+    # -- sessions ----------------------------------------------------------------------------------------
+
+    def watch_sessions(self, tree: Tree, now: Micros) -> None:
+        """Find the sessions that were silent for too long, and the silences that the next leader must know."""
+        deadlines = self.deadlines
+        if deadlines is None:
+            return
+        cell_time = self._clock.read(now)
+        if now < self._look_at:
+            return
+        self._look_at = now + READ_EVERY
+        if self._clock.stood:
+            # This process was paused, and is now handed the messages that came during the pause. So a session that is
+            # about to expire gets one more look, but not after each pause of a process that is paused again and again.
+            self._clock.stood = False
+            if not self._skipped_look:
+                self._skipped_look = True
+                return
+        self._skipped_look = False
+        verdict = deadlines.look(tree.sessions, cell_time, read_only=self._paxos.read_only)
+        if verdict.expire:
+            self._condemned.append((self.batcher.added, verdict.expire))
+        self._silent += verdict.silent
+
+    def settle(self, tree: Tree, now: Micros) -> None:
+        """Sessions whose expiry or silence is applied may be touched again."""
+        settling, deadlines = self._settling, self.deadlines
+        while settling and settling[0][0] <= tree.slot:
+            _, sessions = settling.popleft()
+            if deadlines is not None:
+                deadlines.settled(sessions, self._clock.read(now))
+
+    def take_touch(self, peer: ReplicaId, touch: Touch, tree: Tree, now: Micros) -> None:
+        """Note that sessions live; the answer waits until a quorum has shown that this replica still leads."""
+        deadlines = self.deadlines
+        if deadlines is None:
+            self._early_touches[peer] = touch  # it is taken when this leader serves
+            return
+        sessions, cell_time = tree.sessions, self._clock.read(now)
+        refused = tuple(s for s in touch.sessions if not deadlines.touch(s, peer, sessions, cell_time))
+        self.touches.append((peer, TouchAck(touch.round, refused)))
+
+    def ask(self, now: Micros) -> None:
+        """Ask the quorum on behalf of all touches that have come."""
+        self._touch_asks[self._paxos.ask(now)] = self.touches
+        self.touches = []
+
+    def granted(self, ask: int) -> Iterable[tuple[ReplicaId, TouchAck]]:
+        """A quorum has answered an ask: these touches may be acknowledged, each at its replica."""
+        return self._touch_asks.pop(ask, ())
+
+    def process_ended(self, peer: ReplicaId) -> None:
+        """Another process runs at a peer: no touch of the former one is on its way."""
+        if self.deadlines is not None:
+            self.deadlines.left(peer)
+
+    def heard_again(self, peer: ReplicaId, gap: Micros, now: Micros) -> None:
+        """A peer was silent for this long. If it was away, the touches of its clients are still on their way."""
+        if self.deadlines is not None and gap > HEARTBEATS_AWAY * self._options.paxos.heartbeat:
+            self.deadlines.extend(gap, self._clock.read(now), via=peer)
+
+    def session_opened(self, session: int, timeout_ms: int, now: Micros) -> None:
+        """A session was created."""
+        if self.deadlines is not None:
+            self.deadlines.opened(session, self._clock.read(now), timeout_ms)
+
+    def sessions_touched(self, sessions: list[int], now: Micros) -> None:
+        """Frames of these sessions were applied."""
+        if self.deadlines is not None:
+            cell_time = self._clock.read(now)
+            for session in sessions:
+                self.deadlines.touched(session, cell_time)
+
+    def session_moved(self, session: int, timeout_ms: int, now: Micros) -> None:
+        """A session was attached to another connection, perhaps with another timeout."""
+        if self.deadlines is not None:
+            self.deadlines.attached(session, timeout_ms, self._clock.read(now))
+
+    def session_ended(self, session: int) -> None:
+        """A session was closed or has expired."""
+        if self.deadlines is not None:
+            self.deadlines.ended(session)

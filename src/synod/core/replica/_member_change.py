@@ -1,0 +1,275 @@
+"""Changing the members: whether a change is safe now, its proposal by the leader, and what becomes of it."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, Literal
+
+from synod.base import MOVE_LEVEL, Change, ConfigError, Configuration, Member, Micros, Slot
+from synod.core.paxos import Paxos, Probe, is_quorum
+from synod.core.paxos import encode as encode_paxos
+
+from ._admission import listed
+from ._founding import UNKNOWN
+from ._peers import Peers
+from ._ready import Ready
+
+CHANGES_REMEMBERED: Final = 16
+"""Number of latest changes whose slot is remembered: an operator looks at a change as soon as it was asked for."""
+
+ChangeStatus = Literal["pending", "applied", "rejected", "unknown"]
+"""Of a change of members: not decided yet, in effect, never to take effect, or passed while this replica was behind."""
+
+
+class Lagging(ConfigError):
+    """The voters cannot be changed yet, since a replica lacks chosen slots, perhaps only briefly. Nothing was changed."""
+
+
+class MemberChange:
+    """The change of members that this replica was asked to propose, one at a time.
+
+    Args:
+        peers: the members, and the connections to them.
+        paxos: proposes the change.
+        configuration: the members in the state from which this replica starts.
+        disk: the number of this replica's disk.
+        patience: how long a change waits for a replica that has fallen behind since it was asked for.
+    """
+
+    def __init__(self, peers: Peers, paxos: Paxos, configuration: bytes, *, disk: int, patience: Micros) -> None:
+        self._peers = peers
+        self._paxos = paxos
+        self._disk = disk
+        self._patience = patience
+        self.wanted: Change | None = None
+        """The change that waits to be proposed. It is given up when this replica leads no longer."""
+        self._wanted_until: Micros = 0
+        self._asked_for: Change | None = None
+        self._proposed: Slot = 0  # where the change that was asked for last was proposed, if it was
+        self._unseen: Change | None = None  # the last change asked for before, whose slot a snapshot has passed
+        self._made: dict[bytes, Slot] = {}  # by the ids of changes
+        self._configuration = configuration  # of the state that is applied here
+        self._known: Slot = 0  # the last change of which a quorum was found to know
+        self._awaited: Slot = 0  # the last change that was made for a client of this replica
+        self._installed_upto: Slot = 0  # the last snapshot that was taken over: changes before it were not seen
+
+    def ask(self, change: Change, *, level: int, mark: Slot | None, now: Micros) -> None:
+        """See `Replica.change_members`.
+
+        Args:
+            change: to other members.
+            level: the feature level of the cell.
+            mark: see `Leadership.settled_mark`; None if this replica does not serve as the leader.
+            now: the time.
+
+        Raises:
+            Lagging: it can be done when a replica has caught up.
+            ConfigError: it cannot be done now.
+        """
+        if mark is None and self._paxos.leader == self._peers.me:
+            raise Lagging(f"replica {self._peers.me} has just been elected, and does not serve yet: try again")
+        if mark is None:
+            raise ConfigError(f"replica {self._peers.me} does not lead; ask replica {self._paxos.leader}")
+        reason = self._why_not(change, level)
+        if reason is not None:
+            raise ConfigError(reason)
+        late = self._too_early(change.configuration, mark)
+        if late is not None:
+            raise Lagging(late)
+        if 0 < self._proposed <= self._installed_upto:
+            self._unseen = self._asked_for
+        self.wanted = self._asked_for = change
+        self._wanted_until = now + self._patience
+        self._proposed = 0
+
+    def is_under_way(self, change: Change) -> bool:
+        """Whether this replica was asked for this change before, and has not given it up."""
+        known = self._asked_for
+        return (
+            known is not None
+            and known.id == change.id
+            and (self.wanted is not None or self._proposed > self._paxos.chosen_mark)
+        )
+
+    def is_made(self, change: Change) -> bool:
+        """Whether this replica has applied this very change, and it has taken effect."""
+        return change.id in self._made
+
+    def is_known(self, change: Change) -> bool:
+        """Whether a quorum knows a change that `is_made` for a client. Until then `ask_who_knows` asks the voters."""
+        made = self._made[change.id]
+        self._awaited = max(self._awaited, made)
+        return made <= self._known or self._paxos.known(made)
+
+    def change_status(self, change: Change, applied: Slot) -> ChangeStatus:
+        """Whether a change that this replica was asked to propose has been applied.
+
+        It counts as applied when a quorum of the members knows it. Until then the others could not go on without this
+        replica, since the former voters would still count.
+        """
+        made = self._made.get(change.id)
+        if made is not None:
+            return "applied" if made <= self._known or self._paxos.known(made) else "pending"
+        if change is self.wanted:
+            return "pending"
+        if change is not self._asked_for or not self._proposed:
+            return "unknown" if change is self._unseen else "rejected"
+        if applied < self._proposed:
+            return "pending"
+        return "unknown" if self._proposed <= self._installed_upto else "rejected"
+
+    def state_replaced(self, slot: Slot, configuration: bytes) -> None:
+        """Go on from a peer's snapshot, which has these members."""
+        self._installed_upto, self._configuration = slot, configuration
+
+    def applied(self, change: Change, slot: Slot, configuration: bytes, of_clients: Iterable[Change]) -> None:
+        """A change was applied; it took effect if the state has its members now, and not by an equal change before it.
+
+        Old changes are forgotten, except those that an operator or a client waits for: they would count as refused.
+        """
+        is_new, self._configuration = configuration != self._configuration, configuration
+        if not is_new or change.configuration.encode() != configuration:
+            return
+        self._made[change.id] = slot
+        awaited = {one.id for one in (self._asked_for, *of_clients) if one is not None}
+        for id_ in list(self._made)[:-CHANGES_REMEMBERED]:
+            if id_ not in awaited:
+                del self._made[id_]
+
+    def ask_who_knows(self, out: Ready) -> None:
+        """Ask the voters whether they know the last change that an operator or a client has asked of this replica.
+
+        The answer to that request waits for it, and only a leader hears it without asking.
+        """
+        made = 0 if self._asked_for is None else self._made.get(self._asked_for.id, 0)
+        made = max(made, self._awaited)
+        if made <= self._known:
+            return
+        if self._paxos.known(made):
+            self._known = made
+            return
+        for peer in self._peers.connected:
+            out.messages.append((peer, encode_paxos(Probe(0)), False))
+
+    def propose(self, now: Micros, out: Ready) -> None:
+        """Propose the change by itself, once everything before it is chosen and stored on enough disks.
+
+        Until then nothing else is proposed. If a replica falls behind in this moment, the change is given up, so that
+        clients do not wait for it; if it is asked for again, it is refused with the reason.
+        """
+        change = self.wanted
+        if change is None:
+            return
+        if not self._paxos.can_change:
+            self._wanted_until = now + self._patience
+            return
+        reason = self._too_early(change.configuration, self._paxos.chosen_mark)
+        if reason is None:
+            self._proposed = self._paxos.propose(change.encode(), now)
+            self.wanted = None
+        elif now >= self._wanted_until:
+            out.note("members", f"the members are not changed: {reason}")
+            self.wanted = None
+
+    # -- whether it is safe ------------------------------------------------------------------------------
+
+    def _why_not(self, change: Change, level: int) -> str | None:
+        """Why this leader may not propose a change now."""
+        paxos, peers, new = self._paxos, self._peers, change.configuration
+        if self.wanted is not None or self._proposed > paxos.chosen_mark:
+            return "another change of the members is under way; wait until it is made"
+        if change.moves and level < MOVE_LEVEL:
+            return (
+                f"the cell runs at feature level {level}, and members get other addresses from level "
+                f"{MOVE_LEVEL} on: it rises by itself once every member is there and runs this version"
+            )
+        after = peers.configuration.after(change.encode())
+        if after is peers.configuration or after != new:
+            return "the members have changed since this request was made; check `synod member list`, and try again"
+        if not new.votes(peers.me, peers.incarnation, self._disk):
+            return f"replica {peers.me} leads: another one must lead before it is removed or replaced"
+        for member in new.members:
+            old = peers.configuration.member(member.id)
+            if old is not None and old.incarnation < member.incarnation and paxos.takes_part(member.id):
+                return (
+                    f"replica {member.id} is there and takes part: only one that is stopped or has lost its disk "
+                    f"can be replaced; stop it first"
+                )
+            is_promoted = member.role == "voter" and member.id not in peers.configuration.voters
+            if is_promoted and (reason := self._why_not_promoted(member)) is not None:
+                return reason
+        return self.no_quorum(new)
+
+    def _why_not_promoted(self, member: Member) -> str | None:
+        """Why a learner may not become this voter, however far it has caught up."""
+        peers = self._peers
+        if member.id not in peers.connected or self._paxos.lag(member.id) is None:
+            return f"replica {member.id} is not connected: start it, and promote it when it has caught up"
+        hello = peers.hellos[member.id]
+        if not peers.counts(member.id) or hello.disk != member.disk:
+            return f"replica {member.id} does not run on the disk that this promotion names"
+        if hello.founding == UNKNOWN:
+            return (
+                f"replica {member.id} runs version 0.1.0, whose learners do not tell whether their disk works: "
+                f"upgrade it, and then promote it"
+            )
+        return None
+
+    def _too_early(self, new: Configuration, upto: Slot) -> str | None:
+        """Why the voters may not be changed yet: the slots up to this one would be on too few of their disks.
+
+        A new voter must have all of it, since the cell may need its vote at once. Of the others a quorum must have it,
+        since the disk of a replica that is removed is gone, or will be. However few slots are missing, they can hold
+        anything.
+        """
+        paxos = self._paxos
+        old, chosen = self._peers.configuration.voters, paxos.chosen_mark
+        lags = {voter: paxos.lag(voter) for voter in new.voters if voter != self._peers.me}
+        late = [
+            voter
+            for voter, lag in lags.items()
+            if lag is None or chosen - lag < upto or not paxos.takes_part(voter)  # it may hold them in memory only
+        ]
+        for voter in late:
+            if voter not in old:
+                lag = lags[voter]
+                where = (
+                    "not connected"
+                    if lag is None
+                    else f"{lag:,} slots behind"
+                    if lag
+                    else "damaged, or writing nothing to its disk"
+                )
+                return f"replica {voter} is {where}: promote it when it has caught up"
+        gone = [voter for voter in old if voter not in new.voters]
+        if not gone or is_quorum([voter for voter in new.voters if voter not in late], new.voters):
+            return self._needs_damaged(new)
+        return (
+            f"too few of the voters that stay have all that was chosen: wait until {listed(late)} caught up (`synod member "
+            f"list` shows how far they are) before replica {gone[0]} goes"
+        )
+
+    def _needs_damaged(self, new: Configuration) -> str | None:
+        """Why the election after a change would fail: its quorum has a voter whose record of an open slot is damaged.
+
+        Phase 1 could not decide that slot, and without a leader no write would repair the record.
+        """
+        paxos, me = self._paxos, self._peers.me
+        able = [voter for voter in new.voters if voter == me or paxos.takes_part(voter)]
+        old = self._peers.configuration.voters
+        damaged = [voter for voter in able if voter != me and voter in old and not paxos.remembers(voter)]
+        if not damaged or is_quorum([voter for voter in able if voter not in damaged], new.voters):
+            return None
+        return (
+            f"the next election would need replica {damaged[0]}, whose log has a damaged record: "
+            f"write to the cell until `synod status` shows no damage, and try again"
+        )
+
+    def no_quorum(self, new: Configuration) -> str | None:
+        """Why the cell would stand still with other members, as this leader sees it."""
+        if self._paxos.reaches(new.voters):
+            return None
+        return (
+            f"with the voters {', '.join(map(str, new.voters))} the cell would have no quorum that is connected "
+            f"to replica {self._peers.me}, which leads"
+        )

@@ -1,0 +1,230 @@
+"""`reconfig`, by which ZooKeeper's clients change the members: each request is one step of `synod member`.
+
+The replica that holds the connection works out the new members, and has the leader propose them. It answers when the
+change is applied here, and a quorum of the new voters knows it. Read `wanted`, then `Reconfigs.step`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable
+from typing import Final
+
+from synod.base import (
+    MILLISECOND,
+    SECOND,
+    Change,
+    ConfigError,
+    Configuration,
+    Micros,
+    RemoteProtocolError,
+    ReplicaId,
+    is_host,
+    is_loopback,
+)
+from synod.core.tree import Tree
+from synod.wire import (
+    ERR_BAD_ARGUMENTS,
+    ERR_BAD_VERSION,
+    ERR_MARSHALLING,
+    ERR_NEW_CONFIG_NO_QUORUM,
+    ERR_NO_AUTH,
+    ERR_OPERATION_TIMEOUT,
+    PERM_WRITE,
+    VERSION_ANY,
+    Reconfig,
+    decode_request,
+)
+
+from ._connection import Connection
+from ._front import CONFIG, Front
+
+_CONFIG: Final = CONFIG.encode()
+_HOST: Final = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_.-]{0,238}[A-Za-z0-9_.])?|\[[0-9A-Fa-f:.]{2,45}\]")
+
+PATIENCE: Final = 5 * SECOND
+"""Longest time until a request is answered: longer than an election takes."""
+
+ASKS_EVERY: Final = 500 * MILLISECOND
+"""The leader is asked again after this time: the last one may be gone, or a replica had not caught up."""
+
+Propose = Callable[[Change], str | bool]
+"""Has the leader propose a change. Returns whether a leader may have taken it, or why this one never will."""
+
+
+def wanted(request: Reconfig, known: Configuration, disk_of: Callable[[ReplicaId], int | None]) -> Configuration:
+    """The members after a request.
+
+    Raises:
+        ConfigError: it is no single step, or an impossible one; the text names the command to use instead.
+    """
+    joining, leaving = _listed(request.joining), _listed(request.leaving)
+    if request.new_members or len(joining) + len(leaving) != 1:
+        raise ConfigError("the members change one at a time: use `synod member` for each")
+    if leaving:
+        return known.removed(_id(leaving[0]))
+    name, _, server = joining[0].partition("=")
+    id_ = _id(name.rpartition(".")[2])
+    address, _, last = server.partition(";")[0].rpartition(":")
+    role = "participant" if last.isdecimal() else last  # it may be left out
+    if not last.isdecimal():
+        address = address.rpartition(":")[0]
+    member = known.member(id_)
+    if member is None and role == "observer":
+        _demand_address(address, known)
+        return known.added(id_, address, "observer")
+    if member is None:
+        raise ConfigError(
+            f"a new voter has to catch up first: use `synod member add {id_} {address}` and `synod member promote {id_}`"
+        )
+    if role == "participant" and member.role == "learner":
+        return known.promoted(id_, disk_of(id_) or 0)
+    raise ConfigError(
+        f"replica {id_} is a member already: `synod member move {id_} {address}` gives it another address"
+    )
+
+
+def _demand_address(address: str, known: Configuration) -> None:
+    """Refuse what cannot be an address: every replica would call it, and the config of each later one would list it."""
+    host, _, port = address.rpartition(":")
+    has_host = _HOST.fullmatch(host) is not None and is_host(host.strip("[]"))
+    if not has_host or re.fullmatch(r"[0-9]{1,5}", port) is None or not 0 < int(port) < 65_536:
+        raise ConfigError(f"{address!r} is not HOST:PORT")
+    if host.strip("[]") in ("0.0.0.0", "::"):  # noqa: S104 -- refused, not bound
+        raise ConfigError(f"{address} cannot be called: name the machine")
+    others = [member.address.rpartition(":")[0].strip("[]") for member in known.members]
+    if all(is_loopback(other) for other in others) and not is_loopback(host.strip("[]")):
+        raise ConfigError(f"{address} is another machine, and all members are on this one: use `synod member add`")
+
+
+def _listed(text: str | None) -> list[str]:
+    return [part.strip() for part in (text or "").split(",") if part.strip()]
+
+
+def _id(text: str) -> int:
+    if re.fullmatch(r"[0-9]{1,19}", text) is None:
+        raise ConfigError(f"{text!r} is no id of a replica")
+    return int(text)
+
+
+class _Asked:
+    """A request whose change is under way."""
+
+    __slots__ = ("before", "c", "change", "frame", "may_be_proposed", "next_at", "until")
+
+    def __init__(self, c: Connection, frame: bytes, before: bytes, change: Change, now: Micros) -> None:
+        self.c = c
+        self.frame = frame
+        self.before = before
+        self.change = change
+        self.may_be_proposed = False
+        self.next_at = now
+        self.until = now + PATIENCE
+
+
+class Reconfigs:
+    """The requests of this replica's clients that change the members.
+
+    Args:
+        front: the clients.
+        disk_of: returns the number of a connected peer's disk, or of this replica's.
+        is_made: returns whether a change was applied here, and has taken effect.
+        is_known: returns whether a quorum of the voters knows such a change.
+        note: tells the operator something.
+    """
+
+    def __init__(
+        self,
+        front: Front,
+        disk_of: Callable[[ReplicaId], int | None],
+        *,
+        is_made: Callable[[Change], bool],
+        is_known: Callable[[Change], bool],
+        note: Callable[[str], None],
+    ) -> None:
+        self._front = front
+        self._disk_of = disk_of
+        self._is_made = is_made
+        self._is_known = is_known
+        self._note = note
+        self.under_way: list[_Asked] = []
+
+    @property
+    def changes(self) -> list[Change]:
+        """The changes for whose outcome clients wait."""
+        return [asked.change for asked in self.under_way]
+
+    def step(self, tree: Tree, now: Micros, leader: ReplicaId | None, propose: Propose) -> None:
+        """Begin what has come, ask the leader, and answer what is decided."""
+        front = self._front
+        if tree.watches.audience is not None:
+            return  # clients are being told of changes that an answer would show
+        coming, front.reconfigs = front.reconfigs, []
+        for c, frame in coming:
+            if front.is_next(c, frame):
+                self._begin(c, frame, tree, now, leader)
+            elif front.waits(c, frame):
+                front.reconfigs.append((c, frame))  # the requests before it are answered first
+        under_way, self.under_way = self.under_way, []
+        for asked in under_way:
+            if front.is_next(asked.c, asked.frame) and not self._is_decided(asked, tree, now, propose):
+                self.under_way.append(asked)
+
+    def _begin(self, c: Connection, frame: bytes, tree: Tree, now: Micros, leader: ReplicaId | None) -> None:
+        """Work out the change, or refuse it."""
+        front = self._front
+        answer = front.answer_reconfig
+        if not tree.may(c.session, _CONFIG, PERM_WRITE):
+            answer(c, ERR_NO_AUTH)
+            return
+        try:
+            request = decode_request(frame[4:])[1]
+        except RemoteProtocolError:
+            answer(c, ERR_MARSHALLING)
+            return
+        assert isinstance(request, Reconfig)
+        if request.configuration not in (VERSION_ANY, tree.nodes[_CONFIG].mzxid):
+            answer(c, ERR_BAD_VERSION)
+            return
+        before = Configuration.decode(tree.configuration)
+        try:
+            after = wanted(request, before, self._disk_of)
+            if leader is not None and after.member(leader) is None:
+                raise ConfigError(f"replica {leader} leads: `synod member remove {leader}` has another one lead first")
+        except ConfigError as wrong:
+            self._note(f"a client's reconfig is refused: {wrong}")
+            answer(c, ERR_BAD_ARGUMENTS)
+            return
+        change = Change(after, before.digest(), front.draw_secret(16))
+        self.under_way.append(_Asked(c, frame, tree.configuration, change, now))
+
+    def _is_decided(self, asked: _Asked, tree: Tree, now: Micros, propose: Propose) -> bool:
+        """Answer a request if its change is applied, refused or too late. Else ask the leader again when it is time.
+
+        A change that may have been proposed is refused only when another one was made in its place. Success waits
+        until a quorum knows the change: before that, the others would need a quorum of the former voters to go on.
+        """
+        answer = self._front.answer_reconfig
+        is_made = self._is_made(asked.change)
+        if is_made and self._is_known(asked.change):
+            answer(asked.c, 0)
+        elif not is_made and tree.configuration != asked.before:
+            if tree.is_applying:
+                return False  # it may be this very change
+            answer(asked.c, ERR_BAD_VERSION)  # another change came first
+        elif now >= asked.until:
+            self._note(
+                "a client's reconfig is not done in time: `synod member list` shows which replica is behind or away"
+            )
+            answer(asked.c, ERR_OPERATION_TIMEOUT if asked.may_be_proposed else ERR_NEW_CONFIG_NO_QUORUM)
+        elif is_made or now < asked.next_at:
+            return False
+        else:
+            asked.next_at = now + ASKS_EVERY
+            refusal = propose(asked.change)
+            if isinstance(refusal, bool) or asked.may_be_proposed:
+                asked.may_be_proposed = asked.may_be_proposed or refusal is True
+                return False
+            self._note(f"a client's reconfig is refused: {refusal}")
+            answer(asked.c, ERR_BAD_ARGUMENTS)
+        return True

@@ -1,0 +1,874 @@
+"""One deterministic replica: Paxos and the tree, with everything between them, and no I/O.
+
+The host hands in whatever happens by method calls that carry the time, and then calls `ready()`, which returns what the
+host should write and send. The server, the simulator and the flight recorder host the same object.
+
+Read `ready` and `_turn` first: they are the whole cycle. `_parts` has a table of the parts that they call.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from typing import Final
+
+from synod.base import (
+    MILLISECOND,
+    Ballot,
+    Change,
+    ConfigError,
+    Configuration,
+    Entry,
+    Micros,
+    RemoteProtocolError,
+    ReplicaId,
+    Slot,
+    StorageError,
+    invariant,
+    is_change,
+)
+from synod.core.paxos import Accepted, HeartbeatAck, Prepare, Promise, ReadAsk, Slots
+from synod.core.paxos import decode as decode_paxos
+from synod.core.paxos import encode as encode_paxos
+from synod.core.tree import Tree, UnknownCommand
+
+from ._age import UNWATCHED_MAX
+from ._backup import Backup
+from ._digests import IDLE_STEP_GAP
+from ._leadership import Leadership
+from ._member_change import Lagging
+from ._messages import (
+    KIND_FIRST,
+    ChangeAsk,
+    DigestAsk,
+    DigestReport,
+    Forward,
+    Hello,
+    Met,
+    ReplicaMessage,
+    SnapshotAsk,
+    SnapshotChunk,
+    Touch,
+    TouchAck,
+    decode_message,
+)
+from ._parts import OUTAGE_TIMEOUTS, Parts
+from ._peer_history import CallAgain, is_outdated
+from ._ready import DiskWrite, Ready
+
+TURNS_MAX: Final = 64
+"""Maximum number of turns in one call of `ready`, which repeats its cycle while one part gives another something to do.
+The rest waits for the next call, so that the host hears its peers."""
+
+APPLY_BYTES_PER_TURN: Final = 256 * 1024
+"""Maximum size of the batches that one call of `ready` applies. For small requests that takes a few milliseconds; then
+the host looks at its sockets. Requests that are more work than their size says count for more, so that a batch of them
+is applied in several turns."""
+
+CHANGE_ASK_LEVEL: Final = 2
+"""Versions that know this feature level know the message ChangeAsk."""
+
+TICK_AT_LATEST: Final = 250 * MILLISECOND
+"""Maximum time between two ticks, so that all timeouts fire. A follower hears its leader so often that no timeout of
+Paxos would wake it."""
+
+
+class Replica(Parts):
+    """A replica of a cell: its inputs, and what follows from them. `Parts` has the arguments."""
+
+    # -- the cycle ---------------------------------------------------------------------------------------
+
+    def ready(self) -> Ready:
+        """Return what should happen because of the inputs, and forget it.
+
+        While `more` is set, the host does what it was handed and calls again. So the next batch is on its way to the
+        disks and peers before the last one is applied, and between the pieces of a long backlog the host looks at its
+        sockets.
+        """
+        now = self.front.now = self._now
+        transfer = self.transfer
+        if transfer.loading is not None or transfer.dissolving is not None:
+            self._load_some(now)
+        if self.paxos.unreadable is not None and self.stopped is None and self.role != "observer":
+            self.stopped = self.paxos.unreadable  # an observer applies up to that slot, and stands still there
+        if self.stopped is None and self._unapplied.has_slots and transfer.loading is None:
+            self._apply_some(now)
+        if self._unapplied.has_slots:
+            self.paxos.lags = self._unapplied.lags(now)
+            self.paxos.is_saturated = self._unapplied.is_full if self.leadership is None else self.paxos.lags
+        else:
+            self.paxos.lags = self.paxos.is_saturated = False
+        restless = False
+        if self.stopped is None:
+            if self.front.forgotten:
+                self.front.forget_more()
+            if self.front.later:
+                self.front.go_on(now)
+            for _ in range(TURNS_MAX):
+                restless = self._turn(now)
+                if not restless:
+                    break
+            if transfer.installing is None and self.snapshots.is_due(self.tree, now):
+                waits = self.disk.is_writing or len(self.front.outbox) > 0
+                self.snapshots.step(
+                    self.tree, now, self._out, served_at=self._served_at, waits=waits, has_room=self.voting.has_room
+                )
+        out, self._out = self._out, Ready()
+        self.front.drain(out)
+        if self.stopped is not None:
+            out.client_output.clear()  # answers of a replica that must stop may be wrong; its clients ask another one
+        busy = restless or bool(self._unapplied.has_slots or self.front.later or self.front.gone)
+        busy = busy or transfer.loading is not None or transfer.dissolving is not None
+        out.more = busy and self.stopped is None
+        out.stop = self.stopped
+        return out
+
+    def _turn(self, now: Micros) -> bool:
+        """Send the clients' requests towards the log, and take what Paxos has done. True if another turn is needed."""
+        front, paxos, forwarder = self.front, self.paxos, self.forwarder
+        # Members, leader and room on the disks may be others than in the last turn.
+        if self.peers.has_strangers or paxos.configuration is not self.peers.configuration:
+            self._follow_members()
+        # As long as a ballot stands it is the same object: then there is nothing to compare.
+        is_known = paxos.leader == forwarder.leader and paxos.ballot is forwarder.ballot
+        if not is_known or (self.leadership is not None and front.leadership is None):
+            self._follow_leader()
+        read_only = paxos.read_only
+        if read_only != front.read_only:
+            front.read_only = read_only
+            if front.read_only and front.overloaded:
+                front.resume_parsing(now)  # the writes that wait are refused now
+        if front.items:
+            front.seal(now)
+        # Requests, touches and asks go to the leader. If this replica leads, it proposes what has come.
+        leadership = self.leadership
+        if front.outbox.bytes and front.outbox.has_unsent:
+            forwarder.forward(leadership, self.tree, self.disk.promised, self._out)
+        if now >= front.touches.next_at and front.touches.has_news(now):  # at most every 100 ms
+            forwarder.touch(leadership, self.tree, now, self._out)
+        if front.reads_gathered:
+            forwarder.ask(now)
+        if front.reconfigs or self.reconfigs.under_way:
+            self.reconfigs.step(self.tree, now, forwarder.leader, self._propose_for_client)
+        if leadership is not None:
+            if leadership.touches:
+                leadership.ask(now)
+            self._lead(leadership, now)
+        # Paxos hands out what to write and send, the slots that are chosen, and the answers to asks.
+        made = paxos.ready()
+        for write in made.writes:
+            self._write(write.id, write.promised, write.chosen_mark, write.entries)
+        told, data = None, b""
+        for peer, message in made.messages:
+            if message is not told:  # a message to all peers is encoded once
+                told, data = message, encode_paxos(message)
+                if isinstance(message, Slots) and message.entries:  # those from memory need the log behind them, too
+                    self.snapshots.loans.reads_log(peer, message.slot, now)
+            self._out.messages.append((peer, data, False))
+        if made.log_reads:
+            self._out.log_reads += tuple(made.log_reads)
+            for read in made.log_reads:
+                self.snapshots.loans.reads_log(read.peer, read.from_slot, now)
+        if made.notes:
+            self._out.notes += tuple(made.notes)
+        asked = made.snapshot_wanted is not None and self.transfer.want(
+            made.snapshot_wanted, self.peers.connected, now, self._out, has_room=self.voting.has_room
+        )
+        if made.chosen and self.outdated is None:
+            self._unapplied.add(made.chosen, now)
+        for ask, slot in made.grants:
+            self._grant(ask, slot)
+        if made.grants:
+            forwarder.serve_reads(self.tree.slot)
+            front.after_apply(now)
+        if front.outbox.bytes or front.room < self.options.outbox_bytes_max:
+            front.bound_writes(now)
+        return bool(made.grants or front.items or asked)
+
+    def _apply_some(self, now: Micros) -> None:
+        """Apply chosen slots, up to a bound, and answer the clients that waited for them."""
+        size = 0
+        self.front.applying_at = now
+        # A slot that is finished here ends the turn: a snapshot can begin only between two slots.
+        was_applying = self.tree.is_applying
+        while self._unapplied.has_slots and size < APPLY_BYTES_PER_TURN and self.stopped is None:
+            entry = self._unapplied.first
+            if not self._apply(entry):
+                break
+            self._unapplied.applied()
+            if was_applying:
+                break
+            size += len(entry.value) + self.tree.work
+        if self.leadership is not None:
+            self.leadership.settle(self.tree, now)
+        self.forwarder.serve_reads(self.tree.slot)
+        self.front.after_apply(now)
+
+    def _write(self, id_: int, promised: Ballot, mark: Slot, entries: tuple[Entry, ...]) -> None:
+        """Have the host write to the log, and note what will be durable then."""
+        last = 0
+        size = self.options.log_block_bytes
+        for slot, _, value in entries:
+            last = max(last, slot)
+            size += len(value)
+            if self.leadership is None and slot > self.tree.slot:
+                self.clock.accepted[slot] = (value, self._now)
+        self.snapshots.log_grown += size
+        self.disk.writing(id_, promised, last, mark, self._now, size)
+        self.voting.writing(id_, promised)
+        self._out.writes += (DiskWrite(id_, promised, mark, entries, self.peers.history.encode()),)
+
+    def _apply(self, entry: Entry) -> bool:
+        """Apply a slot, or as much of it as a turn has room for. False when there is more of it for the next turn."""
+        if self.observer is not None and not self.tree.is_applying:
+            self.observer(entry.slot, entry.value)
+        own_before = None
+        if self.front.batch is not None:
+            self.front.batch, own_before = entry.value, self.tree.origins.get(self.id)
+        level, cell_ms = self.tree.feature_level, self.tree.cell_time_ms
+        try:
+            whole = self.tree.apply(entry.slot, entry.value, self.front, APPLY_BYTES_PER_TURN)
+        except UnknownCommand as unknown:
+            self._stop_or_stand_still(f"it cannot apply slot {entry.slot} of the log: {unknown}")
+            return self.outdated is None
+        if not whole:
+            self.front.group_begun(own_before)
+        if self.front.boot_is_taken:
+            self._stop_for_earlier_life()
+        if self.tree.cell_time_ms != cell_ms:
+            self.clock.applied_slot(
+                entry.slot,
+                entry.value,
+                self.tree.cell_time_ms,
+                self._now,
+                followed=self.paxos.leader is not None,
+                is_late=self.leadership is not None and self.leadership.deadlines is None,
+            )
+        if self.tree.feature_level != level:
+            self._out.note("level", f"the cell runs at feature level {self.tree.feature_level} from now on")
+            self.front.level_raised()
+        if self.tree.quotas.notices:
+            for notice in self.tree.quotas.notices:
+                self._out.note("quota", notice)
+            self.tree.quotas.notices.clear()
+        if not whole:
+            return False
+        self.clock.accepted.pop(entry.slot, None)
+        if is_change(entry.value):
+            change = Change.decode(entry.value)
+            self.member_change.applied(change, entry.slot, self.tree.configuration, self.reconfigs.changes)
+        may_back_up = self.snapshots.backup is not None and self.transfer.installing is None
+        if may_back_up and self.tree.frozen_slot == entry.slot:
+            self.snapshots.begin_backup(self.tree)
+        self._digest()
+        return True
+
+    def _stop_or_stand_still(self, reason: str) -> None:
+        """This version does not know the rules of the cell: stop. An observer stays, for clients that only read.
+
+        It applies nothing more, and leaves its peers, which would send it what it cannot use.
+        """
+        if self.role != "observer":
+            self.stopped = reason
+        elif self.outdated is None:
+            self.outdated = f"upgrade this replica: {reason}"
+            self._unapplied.clear()
+            self._out.peer_closes += tuple(self.peers.connected)
+            self._out.note("level", f"{self.outdated}; until then it serves its last state to clients that only read")
+
+    def _digest(self) -> None:
+        """Go on with this replica's digest; report it to the peers when it is complete."""
+        digest = self.digests.step(self.tree, self._now)
+        if digest is not None:
+            slot = self.digests.reported
+            if self.backup is not None and self.backup.slot == slot:
+                self.backup.digest = digest
+            for peer in self.peers.connected:
+                self._out.send(peer, DigestReport(slot, digest))
+            self._compare(self.id, slot, digest)
+
+    def _compare(self, replica: ReplicaId, slot: Slot, digest: bytes) -> None:
+        """Compare a replica's digest with the others, and stop if a quorum has another state than this replica."""
+        board, backup = self.digest_board, self.backup
+        reason = board.report(replica, slot, digest, keep=0 if backup is None else backup.slot)
+        if reason is not None and self.stopped is None:
+            self.stopped = reason
+        if backup is None or not backup.slot or backup.agreed:
+            return
+        backup.agreed = board.agreed(backup.slot)
+        if not backup.agreed and slot > backup.slot and board.agreed(slot):
+            backup.begin_again()  # replicas report in the order of the slots, so this quorum will not confirm it any more
+
+    # -- leading -----------------------------------------------------------------------------------------
+
+    def _follow_leader(self) -> None:
+        """Begin or end this replica's leadership, and note which replica leads."""
+        paxos, forwarder, leadership = self.paxos, self.forwarder, self.leadership
+        leader, ballot = paxos.leader, paxos.ballot
+        leads = leader == self.id
+        if leadership is not None and not (leads and ballot == leadership.ballot):
+            leadership = self.leadership = self.front.leadership = None
+            self.member_change.wanted = None
+        if leadership is None and leads:
+            leadership = self.leadership = Leadership(
+                ballot,
+                paxos=paxos,
+                peers=self.peers,
+                clock=self.clock,
+                options=self.options,
+                patience=self._lag_patience,
+                now=self._now,
+            )
+        if leadership is not None and leadership.deadlines is None and paxos.serving:
+            serves = leadership.serve(self.tree, self._now)
+            self.front.leadership = leadership if serves else None
+        if leader != forwarder.leader or ballot != forwarder.ballot:
+            forwarder.follow(leader, ballot)
+        forwarder.ballot = ballot
+
+    def _lead(self, leadership: Leadership, now: Micros) -> None:
+        """Propose the opening batch of a new ballot, and then whatever waits."""
+        wall_ms = now // MILLISECOND + self._wall_offset_ms
+        if self.paxos.needs_opening:
+            leadership.open(self.tree, now, wall_ms)
+        if not leadership.log_sessions(self.tree, now):
+            return
+        if self.member_change.wanted is not None:
+            self.member_change.propose(now, self._out)
+        else:
+            leadership.propose(self.tree, now, wall_ms)
+
+    def _stop_for_earlier_life(self) -> None:
+        """Stop because the log has requests that an earlier disk of this replica has sent."""
+        self.stopped = (
+            f"the log has requests of an earlier life of replica {self.id}, with another disk: this disk was emptied or "
+            f"replaced; `synod member replace {self.id}` re-admits it"
+        )
+        self._out.forgetful = True
+
+    def _grant(self, ask: int, slot: Slot) -> None:
+        """A quorum has answered an ask: it was for reads, for the backup, for an operator, or for touches."""
+        self.granted_ask = ask
+        self.forwarder.granted(ask, slot, self._now)
+        if self.backup is not None and ask == self.backup.ask:
+            self.backup.after = slot
+            self._ask_for_backup_slot(self._now)
+        for peer, ack in () if self.leadership is None else self.leadership.granted(ask):
+            if peer == self.id:
+                self.forwarder.touch_answered(ack.round, ack.refused, self.tree, self._now)
+            else:
+                self._out.send(peer, ack)
+
+    # -- members -----------------------------------------------------------------------------------------
+
+    def change_members(self, change: Change, now: Micros) -> None:
+        """Have this replica, which leads, propose other members; `change_status` tells whether they were chosen.
+
+        Raises:
+            Lagging: it can be done when a replica has caught up; nothing was changed.
+            ConfigError: it cannot be done now; nothing was changed.
+        """
+        self._now = now
+        mark = None if self.leadership is None else self.leadership.settled_mark
+        self.member_change.ask(change, level=self.tree.feature_level, mark=mark, now=now)
+
+    def ask_quorum(self, now: Micros) -> int:
+        """Ask a quorum whether this leader's view is current. It is once `granted_ask` reaches the returned number."""
+        self._now = now
+        return self.paxos.ask(now)
+
+    def _ask_for_change(self, data: bytes) -> None:
+        """A client of a peer changes the members. If it cannot be done yet, that replica asks again."""
+        try:
+            change = Change.decode(data)
+        except ConfigError as broken:
+            raise RemoteProtocolError(str(broken)) from broken
+        if self.leadership is not None:
+            refusal = self._propose_for_client(change)
+            if isinstance(refusal, str):
+                self._out.note("members", f"a client's reconfig is refused: {refusal}")
+
+    def _propose_for_client(self, change: Change) -> str | bool:
+        """Have the leader propose a change for a client's `reconfig`; see `_reconfig.Propose`."""
+        leader = self.forwarder.leader
+        if leader == self.id:
+            if self.member_change.is_under_way(change):
+                return True
+            if self.leadership is None or self.leadership.settled_mark is None:
+                return False  # it does not serve yet
+            try:
+                self.change_members(change, self._now)
+            except Lagging:
+                return False  # a moment later it may be possible
+            except ConfigError as wrong:
+                return str(wrong)
+            return True
+        if (
+            leader is None
+            or not self.forwarder.is_connected
+            or self.peers.hellos[leader].feature_level < CHANGE_ASK_LEVEL
+        ):
+            return False
+        self._out.send(leader, ChangeAsk(change.encode()))
+        return True
+
+    def _follow_members(self) -> None:
+        """Other members are chosen: disconnect peers that are no longer members, once this disk knows it."""
+        peers = self.peers
+        if peers.has_strangers:
+            self._out.peer_closes += peers.strangers(self.disk.mark)
+        if self.paxos.configuration is peers.configuration:
+            return
+        peers.adopt(self.paxos.configuration, self.paxos.chosen_mark, self._disk_number, self._out)
+        self.digest_board.voters = peers.configuration.voters
+        self.voting.members_changed(self._now, self._out)
+        if peers.has_left:
+            self.front.close_for_removal()
+
+    # -- inputs: peers -----------------------------------------------------------------------------------
+
+    def check_hello(self, data: bytes, main: bool = True) -> Hello:
+        """Read a peer's hello, on its main connection or on the other one, and decide whether to talk to it.
+
+        Raises:
+            RemoteProtocolError: the peer is refused; the text says why.
+            RolledBackDisk: the peer is refused, and must be told why; see `Peers.check_hello`.
+            CallAgain: the peer is not refused, but the connection must be closed.
+        """
+        voting = self.voting
+        has_data = self._has_data or voting.will_vouch
+        was_founder = self.is_founder
+        hello = self.peers.check_hello(data, self.tree, self.disk.mark, main=main, has_data=has_data)
+        if self.peers.is_displaced(hello.id):
+            # This may be a late hello of a disk that is gone. If the connected disk is the true one, it calls again.
+            self._out.peer_closes += (hello.id,)
+        if main and hello.id in self.peers.history.replaced:
+            voting.replaced(hello.id, self._now, was_founder=was_founder)
+            raise CallAgain(f"the new disk of replica {hello.id} is not written down yet")
+        voting.met(hello, self._out, main=main)
+        if self.peers.history.has_news and (has_data or voting.admission.fresh):
+            self.paxos.write_soon()  # which disk a peer has must be known here after a restart as well
+        return hello
+
+    def forgotten(self, peer: ReplicaId, reason: str, now: Micros) -> bool:
+        """A peer has seen more of this disk than there is: it was rolled back, and must not vote any more.
+
+        Other peers may not have seen it, and would count its vote. A replica that starts from nothing does not vote
+        anyway until all others have accepted it.
+
+        Returns:
+            Whether the refusal counts. It does not if the peer would accept a hello that is sent now: then it has judged
+            one that another connection had overtaken.
+        """
+        self._now = now
+        if is_outdated(reason, *self.disk.shows(peer)):
+            return False
+        stop = self.voting.refused(peer, reason, self._out)
+        if stop is not None and self.stopped is None:
+            self.stopped = stop
+            self._out.forgetful = True
+        return True
+
+    def refused(self, peer: ReplicaId, departed: bool, now: Micros) -> None:
+        """A peer that this replica called has refused its hello, and not because of a rolled-back disk.
+
+        A replica that has left the cell ends when a majority of the members refuses it for that reason: then they know
+        that it is no member, also after a restart. Before that it may be the only replica that can tell them. A replica
+        that was away when it was removed has nothing to tell, and knows older members, some of which may have left as
+        well: it ends when half of the others refuse it.
+
+        Args:
+            peer: which one.
+            departed: whether it says that this replica was removed or replaced.
+            now: the time.
+        """
+        self._now = now
+        if self.peers.released(peer, departed) and self.stopped is None:
+            self.stopped = "it was removed from the cell, or another disk has taken its place; its data can be deleted"
+
+    def welcomed(self, peer: ReplicaId, changes: int, now: Micros) -> None:
+        """A peer has accepted this disk on a connection that does not stay; it knows this many changes of members."""
+        self._now = now
+        self.disk.greeted.add(peer)
+        self.voting.looked(peer, changes, now, self._out)
+
+    def peer_connected(self, hello: Hello, now: Micros) -> None:
+        """The main connection to a peer stands, and this hello of it was accepted."""
+        self._now = now
+        peer = hello.id
+        if self.peers.connect(hello) and self.leadership is not None:
+            self.leadership.process_ended(peer)
+        self.paxos.knows_changes(peer, hello.changes_chosen)
+        self.paxos.hears_chosen(hello.chosen)
+        self.paxos.connected(peer, now)
+        self.voting.connected(peer, self._out)
+        if peer == self.forwarder.leader:
+            self.forwarder.send_again()
+        if self.transfer.download is not None and self.transfer.download.peer == peer:
+            self.transfer.download.retry_soon(now)  # the bulk connection comes a moment later
+
+    def peer_closed(self, peer: ReplicaId, now: Micros) -> None:
+        """The main connection to a peer is gone."""
+        self._now = now
+        self.peers.disconnect(peer, now)
+        self.paxos.disconnected(peer, now)
+
+    def step(self, peer: ReplicaId, data: bytes, now: Micros) -> None:
+        """One message of a peer, from either connection.
+
+        Raises:
+            RemoteProtocolError: it cannot be read; close the connection.
+        """
+        self._now = now
+        if self.stopped is not None or not data:
+            return
+        if data[0] < KIND_FIRST:
+            message = decode_paxos(data)
+            # These count towards a quorum, and only if the sender is the member and not an earlier incarnation of it.
+            if isinstance(message, (Promise, Accepted, HeartbeatAck, ReadAsk)) and not self.peers.counts(peer):
+                return
+            if isinstance(message, (Prepare, Promise)):
+                self.peers.observe(peer, message.ballot, 0)
+            elif isinstance(message, Accepted):
+                self.peers.observe(peer, message.ballot, message.slot)
+            self._note_heard(peer, now)
+            if self.voting.awaits(peer):
+                self.voting.accepted_by(peer, now, self._out)
+            self.paxos.step(peer, message, now)
+        else:
+            self._step_own(peer, decode_message(data), now)
+
+    def _step_own(self, peer: ReplicaId, message: ReplicaMessage, now: Micros) -> None:
+        """Hand a message that does not belong to Paxos to its part."""
+        match message:
+            case Forward(groups):
+                if self.leadership is not None:
+                    self.leadership.take_groups(groups, self.tree)
+            case Touch():
+                if self.leadership is not None:
+                    self.leadership.take_touch(peer, message, self.tree, now)
+            case TouchAck(round_, refused):
+                self.forwarder.touch_answered(round_, refused, self.tree, now)
+            case DigestReport(slot, digest):
+                self._compare(peer, slot, digest)
+            case ChangeAsk(change):
+                self._ask_for_change(change)
+            case DigestAsk():
+                if self.leadership is not None:
+                    self.leadership.log_digest()
+            case SnapshotAsk():
+                self.snapshots.loans.serve(peer, message, self.snapshots.slot, now, self._out)
+            case SnapshotChunk():
+                self.transfer.take(peer, message, self.tree.slot, now, self._out)
+            case Met(flags):
+                self.voting.says(peer, flags, now, self._out)
+            case Hello():
+                raise RemoteProtocolError("a peer sent a second hello")
+
+    def _note_heard(self, peer: ReplicaId, now: Micros) -> None:
+        """Note when a peer was heard. If it was away, the touches of its clients are still on their way."""
+        gap = self.peers.note_heard(peer, now)
+        if gap is None:
+            self.disk.greeted.add(peer)
+        elif self.leadership is not None:
+            self.leadership.heard_again(peer, gap, now)
+
+    # -- inputs: clients ---------------------------------------------------------------------------------
+
+    def client_opened(self, conn: int, now: Micros, address: str = "") -> None:
+        """A client connected; `conn` is a number that this process has not used before."""
+        self._now = now
+        self.front.opened_connection(conn, address, now)
+
+    def client_proved(self, conn: int, subject: str, operator: bool, now: Micros) -> None:
+        """A client has shown a certificate that the cell's CA has signed, or needs none. Comes before its first bytes.
+
+        Args:
+            conn: its connection.
+            subject: of the certificate, as access lists of the scheme `x509` name it; empty without one.
+            operator: whether every access list lets it pass.
+            now: the time.
+        """
+        self._now = now
+        self.front.proved(conn, subject.encode(), operator)
+
+    def take_super_users(self, identities: Sequence[str], now: Micros) -> None:
+        """Credentials of the scheme `digest` that prove one of these, `user:hash`, let their client pass every access list."""
+        self._now = now
+        self.front.super_users = frozenset(identity.encode() for identity in identities)
+
+    def client_data(self, conn: int, data: bytes, now: Micros) -> None:
+        """Bytes from a client."""
+        self._now = self._served_at = now
+        self.front.data(conn, data, now)
+
+    def client_closed(self, conn: int, now: Micros) -> None:
+        """A client's connection is gone, closed by either side."""
+        self._now = now
+        self.front.closed_connection(conn)
+
+    def client_flow(self, conn: int, full: bool, now: Micros) -> None:
+        """A client's connection has no more room for answers, or has room again."""
+        self._now = now
+        self.front.flow(conn, full, now)
+
+    # -- inputs: results of the host's work ----------------------------------------------------------------
+
+    def persisted(self, write_id: int, now: Micros) -> None:
+        """Everything up to this write is durable."""
+        self._now = now
+        self.disk.persisted(write_id)
+        self.voting.persisted(write_id, self._out)
+        self.paxos.persisted(write_id, now)
+
+    def disk_worked(self, now: Micros) -> None:
+        """The disk has finished a sync that `persisted` does not report. A write that waits behind it does not hang."""
+        self._now = now
+        self.paxos.disk_worked(now)
+
+    def log_read(self, request_id: int, entries: Sequence[Entry], now: Micros) -> None:
+        """The answer to a `LogRead`; no entries when the log no longer has them."""
+        self._now = now
+        self.paxos.log_read(request_id, entries, now)
+
+    def snapshot_written(self, now: Micros) -> None:
+        """A step of this replica's own snapshot is written, or dropped: the next one may follow."""
+        self._now = now
+        self.snapshots.step_written()
+
+    def snapshot_saved(self, slot: Slot, log_start: Slot, now: Micros) -> None:
+        """This replica's own snapshot is durable, and the log's entries up to `log_start` are deleted."""
+        self._now = now
+        self.snapshots.saved(slot)
+        self.paxos.log_trimmed(log_start)
+
+    def snapshot_read(self, request_id: int, data: bytes, total: int, now: Micros) -> None:
+        """The answer to a `SnapshotRead`; no data, and a `total` of 0, when that snapshot is deleted or damaged."""
+        self._now = now
+        slot = self.snapshots.loans.read(request_id, data, total, now, self._out)
+        if not total:
+            self.snapshots.unreadable(slot, now, self._out)
+
+    def transfer_written(self, slot: Slot, upto: int, now: Micros) -> None:
+        """This many bytes of a peer's snapshot are on the disk: ask for more, or load it when it is whole."""
+        self._now = now
+        if self.transfer.written(slot, upto, self.tree.slot, now, self._out):
+            self.snapshots.abandon(self.tree)
+
+    def transfer_read(self, slot: Slot, chunks: Iterable[bytes], now: Micros) -> None:
+        """The answer to a `TransferRead`: load the state of a peer's snapshot, in small steps.
+
+        Until that is done this replica answers from the old state what it can, and applies nothing.
+        """
+        self._now = now
+        invariant(self.transfer.installing == slot, "only the snapshot that was asked for is read")
+        self.transfer.loading = Tree.loading(chunks, self.tree.supported_level)
+
+    def snapshot_installed(self, slot: Slot, now: Micros) -> None:
+        """A peer's snapshot is durable here and the log begins after it: its state takes the place of the old one."""
+        self._now = now
+        transfer = self.transfer
+        invariant(transfer.installing == slot, "only the snapshot that was asked for is installed")
+        if slot <= self.tree.slot:
+            transfer.give_up()  # the log was faster, and the disk has the snapshot as well
+            self.snapshots.slot = max(self.snapshots.slot, slot)
+            self.paxos.log_trimmed(slot)
+            return
+        assert transfer.loaded is not None
+        self.front.now = now
+        self._replace_state(transfer.loaded, now)
+
+    def _load_some(self, now: Micros) -> None:
+        """Go on with the state of a peer's snapshot; stop if this version or this disk cannot read it."""
+        transfer = self.transfer
+        try:
+            transfer.load_some(now, self._out)
+        except UnknownCommand as newer:
+            transfer.loading = None
+            self._stop_or_stand_still(f"it cannot take over a snapshot: {newer}")
+        except StorageError as failure:
+            transfer.loading = None
+            self.stopped = f"it cannot read the snapshot that it has fetched: {failure}"
+
+    def _replace_state(self, tree: Tree, now: Micros) -> None:
+        """Go on from a peer's state, with all that rests on it.
+
+        Clients are disconnected: their watches lived in the old state, and they set them again elsewhere.
+        """
+        slot = tree.slot
+        self.front.close_all("this replica takes over a snapshot")
+        old, self.tree = self.tree, tree
+        self.transfer.state_replaced(old)
+        self.snapshots.state_replaced(slot)
+        self.front.serve_from(tree)
+        self.clock.applied(tree.cell_time_ms, now, followed=self.paxos.leader is not None)
+        # Slots past the snapshot may have come from another peer's log while it was loaded.
+        self._unapplied.forget_upto(slot)
+        for held in [held for held in self.clock.accepted if held <= slot]:
+            del self.clock.accepted[held]
+        self.digests.reported = tree.digest_slot
+        self.disk.state_replaced(slot)
+        boot, seq = tree.origins.get(self.id, (0, 0))
+        if boot > self.boot or (boot == self.boot and seq > self.front.outbox.last):
+            self._stop_for_earlier_life()
+            return
+        self.front.outbox.skip_to(
+            (boot, seq)
+        )  # that is no proof that the groups were of this life: the next one must be
+        self.member_change.state_replaced(slot, tree.configuration)
+        self.paxos.installed(slot, Configuration.decode(tree.configuration), now)
+
+    def snapshot_refused(self, slot: Slot, upto: int, no_room: bool, now: Micros) -> None:
+        """A peer's snapshot could not be installed: fetch it again, from another peer if there is one.
+
+        It may be damaged on that peer's disk, and stay so. If there was no room for it here, the next try comes after a
+        pause: it would fill the disk again, and the log needs the disk, too.
+
+        Args:
+            slot: of the snapshot.
+            upto: how many bytes of it would have been on the disk; 0 if the whole snapshot was refused. A slow disk may
+                refuse a part of a download that was given up in between, which says nothing of the present one.
+            no_room: whether the disk is full.
+            now: the time.
+        """
+        self._now = now
+        self.transfer.refused(slot, upto, no_room, now)
+
+    # -- inputs: time ------------------------------------------------------------------------------------
+
+    def tick(self, now: Micros, wall_ms: int) -> None:
+        """Time has passed. The host hands in first whatever had arrived before."""
+        self._now = now
+        self._wall_offset_ms = wall_ms - now // MILLISECOND
+        self.age.pass_time(now, wall_ms)
+        if now - self._ticked_at > 2 * TICK_AT_LATEST:
+            self.front.touches.note_pause(self._ticked_at, now)
+        self._ticked_at = now
+        if self.stopped is not None:
+            return
+        self.voting.look(now)
+        self.voting.admit(now, self._out)
+        self.voting.watch_disk(self.disk.waiting_bytes, now)
+        if self._unapplied.judge():
+            self._note_backlog()
+        if self.peers.history.changed and self._has_data and self.disk.may_write_more(now):
+            self.paxos.write_soon()  # what the peers have shown must be known here after a restart as well
+        self.paxos.tick(now)
+        leadership = self.leadership
+        if leadership is not None:
+            if now - self.disk.reported_at >= self.options.paxos.heartbeat:
+                mark = self.paxos.chosen_mark
+                self.disk.report(leadership.ballot, mark, self.peers.connected, now, self._out)
+                leadership.heartbeat(mark)
+                leadership.log_addresses(self.tree)
+            leadership.watch_sessions(self.tree, now)
+            if len(self.paxos.voters) > 1 and leadership.is_slow(now, lags=self._unapplied.lags(now)):
+                self._out.note("election", "this replica leads, and applies too slowly: another one should lead")
+                self.paxos.hand_over(now)
+        else:
+            self.member_change.ask_who_knows(self._out)
+        can_read = self.can_read
+        if self.forwarder.is_cut_off(can_read, now):
+            why = "applies more slowly than the cell writes" if self._unapplied.is_late else self.voting.why_cut_off
+            self.forwarder.close_waiting(can_read, why, now)
+        self.front.close_untrusted(now, is_behind=self.paxos.behind)
+        self._watch_age(can_read, now)
+        if self.front.ahead:
+            self.front.admit_ahead(now)
+        if self.front.moved:
+            self.front.let_go_of_the_moved(now)
+        self.forwarder.resend(now)
+        if self.backup is not None:
+            self._ask_for_backup_slot(now)
+        self.transfer.tick(self.tree.slot, now, self._out, has_room=self.voting.has_room)
+        self._digest()
+
+    def _note_backlog(self) -> None:
+        """This replica begins or ends to apply too late for its clients: see `_backlog`."""
+        if not self._unapplied.is_late:
+            self._out.note("catch-up", "it has applied what waited, and serves clients again")
+            return
+        self._out.note("catch-up", "it applies more slowly than the cell writes: its clients move elsewhere")
+
+    def _watch_age(self, can_read: bool, now: Micros) -> None:
+        """Ask how old the state is, if anybody may need it, and look after the clients that read it in any case."""
+        front, age = self.front, self.age
+        grows_old = can_read and age.at_least(now, self.tree.slot) >= min(UNWATCHED_MAX, self.options.stale_max // 4)
+        if (self.watches_age or grows_old) and age.is_due(now):
+            front.reads_gathered = True
+        if self.role == "observer":
+            record = age.record(now, self.tree.slot)
+            if record is not None:
+                self.peers.history.was_current(record)
+                if self.snapshots.lacks_new_slot(self.tree):
+                    self._ask_for_digest()  # these records fill the log of an idle cell, and a digest takes a slot
+            elif self.disk.mark < self.tree.slot and self.disk.may_write_more(now):
+                self.paxos.write_soon()  # after a restart without a leader, the state is what clients have seen
+        front.judge_state(now, was_current=self.paxos.votes and self.admitted and self._has_data)
+        front.look_after_read_only(
+            can_read=can_read,
+            isolated=not can_read and self.forwarder.is_isolated(now),
+            is_behind=self.forwarder.is_behind(now),
+            outage=OUTAGE_TIMEOUTS * self.options.paxos.election_timeout,
+            now=now,
+        )
+
+    def next_deadline(self) -> Micros:
+        """When `tick` wants to be called, at the latest."""
+        due = min(self.paxos.next_deadline(), self._ticked_at + TICK_AT_LATEST)
+        admitted_at = self.voting.admission.next_deadline() if self.voting.admission.pending else None
+        if admitted_at is not None and admitted_at < due:
+            due = admitted_at
+        lead_at = None if self.leadership is None else self.leadership.next_deadline(self._now)
+        if lead_at is not None and lead_at < due:
+            due = lead_at
+        touch_at = self.forwarder.next_touch_at(self.leadership)
+        if touch_at is not None and touch_at < due:
+            due = touch_at
+        close_at = self.front.next_close_at(self._ticked_at)
+        if close_at is not None and close_at < due:
+            due = close_at
+        ask_at = self.forwarder.next_ask_at() if self.front.reads_gathered else None
+        if ask_at is not None and ask_at < due:
+            due = ask_at
+        snapshot_at = self.snapshots.next_deadline()
+        if snapshot_at is not None and snapshot_at < due:
+            due = snapshot_at
+        if self.tree.digest_pending:
+            due = min(due, self._now + IDLE_STEP_GAP)  # without writes nothing else would go on with it
+        return max(due, self._now)
+
+    def hand_over(self, now: Micros, to: ReplicaId = 0) -> None:
+        """If this replica leads, transfer the leadership at once: to this voter, or to any."""
+        self._now = now
+        self.paxos.hand_over(now, to)
+
+    def abstain(self, abstaining: bool, now: Micros) -> None:
+        """The disk has no room to write, or has room again: without it this replica takes no part in ballots."""
+        self._now = now
+        self.voting.abstain(abstaining, now)
+
+    # -- backups -------------------------------------------------------------------------------------------
+
+    def begin_backup(self, now: Micros, wall_ms: int) -> bool:
+        """Begin a backup: see `_backup`. False while another one is under way. `end_backup` ends it."""
+        self._now = now
+        if self.backup is not None:
+            return False
+        self.snapshots.backup = Backup(self.paxos.ask(now), now, wall_ms)
+        return True
+
+    def end_backup(self) -> None:
+        """The backup was read by the caller, or the caller has stopped waiting."""
+        self.snapshots.backup = None
+
+    def _ask_for_backup_slot(self, now: Micros) -> None:
+        """Ask for a digest if the backup needs one."""
+        if self.transfer.installing is None and self.snapshots.wants_digest(self.tree, now):
+            self._ask_for_digest()
+
+    def _ask_for_digest(self) -> None:
+        """Have the leader log a digest."""
+        if self.leadership is not None:
+            self.leadership.log_digest()
+        elif self.forwarder.leader is not None and self.forwarder.is_connected:
+            self._out.send(self.forwarder.leader, DigestAsk())

@@ -1,0 +1,187 @@
+"""This replica's own snapshots: when one begins, how fast it is written, and the backup that one of them becomes.
+
+A snapshot is of one slot. The tree hands it out in steps while the replica goes on applying, and the next step waits
+until the disk has written the last one: otherwise the log's writes would stand behind a queue of snapshot data.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from synod.base import SECOND, Micros, Slot
+from synod.core.tree import Tree
+
+from ._backup import MARK_AGAIN_AFTER, Backup
+from ._loans import Loans
+from ._options import ReplicaOptions
+from ._ready import Ready, SnapshotWrite
+from ._recovered import Recovered
+
+BUSY_PACES: Final = 5
+"""How many times as long a snapshot may take while clients are served or wait, since its steps and syncs delay them.
+One of a million znodes, with its 850 steps, takes 28 s beside 5,000 writes a second, and 46 s beside as many as two
+cores can do."""
+
+REPLACE_PAUSE: Final = 30 * SECOND
+"""Minimum time between two snapshots that replace a damaged one: without room, each try fills the disk completely."""
+
+
+class Snapshots:
+    """Takes snapshots of this replica's state, one at a time.
+
+    Args:
+        options: of the replica.
+        recovered: what the log holds; the more, the sooner a snapshot is due.
+        now: the time.
+    """
+
+    def __init__(self, options: ReplicaOptions, recovered: Recovered, now: Micros) -> None:
+        self._options = options
+        self.slot = recovered.snapshot_slot
+        """The slot of the latest snapshot that is durable here."""
+        self.log_grown = sum(len(e.value) + options.log_block_bytes for e in recovered.entries)
+        """Bytes written to the log since the latest snapshot began."""
+        # Until a snapshot holds these slots, which were damaged, each start begins with fetching them.
+        self._lost_upto = recovered.lost_upto
+        self._repair_not_before = now
+        self._is_unreadable = False  # the file of the latest snapshot is damaged or deleted
+        self._replace_not_before = now
+        self._writing: Slot | None = None  # the slot of a snapshot that the tree still hands out
+        self._is_unsaved = False  # from its beginning until it is durable
+        self._is_first_step = False
+        self._awaits_disk = False  # the last step is not written yet
+        self._next_step_at: Micros = 0
+        self._last_step_at = now
+        self._last_step_slot: Slot = 0  # the last slot that was applied at that time
+        self.loans = Loans(options.transfer_chunk_bytes)
+        self.backup: Backup | None = None
+
+    @property
+    def is_under_way(self) -> bool:
+        """Whether a snapshot has begun and is not durable yet."""
+        return self._is_unsaved
+
+    def may_begin(self, tree: Tree) -> bool:
+        """Whether none is under way, and the state is that of a slot: not of one that is applied in part."""
+        return self._writing is None and not self._is_unsaved and not tree.is_applying
+
+    def is_due(self, tree: Tree, now: Micros) -> bool:
+        """Whether a snapshot should begin, since the log has grown enough or the latest one is damaged, or go on."""
+        if self._awaits_disk:
+            return False
+        if self._writing is not None:
+            return now >= self._next_step_at
+        is_repaired = 0 < self._lost_upto <= tree.slot and now >= self._repair_not_before
+        if self.log_grown < self._options.snapshot_log_bytes and not is_repaired and not self._is_unreadable:
+            return False
+        # A backup that waits for its slot begins the next snapshot, which will serve as well.
+        waits_for_backup = self.backup is not None and self.backup.wants_mark
+        return (tree.slot > self.slot or self._is_unreadable) and self.may_begin(tree) and not waits_for_backup
+
+    def lacks_new_slot(self, tree: Tree) -> bool:
+        """Whether the log has grown enough, and no snapshot can shorten it because the latest one is of this slot."""
+        return tree.slot == self.slot and self.log_grown >= self._options.snapshot_log_bytes
+
+    def next_deadline(self) -> Micros | None:
+        """When the next step is due."""
+        return None if self._writing is None or self._awaits_disk else self._next_step_at
+
+    def step(self, tree: Tree, now: Micros, out: Ready, *, served_at: Micros, waits: bool, has_room: bool) -> None:
+        """Hand out the next part of a snapshot; begin one if none is under way.
+
+        Args:
+            tree: the state.
+            now: the time.
+            out: gets the part.
+            served_at: when a client was heard last.
+            waits: whether anything waits for a disk.
+            has_room: whether the disk has room to keep the snapshots that peers are fetching.
+        """
+        if self._writing is None:
+            self._begin(tree)
+        is_busy = waits or tree.slot != self._last_step_slot or served_at > self._last_step_at
+        self._last_step_slot, self._last_step_at = tree.slot, now
+        self._next_step_at = now + self._options.snapshot_pace * (BUSY_PACES if is_busy else 1)
+        chunk = tree.snapshot_step(self._options.snapshot_step_bytes)
+        is_last = chunk is None
+        keep = self.loans.slots(tree.slot, now) if is_last and has_room else ()
+        slot = self._writing or tree.slot
+        out.snapshot_writes += (SnapshotWrite(slot, chunk or b"", first=self._is_first_step, last=is_last, keep=keep),)
+        self._awaits_disk = not is_last
+        self._is_first_step = False
+        if is_last:
+            self._writing = None
+            if slot >= self._lost_upto:
+                self._repair_not_before = now + REPLACE_PAUSE  # the disk may have had no room for it
+
+    def _begin(self, tree: Tree) -> None:
+        tree.begin_snapshot()
+        self._writing = tree.slot
+        self._is_first_step = self._is_unsaved = True
+        self._is_unreadable = False
+        self.log_grown = 0
+
+    def unreadable(self, slot: Slot, now: Micros, out: Ready) -> None:
+        """Replace a snapshot that a peer could not be sent, if it is the latest: no other replica may have its slots."""
+        if slot != self.slot or self._is_unsaved or now < self._replace_not_before:
+            return
+        self._is_unreadable = True
+        self._replace_not_before = now + REPLACE_PAUSE
+        out.note("disk", f"the snapshot of slot {slot} is damaged or deleted: a new one is written; check the disk")
+
+    def step_written(self) -> None:
+        """The disk has written a step that is not the last, or has dropped it."""
+        self._awaits_disk = False
+
+    def saved(self, slot: Slot) -> None:
+        """The snapshot is durable."""
+        self._is_unsaved = False
+        self.slot = max(self.slot, slot)
+        if slot >= self._lost_upto:
+            self._lost_upto = 0
+        backup = self.backup
+        if backup is not None and backup.slot and not backup.saved:
+            backup.saved = slot == backup.slot
+            if not backup.saved:
+                self.fail_backup("there is no room on the disk for another snapshot")
+
+    def abandon(self, tree: Tree) -> None:
+        """A peer's snapshot is about to take the place of this state: stop writing one of it."""
+        tree.abandon_snapshot()
+        self._writing = None
+        self._is_unsaved = False
+        self.fail_backup("this replica takes over a snapshot of another one")
+
+    def state_replaced(self, slot: Slot) -> None:
+        """A peer's snapshot has taken the place of this replica's state, and is durable."""
+        self.slot = slot
+        self.log_grown = 0
+        self.fail_backup("this replica installed a peer's snapshot during the backup")
+
+    # -- the backup: see `_backup` ---------------------------------------------------------------------------
+
+    def wants_digest(self, tree: Tree, now: Micros) -> bool:
+        """Whether to ask the leader for a digest now, to begin the backup at its slot, or to learn that peers skipped one."""
+        backup = self.backup
+        if backup is None or not (backup.wants_mark or backup.lacks_quorum) or now < backup.mark_at:
+            return False
+        if not self.may_begin(tree) or tree.digest_pending:
+            return False
+        backup.mark_at = now + MARK_AGAIN_AFTER
+        return True
+
+    def begin_backup(self, tree: Tree) -> None:
+        """Begin the backup if it waits for this slot: all replicas take a digest of the state after it."""
+        backup = self.backup
+        if backup is None or backup.after is None or tree.slot < backup.after or not backup.wants_mark:
+            return
+        if not self.may_begin(tree):
+            return
+        self._begin(tree)
+        backup.slot, backup.zxid, backup.level = tree.slot, tree.zxid, tree.feature_level
+        backup.znodes, backup.sessions = tree.znodes, len(tree.sessions)
+
+    def fail_backup(self, reason: str) -> None:
+        """There will be no backup."""
+        if self.backup is not None:
+            self.backup.error = reason

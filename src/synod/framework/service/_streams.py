@@ -1,0 +1,88 @@
+"""Closes the generators of a streamed answer before its run gives up the key.
+
+When a stream breaks off, frameworks leave its generator at a `yield`. The garbage collector closes it later. So its `finally`
+would work beside the next run of the key, and as a part of any request that happens to be under way then.
+
+Only generators that a framework iterates over are closed here. Others may be meant to outlive the request, such as that of a
+connection which it has opened for the whole process.
+
+Read `_Noting`, then `close_streams`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import sys
+from collections.abc import AsyncGenerator, Callable
+from types import AsyncGeneratorType, GeneratorType
+from typing import Any, Final, TypeAlias
+
+from synod.framework.shards import run_if_any
+
+_Stream: TypeAlias = "AsyncGeneratorType[Any, Any] | GeneratorType[Any, Any, Any]"
+
+CLOSE_S: Final = 5.0
+"""Maximum time that a running `finally` gets after its run is cancelled. It may be saving the streamed data."""
+
+_FRAMEWORKS: Final = ("starlette.", "fastapi.", "sse_starlette.", "litestar.", "django.")
+
+_log = logging.getLogger("synod.service._streams")
+
+
+class _Noting:
+    """The hook that Python calls when an asynchronous generator begins [PEP 525].
+
+    Args:
+        hook: that of the event loop, which is called too.
+    """
+
+    def __init__(self, hook: Callable[[AsyncGenerator[Any, Any]], None] | None) -> None:
+        self._hook = hook
+
+    def __call__(self, generator: AsyncGenerator[Any, Any]) -> None:
+        if self._hook is not None:
+            self._hook(generator)
+        run = run_if_any()
+        if run is None or run.streams is None or not isinstance(generator, AsyncGeneratorType):
+            return
+        if sys._getframe(1).f_globals.get("__name__", "").startswith(_FRAMEWORKS):  # noqa: SLF001 -- a documented function
+            run.streams.append(generator)
+            if generator.__name__ == "iterate_in_threadpool" and generator.ag_frame is not None:
+                # Starlette's wrapper does not close the plain generator that it was given.
+                run.streams += [one for one in generator.ag_frame.f_locals.values() if isinstance(one, GeneratorType)]
+
+
+def note_streams() -> None:
+    """Note from now on the generators that frameworks begin for runs. An event loop sets its own hook each time it starts."""
+    hook = sys.get_asyncgen_hooks().firstiter
+    if type(hook) is not _Noting:
+        sys.set_asyncgen_hooks(firstiter=_Noting(hook))
+
+
+async def close_streams(streams: list[_Stream]) -> None:
+    """Close the generators of a run that were left at a `yield`. After a cancellation of the run they get `CLOSE_S` more."""
+    if not any(map(_is_left, streams)):
+        return
+    closing = asyncio.create_task(_close(streams))
+    try:
+        await asyncio.shield(closing)
+    except asyncio.CancelledError:
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(closing, CLOSE_S)
+        raise
+
+
+def _is_left(stream: _Stream) -> bool:
+    if isinstance(stream, GeneratorType):
+        return stream.gi_suspended
+    return stream.ag_frame is not None and not stream.ag_running
+
+
+async def _close(streams: list[_Stream]) -> None:
+    for stream in filter(_is_left, streams):  # the outermost first, which may close the others
+        try:
+            await (asyncio.to_thread(stream.close) if isinstance(stream, GeneratorType) else stream.aclose())
+        except Exception:  # noqa: BLE001 -- any error of the application
+            _log.exception("the generator %s of a streamed answer has failed at its end", stream.__qualname__)

@@ -1,0 +1,132 @@
+"""What the cell says about a service: its settings, its instances, and the table of the shards.
+
+Instances and callers follow it alike. Read `Directory`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import logging
+from collections.abc import Callable, Mapping
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from synod.base import UserError
+from synod.client.recipes import Cache
+
+from ._instances import Instance
+from ._table import Table, UnreadableTable, shard_of
+from ._templates import KeyRules
+
+if TYPE_CHECKING:
+    from synod.client import Cell
+
+_log = logging.getLogger("synod.shards._directory")
+
+ROOT: Final = "/shards"
+
+
+class Settings(NamedTuple):
+    """What all instances and callers of a service must agree on.
+
+    Args:
+        shards: their number, which never changes.
+        keys: the templates that say which request writes to which key.
+        fenced: whether the store checks the token of every write.
+        root: the application's root path, which is no part of a key.
+    """
+
+    shards: int
+    keys: tuple[str, ...]
+    fenced: bool
+    root: str = ""
+
+    def encode(self) -> bytes:
+        """Return the value of the settings' znode."""
+        return json.dumps(self._asdict(), separators=(",", ":")).encode()
+
+    @classmethod
+    def decode(cls, path: str, value: bytes) -> Settings:
+        """Read the value of the settings' znode. Fields that this version does not know are ignored.
+
+        Raises:
+            UserError: it is not one.
+        """
+        try:
+            entry = json.loads(value)
+            return cls(int(entry["shards"]), tuple(entry["keys"]), bool(entry["fenced"]), str(entry.get("root", "")))
+        except (ValueError, KeyError, TypeError) as error:
+            raise UserError(
+                f"{path} does not describe a service ({error!r}); nothing was changed: delete it if no instance runs"
+            ) from error
+
+
+class Directory:
+    """Follows one service. While the cell cannot be reached, the last state remains in use.
+
+    Args:
+        cell: a started client.
+        service: the name of the service.
+        on_change: called on the event loop after every change, the first state included.
+    """
+
+    def __init__(self, cell: Cell, service: str, on_change: Callable[[], object] | None = None) -> None:
+        self.service = service
+        self.path = f"{ROOT}/{service}"
+        self.settings: Settings | None = None
+        self.rules = KeyRules(())
+        self.instances: Mapping[str, Instance] = {}
+        self.table = Table.empty(1)
+        self.members = Cache(cell, f"{self.path}/instances", on_change=self._members_changed)
+        self._service = Cache(cell, self.path, on_change=self._service_changed)
+        self._on_change = on_change
+        self._news: dict[asyncio.Future[None], None] = {}
+
+    async def start(self) -> None:
+        """Begin to follow the service, and wait for the first state, which may be empty."""
+        await self._service.start()
+        await self.members.start()
+
+    async def stop(self) -> None:
+        """Stop following."""
+        await self.members.stop()
+        await self._service.stop()
+
+    def _service_changed(self, view: Mapping[str, bytes]) -> None:
+        if "settings" in view:
+            settings = Settings.decode(f"{self.path}/settings", view["settings"])
+            if settings != self.settings:
+                self.settings, self.rules = settings, KeyRules(settings.keys, settings.root)
+        if "table" in view:
+            try:
+                self.table = Table.decode(view["table"])
+            except UnreadableTable as error:
+                _log.warning("%s/table: %s", self.path, error)
+        self._tell()
+
+    def _members_changed(self, view: Mapping[str, bytes]) -> None:
+        known = (Instance.decode(name, value) for name, value in view.items())
+        self.instances = {instance.name: instance for instance in known if instance is not None}
+        self._tell()
+
+    def _tell(self) -> None:
+        news, self._news = self._news, {}
+        for waiting in news:
+            if not waiting.done():
+                waiting.set_result(None)
+        if self._on_change is not None:
+            self._on_change()
+
+    def owner_of(self, key: str) -> Instance | None:
+        """Return the instance that should own a key; None if there is none now."""
+        name = self.table.owner_of(shard_of(key, self.table.count))
+        return None if name is None else self.instances.get(name)
+
+    async def changed(self) -> None:
+        """Wait for the next change."""
+        waiting: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._news[waiting] = None
+        try:
+            await waiting
+        finally:
+            self._news.pop(waiting, None)  # callers give up many times a second while a service is down

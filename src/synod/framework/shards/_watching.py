@@ -1,0 +1,199 @@
+"""Watches some of the other instances, and tells all what it sees.
+
+Each instance has an entry below `/shards/NAME/suspects` while it suspects others: a JSON list of their names. All read
+these entries, and decide alike which instances count as lost (`_suspects`). The planner then gives their shards away.
+
+If the planner itself is lost, those that suspect it end its election. That is harmless if it lives: two planners cost time,
+not data.
+
+A suspect that keeps its session is alive, so the network must be at fault. That is logged with its address.
+
+Read `Watching._look`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import logging
+from collections.abc import Awaitable, Callable, Iterable, Mapping
+from typing import TYPE_CHECKING, Final
+
+from synod.base import SynodError
+from synod.client import waiting
+from synod.client.recipes import Cache
+
+from ._directory import Directory
+from ._instances import Instance, Presence
+from ._suspects import TICK_S, Evidence, Reply, Verdict, ring_of, watched_by
+
+if TYPE_CHECKING:
+    from synod.client import Cell
+
+_log = logging.getLogger("synod.shards._watching")
+
+Ask = Callable[[Instance], Awaitable[Reply]]
+"""Asks another instance whether it answers, for at most a second."""
+
+_LOCKS_AT_ONCE: Final = 256
+"""Number of locks that are looked through at the same time: all of a usual service, since each takes two round trips."""
+
+EXPIRY_MARGIN_S: Final = 2.0
+"""How long after its timeout a dead instance's session may still exist: ZooKeeper expires sessions once per tick of 2 s."""
+
+
+class Watching:
+    """What this instance and the others know about lost ones.
+
+    Args:
+        cell: a started client.
+        directory: of the service, started.
+        name: of this instance.
+        ask: finds out whether another instance answers.
+    """
+
+    def __init__(self, cell: Cell, directory: Directory, name: str, ask: Ask) -> None:
+        self.lost: frozenset[str] = frozenset()
+        """The instances that count as lost, though their sessions are not over."""
+        self._cell = cell
+        self._directory = directory
+        self._name = name
+        self._ask = ask
+        self._evidence = Evidence()
+        self._verdict = Verdict()
+        self._suspicions = Cache(cell, f"{directory.path}/suspects")
+        self._seen: tuple[object, object] = (None, None)
+        self._ring: tuple[str, ...] = ()
+        self._entry: Presence | None = None
+        self._ended: frozenset[str] = frozenset()  # the lost ones whose election this instance has ended
+        self._suspected_since: dict[str, float] = {}
+        self._unreachable: set[str] = set()  # the suspects that were logged
+        self._questions: set[asyncio.Task[None]] = set()
+        self._news = asyncio.Event()
+        self._task: asyncio.Task[None] | None = None
+
+    async def start(self) -> None:
+        """Begin to watch."""
+        await self._suspicions.start()
+        self._task = self._cell.run_in_background(self._watch())
+
+    async def stop(self) -> None:
+        """Stop watching, and take all suspicions back."""
+        if self._task is not None:
+            self._task.cancel()
+            await asyncio.wait({self._task})
+        for question in self._questions:
+            question.cancel()
+        await self._suspicions.stop()
+        if self._entry is not None:
+            await self._entry.stop()
+
+    async def wait_changed(self, lost: frozenset[str]) -> None:
+        """Wait until other instances count as lost than these."""
+        while self.lost == lost:
+            self._news.clear()
+            await self._news.wait()
+
+    async def _watch(self) -> None:
+        loop = asyncio.get_running_loop()
+        while self._cell.state != "closed":
+            self._look(loop.time())
+            await asyncio.sleep(TICK_S)
+
+    def _look(self, now: float) -> None:
+        """Ask those whose turn it is, publish the suspects, and decide which instances count as lost."""
+        instances, entries = self._directory.instances, self._suspicions.view
+        if self._seen != (instances, entries):
+            self._seen = instances, entries
+            self._ring = ring_of(instances.values())
+            self._verdict.heard(self._ring, _decode(entries), now)
+        for name in self._evidence.tick(watched_by(self._ring, self._name), now):
+            question = asyncio.get_running_loop().create_task(self._question(instances[name]))
+            self._questions.add(question)
+            question.add_done_callback(self._questions.discard)
+        suspects = self._evidence.suspects
+        self._publish(suspects)
+        self._log_unreachable(suspects, now)
+        lost = self._verdict.lost(now)
+        if lost != self.lost:
+            self.lost = lost
+            self._news.set()
+        for name in (lost & suspects) - self._ended:
+            self._cell.run_in_background(self._end_election(name))
+        self._ended = lost & suspects
+
+    def _log_unreachable(self, suspects: frozenset[str], now: float) -> None:
+        """Log each suspect once that has outlasted its session timeout: a dead or hung instance would be gone by then."""
+        service, instances = self._directory.service, self._directory.instances
+        for name in sorted(self._unreachable - suspects):
+            self._unreachable.remove(name)
+            if name in watched_by(self._ring, self._name):
+                _log.info("%s: the instance at %s can be reached again", service, instances[name].address)
+        is_current = self._cell.state == "connected"  # otherwise the entry of a dead instance stays in view
+        self._suspected_since = {name: self._suspected_since.get(name, now) for name in suspects if is_current}
+        patience_s = self._cell.session_timeout_ms / 1_000 + EXPIRY_MARGIN_S
+        for name, since in self._suspected_since.items():
+            if now - since > patience_s and name not in self._unreachable:
+                self._unreachable.add(name)
+                _log.warning(
+                    "%s: the instance at %s is connected to the cell, but this instance cannot reach it, so writes to its "
+                    "keys may get 503; open that port in the firewall (--internal-ports or SYNOD_INTERNAL_PORTS selects "
+                    "the ports), or set SYNOD_HOST on its machine if the address is wrong",
+                    service,
+                    instances[name].address,
+                )
+
+    async def _question(self, instance: Instance) -> None:
+        reply = Reply.UNRELATED
+        try:
+            reply = await self._ask(instance)
+        finally:
+            self._evidence.heard(instance.name, reply)
+
+    def _publish(self, suspects: frozenset[str]) -> None:
+        data = json.dumps(sorted(suspects)).encode()
+        if self._entry is not None:
+            self._entry.change(data)
+        elif suspects:
+            self._entry = Presence(self._cell, f"{self._directory.path}/suspects", self._name, data)
+            self._entry.start()
+
+    async def _end_election(self, name: str) -> None:
+        await self.leave(await self.places_of(name, [f"{self._directory.path}/planner"]))
+
+    async def places_of(self, name: str, locks: Iterable[str]) -> list[str]:
+        """Return the places of an instance in the queues of these locks; none where the cell does not answer."""
+        stat = self._directory.members.stat(name)
+        if stat is None:
+            return []
+        limit = asyncio.Semaphore(_LOCKS_AT_ONCE)
+        found = await asyncio.gather(*(_places_in(self._cell, lock, stat.ephemeral_owner, limit) for lock in locks))
+        return [place for places in found for place in places]
+
+    async def leave(self, places: Iterable[str]) -> None:
+        """Delete such places. If the cell does not answer, the end of the instance's session does it."""
+        done = await asyncio.gather(*map(self._cell.delete, places), return_exceptions=True)
+        for error in done:
+            if error is not None and not isinstance(error, SynodError):
+                raise error
+
+
+async def _places_in(cell: Cell, lock: str, session_id: int, limit: asyncio.Semaphore) -> list[str]:
+    places = []
+    async with limit:
+        with contextlib.suppress(SynodError):
+            for name in await cell.children(lock):
+                stat = await cell.exists(waiting.child_of(lock, name))
+                if stat is not None and stat.ephemeral_owner == session_id:
+                    places.append(waiting.child_of(lock, name))
+    return places
+
+
+def _decode(entries: Mapping[str, bytes]) -> dict[str, frozenset[str]]:
+    """Return who suspects whom; a bad entry suspects none."""
+    found = {}
+    for watcher, data in entries.items():
+        with contextlib.suppress(ValueError, TypeError):
+            found[watcher] = frozenset(map(str, json.loads(data)))
+    return found

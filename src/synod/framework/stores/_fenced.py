@@ -1,0 +1,270 @@
+"""`synod.fenced`: a block whose writes are checked, and applied once. Start here.
+
+This module checks the arguments. `_transaction` has the order of the steps, `_sql` the tables and statements, `_driver`
+the interface to a database library, `_failures` the meaning of its errors, and `_answers` the encoding of answers.
+"""
+
+from __future__ import annotations
+
+import math
+import sys
+import threading
+from types import TracebackType
+from typing import Any, Final, Generic, overload
+from weakref import WeakValueDictionary
+
+from synod.base import LocalProtocolError, UserError, call_locked
+from synod.client.recipes import StaleToken, token_of
+from synod.framework.shards import Run, current_run, run_if_any
+
+from ._answers import adapter_of
+from ._claim import Claim
+from ._driver import Driver, at_once
+from ._drivers import driver_of
+from ._log import warn_of_early_response
+from ._transaction import IdempotencyKeyReused, Transaction, settled
+from ._write import Answer, Write
+
+KEY_BYTES_MAX: Final = 1024
+"""Maximum length of a key and of an idempotency key, in bytes of UTF-8.
+
+PostgreSQL's index holds up to 2,704 for both and the name of a service.
+"""
+
+_STEP_BYTES_MAX: Final = 128
+"""Maximum length of the name of a step, in bytes of UTF-8. It is in the same index."""
+
+_IDLE_TIMEOUT_S_MAX: Final = 24 * 3600
+
+_in_use: Final[WeakValueDictionary[int, Transaction]] = WeakValueDictionary()
+"""The transactions that are under way, by the `id` of their connection, which has one at a time.
+
+Weak, so that a block whose end was interrupted leaves nothing behind.
+"""
+
+_mutex: Final = threading.Lock()
+"""Guards `_in_use`."""
+
+
+@overload
+def fenced(
+    connection: object,
+    *,
+    key: str | None = None,
+    token: int | str | None = None,
+    idempotency_key: str | None = None,
+    fingerprint: str | None = None,
+    final: bool = True,
+    step: str | None = None,
+    returns: type[Answer],
+    idle_timeout_s: float | None = None,
+) -> Fenced[Answer]: ...
+
+
+@overload
+def fenced(
+    connection: object,
+    *,
+    key: str | None = None,
+    token: int | str | None = None,
+    idempotency_key: str | None = None,
+    fingerprint: str | None = None,
+    final: bool = True,
+    step: str | None = None,
+    returns: object = None,
+    idle_timeout_s: float | None = None,
+) -> Fenced[Any]: ...
+
+
+def fenced(
+    connection: object,
+    *,
+    key: str | None = None,
+    token: int | str | None = None,
+    idempotency_key: str | None = None,
+    fingerprint: str | None = None,
+    final: bool = True,
+    step: str | None = None,
+    returns: object = None,
+    idle_timeout_s: float | None = None,
+) -> Fenced[Any]:
+    """Run a block in a transaction that rejects writes from a former owner and applies a retried request only once.
+
+        with synod.fenced(session, returns=Stock) as write:
+            if not write.is_repeat:
+                write.answer = reserve(session, sku, 2)
+        return write.answer
+
+    The token is checked before the block starts. The transaction commits when the block ends, and rolls back if the block
+    raises. Read the data that you change inside the block, and do not call `commit` or `rollback` there.
+
+    If the request has an idempotency key, `write.answer` is stored in the same transaction for 24 hours. A retry gets the
+    stored answer, and whatever the block writes for the retry is discarded.
+
+    Args:
+        connection: a connection of sqlite3, psycopg or Django, or a Connection or Session of SQLAlchemy. With `async with`:
+            a connection of aiosqlite, asyncpg or psycopg, or an AsyncConnection or AsyncSession. If SQLAlchemy or psycopg
+            has begun a transaction that has only read, the block continues it.
+        key: a name for the data that the block writes, such as `sku-17`. Defaults to the key of the current request to a
+            `synod.Service`.
+        token: the fencing token of the lock that protects the key. Pass both `key` and `token`, or neither.
+        idempotency_key: the same string for each retry of a request. Defaults to the current request's, unless you pass
+            `key`: then also pass `synod.current_run().idempotency_key`, or a retry is applied again.
+        fingerprint: a hash of the request, to detect a different request with the same idempotency key.
+        final: whether this block completes the request. Pass False for every block but the last. Such a block is a step:
+            it is recorded by its place in its function and, in a loop, by its iteration, and is applied once too.
+        step: a name that identifies the step instead. Use it in a loop whose items can differ between attempts.
+            Implies `final=False`.
+        returns: the type of `write.answer`, such as a pydantic model or a dataclass. Requires pydantic. Without it, the
+            answer comes back as plain JSON data.
+        idle_timeout_s: how long the block may run without a statement before PostgreSQL ends it. Defaults to 5 seconds.
+
+    Returns:
+        A context manager whose value is a `synod.stores.Write`.
+
+    Raises:
+        UserError: an argument is invalid, or there is no current request to take the key and the token from.
+    """
+    driver = driver_of(connection)
+    run = None
+    if key is None and token is None:
+        run = _present_run()
+        key, token = run.key, run.token
+        if idempotency_key is None:
+            idempotency_key, fingerprint = run.idempotency_key, run.fingerprint
+    elif key is None or token is None:
+        raise UserError(f"{_BOTH_WAYS}; only one of them was given, and nothing was written")
+    caller = sys._getframe(1)  # noqa: SLF001 -- a documented function
+    claim = Claim(
+        key=_checked("key", key),
+        token=token_of(token, key),
+        id=None if idempotency_key is None else _checked("idempotency key", idempotency_key),
+        fingerprint=fingerprint,
+        is_final=final and step is None,
+        step=None if step is None else _checked("step", step, _STEP_BYTES_MAX),
+        returns=returns,
+        idle_timeout_ms=None if idle_timeout_s is None else _milliseconds(idle_timeout_s),
+        run=run,
+        request=run_if_any(),
+        code=caller.f_code,
+        line=caller.f_lineno,
+    )
+    if returns is not None:
+        adapter_of(returns)  # fail before the block has done its work
+    return Fenced(driver, claim)
+
+
+_BOTH_WAYS: Final = (
+    "synod.fenced needs a key and a fencing token: call it in a request to a synod.Service, which has both, or hold a lock and "
+    'give key="sku-17", token=lock.fencing_token'
+)
+
+
+def _present_run() -> Run:
+    try:
+        return current_run()
+    except UserError as error:
+        raise UserError(f"{_BOTH_WAYS}; nothing was written") from error
+
+
+def _milliseconds(seconds: object) -> int:
+    if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or not 0 < seconds <= _IDLE_TIMEOUT_S_MAX:
+        raise UserError(
+            f"idle_timeout_s must be a positive number of seconds up to {_IDLE_TIMEOUT_S_MAX:,}, got {seconds!r}; nothing was "
+            f"written"
+        )
+    return math.ceil(seconds * 1000)
+
+
+def _checked(what: str, text: str, bytes_max: int = KEY_BYTES_MAX) -> str:
+    """Return a text that every database can store and find again.
+
+    Raises:
+        UserError: it cannot.
+    """
+    try:
+        size = len(text.encode())
+    except (AttributeError, UnicodeEncodeError):
+        size = 0
+    if not 0 < size <= bytes_max or "\0" in text:
+        raise UserError(
+            f"the {what} has to be a text of 1 to {bytes_max:,} bytes without zero bytes, not {text!r:.80}; nothing was written"
+        )
+    return text
+
+
+class Fenced(Generic[Answer]):
+    """The block of `synod.fenced`: for `with` or `async with`, as the connection is."""
+
+    def __init__(self, driver: Driver, claim: Claim) -> None:
+        self._driver = driver
+        self._claim = claim
+        self._transaction: Transaction | None = None
+        self._unanswered: Run | None = None
+        """The request, if it had not responded when the block began."""
+
+    def __enter__(self) -> Write[Answer]:
+        if self._driver.is_async:
+            raise UserError(
+                "this connection is one for asyncio; nothing was written: use `async with synod.fenced(...)`"
+            )
+        transaction = self._reserve()
+        try:
+            return at_once(transaction.open())
+        except BaseException as error:
+            self._release()
+            self._refused(error)
+            raise
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        assert self._transaction is not None
+        try:
+            at_once(self._transaction.close(error))
+        finally:
+            self._release()
+
+    async def __aenter__(self) -> Write[Answer]:
+        if not self._driver.is_async:
+            raise UserError("this connection is not one for asyncio; nothing was written: use `with synod.fenced(...)`")
+        transaction = self._reserve()
+        try:
+            return await transaction.open()
+        except BaseException as error:
+            self._release()
+            self._refused(error)
+            raise
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        assert self._transaction is not None
+        try:
+            await settled(self._transaction.close(error), self._driver, error)
+        finally:
+            self._release()
+
+    def _reserve(self) -> Transaction:
+        transaction = Transaction(self._driver, self._claim)
+        if call_locked(_mutex, _in_use.setdefault, id(self._driver.connection), transaction) is not transaction:
+            raise LocalProtocolError(
+                "this connection is inside another block of synod.fenced, and it has one transaction at a time; this block has "
+                "written nothing: use one block, or another connection"
+            )
+        self._transaction = transaction
+        if (request := self._claim.request) is not None:
+            request.blocks += 1
+            self._unanswered = None if request.has_responded else request
+        return transaction
+
+    def _release(self) -> None:
+        call_locked(_mutex, _in_use.pop, id(self._driver.connection), None)
+        self._transaction = None
+        if self._unanswered is not None and self._unanswered.has_responded:
+            warn_of_early_response(self._claim.site)
+
+    def _refused(self, error: BaseException) -> None:
+        """Tell the service why the block did not begin: a framework may answer for the error, and not pass it on."""
+        if self._claim.run is not None and isinstance(error, (StaleToken, IdempotencyKeyReused)):
+            self._claim.run.refusal = error

@@ -1,0 +1,496 @@
+"""The order of a checked transaction: check the token, look for an earlier answer, run the body, store its answer, commit.
+
+Data that was read before the check may be out of date, and a write that is computed from it would undo the update of
+another owner. In an experiment with two owners at once, checking only at the write lost updates in 37 of 40
+runs, and this order in none. The answer is stored in the same transaction as the write, so that both are there or neither.
+
+If an earlier attempt has applied the block, the body runs in a savepoint that is rolled back. The transaction is still
+committed, because its token must keep earlier owners out while the request continues with its next block.
+
+Until the body begins, every error means that nothing was written. After it, there is one moment of doubt: the connection
+breaks while the database commits. Only then is the error an `OutcomeUnknown`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Coroutine, Iterator
+from typing import Any, Final
+
+from synod.base import LocalProtocolError, NotApplied, OutcomeUnknown, UserError
+from synod.client.recipes import StaleToken
+
+from ._answers import decode, encode
+from ._claim import Claim
+from ._driver import COMMIT_REFUSED, Commit, Driver, Found
+from ._failures import Failure, failure_of, is_refusal, is_unanswered
+from ._log import report_other_cell, warn_of_lost_connection, warn_of_unnamed_loop
+from ._sql import COUNT_STEPS, FORGET_KEY, IDLE_MS_MAX, LIMITS, UNFINISHED
+from ._write import Outcome, Write
+
+OPENINGS_MAX: Final = 100
+"""Maximum number of times that a transaction begins, under REPEATABLE READ, because another writer was faster.
+
+Each time one of them has committed, so this many writers have been let in before this one.
+"""
+
+_SETTLE_S: Final = 5.0
+"""Maximum time for which a cancelled task waits until its transaction has ended, in seconds."""
+
+_unsettled: Final[dict[int, asyncio.Future[object]]] = {}
+"""Transactions that still end although their task was cancelled, by the `id` of their connection. The next block waits."""
+
+
+class IdempotencyKeyReused(NotApplied):
+    """The same idempotency key came with another request within 24 hours. Nothing was written; answer with status 422."""
+
+
+class Transaction:
+    """One transaction on one connection. Call `open`, run the body, call `close`."""
+
+    def __init__(self, driver: Driver, claim: Claim) -> None:
+        self._driver = driver
+        self._claim = claim
+        self._values: dict[str, object] = {
+            **LIMITS,
+            "resource": claim.resource,
+            "token": claim.token,
+            "id": claim.id,
+            "fingerprint": claim.fingerprint,
+        }
+        if claim.idle_timeout_ms is not None:
+            self._values["idle_max"] = f"{claim.idle_timeout_ms}ms"
+        self._record_id: str | None = None
+        """The id of this block's row in `synod_answers`, unless the request has no idempotency key or is complete."""
+        self._stored: str | None = None
+        """The answer of an earlier attempt: to the request, or else to this step."""
+        self._is_repeat = False
+        self._changes = 0
+        self._outcome: Outcome
+        self._guard = contextlib.ExitStack()
+        self._step: asyncio.Future[object] | None = None
+
+    async def open(self) -> Write:
+        """Begin, check the token, and look for an earlier answer.
+
+        If this raises, no transaction is open, except for one of the application that the block could not join.
+
+        Raises:
+            StaleToken: a higher token was seen.
+            LockLost: the request has lost its key or has ended.
+            IdempotencyKeyReused: the stored answer is one to another request.
+            LocalProtocolError: an open transaction cannot be joined, or the connection begins none.
+            UserError: the tables are missing, and the database's user may not create them.
+            NotApplied: the database can only be read, or too many others write to this key.
+        """
+        while (earlier := _unsettled.get(id(self._driver.connection))) is not None:
+            await asyncio.wait((earlier,))
+        needs_tables = await self._join()
+        for _ in range(OPENINGS_MAX):
+            obstacle = await self._try_to_open(needs_tables=needs_tables)
+            if obstacle is None:
+                self._guard.enter_context(self._driver.guard())
+                return Write(self._claim, self._outcome)
+            if obstacle is Failure.NO_TABLE:
+                await self._create_tables()
+        raise NotApplied(
+            f"others have written to {self._claim.key} {OPENINGS_MAX} times while this write was waiting; nothing "
+            f"was written: try again later"
+        )
+
+    async def _join(self) -> bool:
+        """Check that the block can continue the open transaction, if there is one. Return whether it must create the tables.
+
+        Ending the transaction instead would drop its settings, such as a role for row-level security.
+        """
+        found, probe = await self._driver.find(), self._driver.sql.probe
+        has_written, has_tables = False, True
+        if found in (Found.JOINABLE, Found.TEST) and probe is not None:
+            [(has_written, has_tables)] = await self._driver.run(probe, {})
+        if found is Found.FOREIGN or (has_written and found is not Found.TEST):
+            raise LocalProtocolError(
+                "a transaction is open already, and it may have unfenced changes or locks, or was begun explicitly; the block "
+                "did not start, and the transaction is unchanged: move its writes into the block, or commit or roll back first. "
+                'If a test binds a Session to its own transaction, pass join_transaction_mode="create_savepoint"'
+            )
+        if found is Found.ENCLOSING and not self._claim.is_final:
+            raise LocalProtocolError(
+                "a block with final=False must commit, but ATOMIC_REQUESTS commits only when the view returns; nothing was "
+                "written: decorate the view with @transaction.non_atomic_requests"
+            )
+        return not has_tables
+
+    async def _try_to_open(self, *, needs_tables: bool) -> Failure | None:
+        """Begin and check. Return None, or why that has to be repeated."""
+        try:
+            await self._whole(self._driver.begin())
+            for statement in self._driver.sql.tables if needs_tables else ():
+                await self._driver.run(statement, {})
+            await self._check_in_new_tables()
+        except BaseException as error:
+            await self._undo_after(error)
+            failure = failure_of(error)
+            if failure not in (Failure.NO_TABLE, Failure.OVERTAKEN):
+                self._explain(error, failure)
+                raise
+            return failure
+        try:
+            await self._prepare_body()
+        except BaseException as error:  # it reads the application's tables, whose errors must not be explained as ours
+            await self._undo_after(error)
+            raise
+        return None
+
+    async def _check_in_new_tables(self) -> None:
+        """Check, and create the tables in the same transaction if they are missing and the database allows that."""
+        sql = self._driver.sql
+        try:
+            await self._check()
+        except Exception as error:
+            if not sql.outlives_errors or failure_of(error) is not Failure.NO_TABLE:
+                raise
+            for statement in sql.tables:
+                await self._driver.run(statement, {})
+            await self._check()
+
+    async def _check(self) -> None:
+        sql, claim = self._driver.sql, self._claim
+        first, *others = sql.take
+        begun = await self._driver.run(first, self._values)
+        for statement in others:
+            await self._driver.run(statement, self._values)
+        [(highest, transaction, *record)] = await self._driver.run(sql.look, self._values)
+        if highest > claim.token:
+            raise self._stale(highest)
+        if sql.returns_ids and begun[0][0] != transaction:
+            raise LocalProtocolError(
+                "this connection commits each statement by itself (AUTOCOMMIT), so a check would protect nothing; nothing was "
+                "written: use a connection with transactions"
+            )
+        self._check_run()
+        self._stored = self._answer_in(*record)
+        self._is_repeat = self._stored is not None
+        if self._is_repeat and claim.run is not None and claim.id in claim.run.answered:
+            raise LocalProtocolError(
+                f"this request has stored its answer for {claim.key} in an earlier block, and a repeat of it would end there; "
+                f"nothing was written by this block: do all writes in one block, or say final=False for each but the last"
+            )
+        self._record_id = None if self._is_repeat else claim.id
+        if self._record_id is not None and not claim.is_final:
+            self._record_id = await self._step_id()
+            [(_, _, *record)] = await self._driver.run(sql.look, {**self._values, "id": self._record_id})
+            if (stored := self._answer_in(*record)) is not None:
+                self._stored = stored.partition(",")[2].removesuffix("]")
+
+    def _stale(self, highest: int) -> StaleToken:
+        claim = self._claim
+        if claim.run is not None and not claim.run.lost:  # during the lease, this cell has no later owner
+            report_other_cell(claim, highest)
+        hint = "" if claim.run is not None else _OTHER_CELL
+        return StaleToken(
+            f"token {claim.token} for {claim.key} is stale: {highest} was seen, so another instance or client may write "
+            f"there now; {self._written}: stop{hint}"
+        )
+
+    def _answer_in(self, is_known: object, is_same: object, answer: str | bytes) -> str | None:
+        """Return the answer that `look` has found, if any."""
+        claim = self._claim
+        if not is_known:
+            return None
+        if not is_same:
+            raise IdempotencyKeyReused(
+                f"the idempotency key {claim.id!r} was used for another request to {claim.key} within the last 24 hours; "
+                f"{self._written}: use a new key for each request, and the same one only to repeat it"
+            )
+        text = answer.decode() if isinstance(answer, bytes) else answer  # sqlite3 with another `text_factory`
+        if text == UNFINISHED:
+            raise LocalProtocolError(
+                f"an earlier attempt of this request to {claim.key} called commit() inside its synod.fenced block, so part of "
+                f"it is stored, without an answer; it was not applied again: remove the commit() from the block"
+            )
+        return text
+
+    async def _step_id(self) -> str:
+        """Return the id of this step: its name, or one more than the number of times that this attempt has passed it.
+
+        A block that fails is not counted, so trying it again gives it the same number. Outside a request to a service,
+        an attempt is recognized by its token.
+        """
+        claim, prefix = self._claim, self._claim.step_id()
+        if claim.step is not None:
+            if claim.request is not None and claim.note_of(prefix) in claim.request.answered:
+                raise LocalProtocolError(
+                    f"this request has already passed step={claim.step!r}; nothing was written by this block: give each step "
+                    f"its own name, such as one with the index of the loop"
+                )
+            return prefix
+        if claim.request is not None:
+            noted = claim.note_of(prefix)
+            passes = sum(note.startswith(noted) for note in claim.request.answered)
+            if passes:
+                warn_of_unnamed_loop(claim.site)
+            return claim.step_id(1 + passes)
+        values = {**self._values, "prefix": prefix, "of_token": f"[{claim.token},%"}
+        [(passed,)] = await self._driver.run(COUNT_STEPS, values)
+        return claim.step_id(1 + passed)
+
+    async def _prepare_body(self) -> None:
+        """Refresh the ORM's objects, and make sure that the body cannot store anything without a record."""
+        driver, sql, claim, stored = self._driver, self._driver.sql, self._claim, self._stored
+        answer = None if stored is None else decode(stored, self._returns)
+        self._outcome = Outcome(claim, is_repeat=self._is_repeat, was_applied=stored is not None, answer=answer)
+        await driver.refresh()
+        if sql.trap is not None:
+            await driver.run(sql.trap, {})
+        elif stored is None:
+            await self._record(UNFINISHED)
+        if stored is not None:
+            await driver.savepoint()
+            [(self._changes,)] = await driver.run(sql.changes, {})
+
+    async def _record(self, text: str) -> None:
+        if self._record_id is not None:
+            await self._driver.run(self._driver.sql.store, {**self._values, "id": self._record_id, "answer": text})
+
+    @property
+    def _returns(self) -> object:
+        """The type of the answer. A step that finds the request complete gets the request's answer, as plain JSON."""
+        return None if self._is_repeat and not self._claim.is_final else self._claim.returns
+
+    @property
+    def _written(self) -> str:
+        """What was written if this block is refused, for error messages. `synod.Service` passes them on to its callers."""
+        if self._claim.request is None or not self._claim.request.has_written:
+            return "nothing was written"
+        return "this block has written nothing, and an earlier one of the request may have written"
+
+    def _check_run(self) -> None:
+        """Refuse a thread that goes on after its request. The next run of the key may have the same token.
+
+        Called while the key's row is locked, so that the next run reads what this one has written, or this one is refused.
+        """
+        if self._claim.run is not None:
+            self._claim.run.check_may_write()
+
+    async def _create_tables(self) -> None:
+        sql = self._driver.sql
+        try:
+            await self._whole(self._driver.begin())
+            for statement in sql.tables:
+                await self._driver.run(statement, {})
+            await self._whole(self._driver.commit())
+        except BaseException as error:
+            await self._undo_after(error)
+            failure = failure_of(error)
+            if failure is not Failure.OVERTAKEN:
+                self._explain(error, failure)
+                raise
+
+    async def close(self, error: BaseException | None) -> None:
+        """Commit, or roll back if the body has raised.
+
+        Raises:
+            UserError: the answer cannot be stored. Nothing was written.
+            LockLost: the request has lost its key or has ended. Nothing was written.
+            LocalProtocolError: the body has ended the transaction, or has tried to.
+            NotApplied: the database had given the transaction up. Nothing was written.
+            OutcomeUnknown: the connection broke while the database committed. All was written, or nothing.
+        """
+        with self._guard:
+            if error is not None:
+                await self._abandon(error)
+                return
+            await self._flush()
+        try:
+            text = encode(self._outcome.answer, self._returns) if self._stored is None else self._stored
+            answer = decode(text, self._returns)
+        except BaseException:
+            await self._undo()
+            raise
+        try:
+            await self._finish(text)
+            self._check_run()
+        except BaseException as failed:
+            await self._undo()
+            self._explain(failed, failure_of(failed) or (Failure.LOST if is_unanswered(failed) else None))
+            raise
+        with self._noted():
+            await self._commit()
+        self._outcome.answer = answer
+
+    async def _abandon(self, error: BaseException) -> None:
+        """Roll back after an error of the body. The error passes through, with a note if synod may have caused it."""
+        failure, is_connected = failure_of(error), await self._undo()
+        if failure is Failure.COMMIT_REFUSED:
+            raise LocalProtocolError(COMMIT_REFUSED) from error
+        if failure is Failure.LOST or not is_connected:
+            error.add_note(f"synod.fenced: {self._lost}")
+            warn_of_lost_connection(self._claim.site, self._lost)
+
+    async def _flush(self) -> None:
+        """Send the ORM's pending changes. This is the last part of the body, so its errors are the body's errors."""
+        try:
+            if self._stored is None:
+                await self._driver.flush()
+        except BaseException as error:
+            await self._abandon(error)
+            if failure_of(error) is Failure.ABORTED:
+                self._explain(error, Failure.ABORTED)
+            raise
+
+    @contextlib.contextmanager
+    def _noted(self) -> Iterator[None]:
+        """Tell the run what its transaction does, before another thread of the run can find the answer in the database."""
+        claim, request = self._claim, self._claim.request
+        notes, note = [], ""
+        if claim.is_final and claim.run is not None and claim.id is not None:
+            notes, note = claim.run.answered, claim.id
+        elif not claim.is_final and request is not None and self._record_id is not None:
+            notes, note = request.answered, claim.note_of(self._record_id)
+        notes.append(note)
+        try:
+            yield
+        except BaseException as error:
+            progress = self._driver.progress
+            if progress is not Commit.CONFIRMED:
+                notes.remove(note)
+            is_in_doubt = progress is Commit.SENT and not is_refusal(error)
+            if request is not None and (is_in_doubt or progress is Commit.CONFIRMED):
+                request.has_written = True
+            raise
+        if request is not None:
+            request.has_written = True
+
+    async def _finish(self, text: str) -> None:
+        """Check that the transaction is still the one that has checked the token, and store the answer in it."""
+        driver, claim = self._driver, self._claim
+        if self._stored is not None:  # a body that does not look at `is_repeat` must not write twice
+            [(changes,)] = await driver.run(driver.sql.changes, {})
+            has_changed = changes > self._changes or driver.has_pending()
+            await driver.discard()
+            # The handler gets another chance to notice a completed request in its final block.
+            self._outcome.has_discarded = has_changed and (claim.is_final or not self._is_repeat)
+        await driver.run(driver.sql.confirm, {})
+        await self._record(text if claim.is_final else f"[{claim.token},{text}]")
+        if claim.is_creation:
+            await driver.run(FORGET_KEY, self._values)
+
+    async def _commit(self) -> None:
+        try:
+            await self._driver.commit()
+        except BaseException as error:
+            progress = self._driver.progress
+            await self._undo()
+            if progress is Commit.CONFIRMED:
+                error.add_note("synod.fenced: the write was committed; this error comes from a hook that ran afterward")
+            if progress is not Commit.SENT or is_refusal(error) or not isinstance(error, Exception):
+                raise
+            advice = (
+                "read before you repeat it" if self._claim.id is None else "repeat it with the same idempotency key"
+            )
+            raise OutcomeUnknown(
+                f"the connection broke while the database committed the write to {self._claim.key}: all of it was applied, or "
+                f"nothing: {advice}"
+            ) from error
+
+    async def _undo(self) -> bool:
+        """Roll back. Return False if the connection is gone: then the database does it."""
+        if self._step is not None and not self._step.done():
+            # A BEGIN that waits for other writers would open a transaction after the rollback.
+            await asyncio.wait((self._step,))
+        try:
+            await self._driver.rollback()
+        except Exception:  # noqa: BLE001 -- each library has its own errors
+            return False
+        return True
+
+    async def _undo_after(self, error: BaseException) -> None:
+        """Roll back before the block has begun."""
+        await (settled(self._undo(), self._driver, error) if self._driver.is_async else self._undo())
+
+    async def _whole(self, step: Coroutine[Any, Any, object]) -> None:
+        """Run a step that goes on if the caller is cancelled: `_undo` waits for its end."""
+        if not self._driver.is_async:
+            await step
+            return
+        self._step = asyncio.ensure_future(step)
+        await asyncio.shield(self._step)
+
+    def _ended(self) -> LocalProtocolError:
+        return LocalProtocolError(
+            f"the body has ended the transaction that had checked the token of {self._claim.key}; its writes before that are "
+            f"gone, or stored if it has committed on SQLite; its later writes may be stored without a check: leave commit and "
+            f"rollback to synod.fenced, and raise an error to roll back"
+        )
+
+    def _explain(self, error: BaseException, failure: Failure | None) -> None:
+        """Raise an error that says what to do, if the failure is a known one."""
+        match failure:
+            case Failure.NO_RIGHT | Failure.NO_TABLE:
+                tables = "; ".join(" ".join(text.split()) for text in self._driver.sql.tables if "CREATE" in text)
+                raise UserError(
+                    f"this user of the database may not create or use the tables of synod.fenced; nothing was written: let an "
+                    f"administrator run: {tables}; GRANT SELECT, INSERT, UPDATE, DELETE ON synod_fences, synod_answers TO ...;"
+                ) from error
+            case Failure.READ_ONLY:
+                raise NotApplied(
+                    "this database can only be read: it is a standby, or its file is not writable; nothing was written: use a "
+                    "connection to the one that can be written"
+                ) from error
+            case Failure.OLD_READ:
+                raise LocalProtocolError(
+                    "this connection has read in its open transaction, and what it has read is out of date; nothing was written: "
+                    "commit or roll back before synod.fenced"
+                ) from error
+            case Failure.ENDED:
+                raise self._ended() from error
+            case Failure.ABORTED:
+                raise NotApplied(
+                    "a statement of the body has failed, and the body has caught the error; PostgreSQL, SQLAlchemy's sessions and "
+                    "Django then give up the whole transaction, so nothing was written: let the error pass, or run the statement "
+                    "in a savepoint"
+                ) from error
+            case Failure.LOST:
+                raise NotApplied(self._lost) from error
+
+    @property
+    def _lost(self) -> str:
+        seconds = (self._claim.idle_timeout_ms or IDLE_MS_MAX) / 1000
+        return (
+            f"the connection to the database broke before the commit, so nothing was written: try again with a new one. "
+            f"synod.fenced makes PostgreSQL close the connection if a block runs for {seconds:g} s without a statement, because "
+            f"other writers wait for the key: do slow work outside the block, or pass a higher idle_timeout_s"
+        )
+
+
+_OTHER_CELL: Final = (
+    ". If this persists with a newly acquired lock, the database was written under another cell: delete the key's row from "
+    "synod_fences"
+)
+
+
+async def settled(step: Coroutine[Any, Any, object], driver: Driver, error: BaseException | None) -> None:
+    """Run the last step of a transaction to its end even if the caller is cancelled, so that nothing is left half ended.
+
+    A cancelled caller waits for up to `_SETTLE_S`. After that the step goes on, and the connection's next block waits for it.
+
+    Args:
+        step: the end of the transaction.
+        driver: its connection.
+        error: why it ends; a `CancelledError` if the caller was cancelled already.
+    """
+    task = asyncio.ensure_future(step)
+    is_cancelled = isinstance(error, asyncio.CancelledError)
+    try:
+        if not is_cancelled:
+            await asyncio.shield(task)
+    except asyncio.CancelledError:
+        is_cancelled = True
+        raise
+    finally:
+        if is_cancelled:
+            number = id(driver.connection)
+            _unsettled[number] = task
+            task.add_done_callback(lambda _: _unsettled.pop(number))
+            await asyncio.wait((task,), timeout=_SETTLE_S)

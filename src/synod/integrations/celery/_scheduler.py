@@ -1,0 +1,184 @@
+"""`celery beat -S synod`: every host runs a beat, and the one that leads sends the tasks.
+
+The cell has a record for each entry of the schedule, with the time at which it was sent last. The leader writes it before
+the message goes out, and only if no other beat has written since. So a leader that was paused sends nothing twice, and the
+next one knows what was sent. If the leader dies between the two, that message is lost.
+
+The message's id follows from the entry and the time before. It tells a consumer that a broker has delivered a message
+twice, or that beat has sent it twice because the broker did not answer.
+
+A beat leads only while it reaches the broker: another host may reach it when this one does not. Nor does it lead while its
+clock is far ahead: after a message of the future, no beat would send that entry until then.
+
+Read `Scheduler.tick`, then `apply_entry`. `_sent` has the records.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import re
+import socket
+import uuid
+from datetime import UTC, datetime
+from typing import Any, ClassVar, Final
+
+from celery import beat
+from celery.exceptions import OperationalError
+from celery.utils.log import get_logger
+
+from synod.base import NotApplied, SessionExpired, SynodError, UserError
+from synod.client import BlockingCell, BlockingElection, check_environment, waiting
+from synod.framework.jobs import COMMON_APP_NAMES, CheckedClock
+
+from ._sent import SentTimes
+
+_log = get_logger(__name__)
+
+_PAUSE_S: Final = 1.0
+"""Pause before the cell is asked again after an error, in seconds."""
+
+_REFUSED_S: Final = 10.0
+"""The same after an error that stays for longer, such as a wrong clock or an ACL."""
+
+_ADDRESS: Final = re.compile(" at 0x[0-9a-f]+")
+"""What differs in each process in the text of a schedule that has no `__repr__`."""
+
+_IDS: Final = uuid.UUID("6f0c9f5e-3f0b-4f53-9d0e-5a3c7a8c2b11")
+"""The namespace of the messages' ids."""
+
+
+class Scheduler(beat.Scheduler):
+    """Beat's scheduler, for as long as this process leads.
+
+    The schedule is `beat_schedule`, as always, and must be the same on all hosts. A new entry, or one with a new schedule,
+    begins with its next time.
+    The cell is the one that `SYNOD_CELL` or `client.toml` names. The records are in `/jobs/APP`, where APP is the name of
+    the Celery application, or its setting `synod_app`. Two applications that use one cell need different names. Beat exits if
+    the name belongs to another value of `SYNOD_ENV`.
+    """
+
+    session_timeout_ms: ClassVar[int] = 10_000
+    """Time after which another beat takes over if this process dies or hangs. A subclass may have another one."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:  # noqa: ANN401 -- those of Celery
+        self._cell: BlockingCell | None = None
+        self._clock = CheckedClock()
+        self._election: BlockingElection | None = None
+        self._sent: SentTimes | None = None  # while this process leads
+        super().__init__(*arguments, **options)
+
+    def setup_schedule(self) -> None:
+        """Take the schedule from the configuration; Celery calls this."""
+        self.merge_inplace(self.app.conf.beat_schedule)
+        self.install_default_entries(self.schedule)
+        if not self.app.conf.get("synod_app") and self._app_name in (*COMMON_APP_NAMES, "celery", "__main__"):
+            _log.warning(
+                "many Celery applications are called %r, and of those that share a cell only one would send its tasks: set "
+                "synod_app (CELERY_SYNOD_APP in Django) to a name of this project, and restart all its beats together. "
+                "To keep the current name, set it to %r",
+                self._app_name,
+                self._app_name,
+            )
+
+    def tick(self, *arguments: Any, **options: Any) -> float:  # noqa: ANN401 -- those of Celery
+        """Send what is due if this process leads, else wait to lead; return the seconds until the next call."""
+        try:
+            if not self._leads():
+                return 0.0
+        except UserError:
+            raise  # such as no cell that is named: beat ends and says so
+        except SynodError as error:
+            pause = _PAUSE_S if isinstance(error, (*waiting.PASSING, SessionExpired)) else _REFUSED_S
+            _log.error("beat sends nothing, and tries again in %g s: %s", pause, error)
+            self._sent = None
+            return pause
+        return float(super().tick(*arguments, **options))
+
+    def apply_entry(self, entry: Any, producer: Any = None) -> None:  # noqa: ANN401 -- those of Celery
+        """Send one task, after the cell has noted it; Celery calls this for an entry that is due."""
+        if self._may_send(entry.name, self.schedule[entry.name].last_run_at):
+            id_ = uuid.uuid5(_IDS, f"{self._app_name}/{entry.name}/{_seconds(entry.last_run_at)}")
+            options = {"task_id": str(id_), **entry.options}
+            super().apply_entry(entry.__class__(**{**dict(entry), "options": options}), producer=producer)
+
+    def apply_async(self, *arguments: Any, **options: Any) -> Any:  # noqa: ANN401 -- those of Celery
+        """Send one message; let another beat lead if the broker cannot be reached. Celery calls this."""
+        try:
+            return super().apply_async(*arguments, **options)
+        except beat.SchedulingError as error:
+            if isinstance(error.__context__, OperationalError) and self._election is not None:
+                _log.error("beat does not reach the broker, and lets another one lead")
+                self.__dict__.pop("producer", None)  # cached by Celery; the next one waits for a connection
+                self._stand_down(self._election)
+            raise
+
+    def _stand_down(self, election: BlockingElection) -> None:
+        self._sent = None
+        with contextlib.suppress(SynodError):
+            election.release()
+
+    def close(self) -> None:
+        """Let another beat lead at once; Celery calls this at the end, also from a signal handler."""
+        cell, self._cell, self._sent = self._cell, None, None
+        if cell is not None:
+            cell.close()
+        super().close()
+
+    @property
+    def _app_name(self) -> str:
+        return str(self.app.conf.get("synod_app") or self.app.main or "celery").replace("/", ".")
+
+    def _leads(self) -> bool:
+        """Whether this process leads. If not, wait for it, and return in time for Celery to look whether it must stop."""
+        by = f"{socket.gethostname()}:{os.getpid()}"
+        if self._cell is None:
+            self._cell = BlockingCell(session_timeout_ms=self.session_timeout_ms)
+            self._election = self._cell.elect(f"/jobs/{self._app_name}/.beat", identifier=by)
+        assert self._election is not None
+        try:
+            self._cell.run(self._clock.check(self._cell.cell, f"/jobs/{self._app_name}", self.app.now()))
+        except NotApplied:
+            self._stand_down(self._election)
+            raise
+        if not self._election.held:
+            what = f"the Celery application {self._app_name}"
+            self._cell.run(check_environment(self._cell.cell, f"/jobs/{self._app_name}", what))
+            if self._sent is not None:
+                _log.warning("beat has lost the lead, and waits for it")
+                self._sent = None
+            self.producer  # noqa: B018 -- waits until the broker can be reached
+            if not self._election.acquire(timeout=self.max_interval):
+                return False
+        self._election.check()
+        if self._sent is None:
+            sent = SentTimes(self._cell.cell, self._app_name, by)
+            for name, entry in self.schedule.items():
+                now, since = entry.default_now(), round(self._clock.began, 3)
+                schedule = _ADDRESS.sub("", str(entry.schedule))
+                last = self._cell.run(sent.read(name, now=_seconds(now), since=since, schedule=schedule))
+                # An entry with a `nowfun` may have a zone of its own, in which Celery may read its hours.
+                entry.last_run_at = datetime.fromtimestamp(last, now.tzinfo or UTC)
+            self._heap = None  # Celery's queue of the entries is sorted by the times that were just read
+            self._sent = sent
+            _log.info("beat leads, with %d entries", len(self.schedule))
+        return True
+
+    def _may_send(self, name: str, at: datetime) -> bool:
+        """Note in the cell that an entry is sent now, unless another beat does it."""
+        sent, self._sent = self._sent, None  # if this fails, the records are read again
+        if self._cell is None or sent is None:
+            return False
+        try:
+            if self._cell.run(sent.write(name, _seconds(at))):
+                self._sent = sent
+                return True
+            _log.warning("%s is not sent: another beat has sent it, or this clock is behind", name)
+        except SynodError as error:
+            _log.error("%s is not sent: %s", name, error)
+        return False
+
+
+def _seconds(time: datetime) -> float:
+    """Return a time as seconds since 1970, in whole milliseconds. Celery takes one without a zone for UTC."""
+    return round((time.replace(tzinfo=UTC) if time.tzinfo is None else time).timestamp(), 3)

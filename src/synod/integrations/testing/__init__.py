@@ -1,0 +1,91 @@
+"""The pytest plugin: the fixture `synod_cell` gives each test a cell of its own.
+
+    def test_an_order_is_sent_once(synod_cell):
+        with synod.process_cell().lock("/orders/1"):
+            ...
+
+pytest loads this module in every project in which synod is installed. So it imports nothing of synod until a test uses
+a fixture. `_cell` has what the fixture returns, and `_as_written` keeps pytest's hands off the other modules.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from collections.abc import Iterator
+from typing import TYPE_CHECKING
+
+import pytest
+
+from . import _as_written  # noqa: F401 -- first, as it changes how the others are imported
+
+if TYPE_CHECKING:
+    from ._cell import CellClock, CellFixture
+
+__all__ = ["CellClock", "CellFixture", "synod_cell", "synod_cell_module", "synod_cell_session"]
+
+
+@pytest.fixture
+def synod_cell() -> Iterator[CellFixture]:
+    """A synod cell for this test only, in memory. `SYNOD_CELL` names it, so that `synod.connect()` finds it."""
+    yield from _new_cell()
+
+
+@pytest.fixture(scope="module")
+def synod_cell_module() -> Iterator[CellFixture]:
+    """Like `synod_cell`, but one cell for all tests of a module, which share its data."""
+    yield from _new_cell()
+
+
+@pytest.fixture(scope="session")
+def synod_cell_session() -> Iterator[CellFixture]:
+    """Like `synod_cell`, but one cell for the whole test run, whose tests share its data."""
+    yield from _new_cell()
+
+
+def _new_cell() -> Iterator[CellFixture]:
+    from ._cell import CellFixture
+
+    with CellFixture() as cell:
+        yield cell
+
+
+@pytest.fixture(autouse=True)
+def _synod_test_isolation() -> Iterator[None]:
+    """Keep the faults that a test causes, and its data in the cell of `SYNOD_CELL=local`, from the next test."""
+    cells = sys.modules.get("synod.integrations.testing._cell")
+    with _local_cell_forgotten(), contextlib.nullcontext() if cells is None else cells.faults_undone():
+        yield
+    if (cells := sys.modules.get("synod.integrations.testing._cell")) is not None:
+        cells.forget_closed_cells()
+
+
+@pytest.fixture(autouse=True, scope="module")
+def _synod_module_isolation() -> Iterator[None]:
+    """Keep what a module's fixtures write to the cell of `SYNOD_CELL=local` from the next module."""
+    with _local_cell_forgotten():
+        yield
+
+
+@contextlib.contextmanager
+def _local_cell_forgotten() -> Iterator[None]:
+    """Discard the in-process cell after the block, unless something with a wider scope had started it before."""
+    was_running = _is_local_cell_running()
+    yield
+    if not was_running and _is_local_cell_running():
+        from synod.client import forget_in_process_cell
+
+        forget_in_process_cell()
+
+
+def _is_local_cell_running() -> bool:
+    module = sys.modules.get("synod.client._in_process")  # not imported here: most tests do not use it
+    return module is not None and module.is_running()
+
+
+def __getattr__(name: str) -> object:
+    if name not in __all__:
+        raise AttributeError(f"module 'synod.testing' has no attribute {name!r}")
+    from . import _cell
+
+    return getattr(_cell, name)

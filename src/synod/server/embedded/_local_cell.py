@@ -1,0 +1,295 @@
+"""The cell of `synod.local()`, and its use as a client."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import secrets
+import threading
+import time
+from collections.abc import Callable, Coroutine, Generator
+from pathlib import Path
+from types import TracebackType
+from typing import Any, Final, Self
+
+from synod.base import BY_CLOCK, Configuration, Member, UserError, call_locked, refuse_without_checks
+from synod.client import BlockingCell, Cell, arguments, connect, hosted_here, threads, waiting
+from synod.core.storage import (
+    FileSystem,
+    Identity,
+    MemoryFileSystem,
+    RealFileSystem,
+    StoreOptions,
+    format_directory,
+    load_identity,
+)
+from synod.server import Address, Config, Limits, Server, event_loop, free_ports
+
+from ._door import Door
+
+MEMORY_SEGMENT_BYTES: Final = 256 * 1024
+
+MEMORY_LOG_BYTES: Final = 16 << 20
+"""Growth of a log in memory after which a snapshot is taken. The process needs up to five times as much for the log."""
+
+_SESSION_TIMEOUT_MS_MAX: Final = 86_400_000
+"""Maximum session timeout in milliseconds, unless the minimum is higher: a day, for a process in a debugger."""
+
+_TURNS: Final = 10
+"""Turns of the event loop after which the host has handled what the sockets had to tell."""
+
+
+class LocalCell:
+    """A running cell of one replica, which is also a client of itself. Made by `local`.
+
+    Within `async with` it has the methods of `Cell`, and elsewhere those of `BlockingCell`. Use `hosts`, `connect` and
+    `connect_blocking` for more clients.
+
+    Args:
+        directory: for its data; None keeps it in memory.
+        session_timeout_ms_min: as `session.timeout_ms_min` in a config; tests may use short ones.
+    """
+
+    def __init__(self, directory: str | None = None, *, session_timeout_ms_min: int = 1_000) -> None:
+        refuse_without_checks()
+        fs: FileSystem = MemoryFileSystem() if directory is None else RealFileSystem()
+        path = "/local" if directory is None else str(Path(directory).resolve())
+        configuration = Configuration(secrets.token_hex(16), (Member(1, "127.0.0.1:1"),), backup=BY_CLOCK)
+        if fs.exists(f"{path}/identity.json"):
+            configuration = load_identity(fs, path).configuration
+        else:
+            format_directory(fs, path, Identity(1, 1, configuration))
+        port, peer_port = free_ports(2)
+        self.hosts = f"127.0.0.1:{port}"
+        self._config = Config(
+            first_wait_ms=0,
+            id=1,
+            cell_id=configuration.cell_id,
+            data_dir=path,
+            client=Address("127.0.0.1", port),
+            peer=Address("127.0.0.1", peer_port),
+            http=None,
+            peers=configuration.members,
+            timeout_ms_min=session_timeout_ms_min,
+            timeout_ms_max=max(session_timeout_ms_min, _SESSION_TIMEOUT_MS_MAX),
+            limits=Limits(snapshot_log_bytes=MEMORY_LOG_BYTES) if directory is None else Limits(),
+        )
+        self._pid = os.getpid()
+        self._mutex = threading.RLock()  # reentrant: a signal handler may use the cell while the interrupted code does
+        self._entered: Cell | None = None
+        self._blocking: dict[str, BlockingCell] = {}  # the shared one, if any; see `setdefault` below
+        self._door = Door()
+        self._ahead_ms = 0
+        self._server = Server(
+            self._config,
+            fs=fs,
+            store_options=StoreOptions(segment_bytes=MEMORY_SEGMENT_BYTES) if directory is None else None,
+            owns_process=False,
+            wall=self._wall_ms,
+            door=self._door.protocol,
+        )
+        self._failure: Exception | None = None  # why the server did not stop as it should
+        self._runner = threads.LoopThread("synod-local", event_loop())
+        starting = threads.Call(self._server.start(), None)
+        try:
+            self._runner.call(starting.run)
+        except BaseException:
+            self._runner.call(starting.undo)  # it goes on if this thread was interrupted
+            self._stop()
+            raise
+        if directory is None:
+            hosted_here.add(self.hosts)
+
+    def _stop(self) -> None:
+        """Stop the server and its thread. If this is interrupted, it goes on, and another call waits for it."""
+        self._runner.end(self._end)
+        self._runner.wait_ended(None)
+
+    async def _end(self) -> None:
+        hosted_here.discard(self.hosts)
+        try:
+            await self._server.stop()
+        except Exception as failure:  # noqa: BLE001 -- `close` raises it in the thread that has called it
+            self._failure = failure
+
+    def connect(self, **options: Any) -> Cell:  # noqa: ANN401 -- those of synod.connect
+        """Return an asyncio client of this cell; see `synod.connect` for the options."""
+        return connect(self.hosts, **{"tls": False, **options})
+
+    def connect_blocking(self, **options: Any) -> BlockingCell:  # noqa: ANN401 -- those of BlockingCell
+        """Return a blocking client of this cell."""
+        return BlockingCell(self.hosts, **{"tls": False, **options})
+
+    def cut(self, session_id: int | None = None, *, seconds: float = 0.0) -> None:
+        """Cut the connections of clients, for tests: as if the network between them and the cell failed.
+
+        They are closed without a word when this returns. Another call for the same session replaces the time, so that
+        `seconds=0` ends a cut.
+
+        Args:
+            session_id: of the client to cut off; None for all clients.
+            seconds: how long the cell refuses them. With 0 they can connect again at once.
+
+        Raises:
+            UserError: the cell was closed, or belongs to the parent process.
+        """
+        seconds = arguments.seconds(seconds, "`seconds`")
+        self._run(lambda: self._door.cut(self._server, session_id, seconds))
+
+    def end_cuts(self) -> None:
+        """Let all clients that were cut off connect again, for tests.
+
+        Raises:
+            UserError: the cell was closed, or belongs to the parent process.
+        """
+        self._run(self._door.open)
+
+    def expire(self, session_id: int | None = None) -> None:
+        """End sessions, for tests: as if their clients had been silent for longer than the session timeout.
+
+        When this returns, the ephemerals and locks of these sessions are gone.
+
+        Args:
+            session_id: the session to end; None ends those of all clients that are not connected, such as those of killed
+                processes.
+
+        Raises:
+            UserError: the cell was closed, or belongs to the parent process.
+        """
+
+        async def expire() -> None:
+            host = self._server.host
+            for _ in range(_TURNS):  # until the host has noticed which connections are closed
+                await asyncio.sleep(0)
+            replica = host.replica
+            connected = {connection.session for connection in replica.front.connections.values()}
+            ended = set(replica.tree.sessions) - connected if session_id is None else {session_id}
+            epochs: dict[int, int] = {}
+            while ended := ended & set(replica.tree.sessions):
+                assert replica.leadership is not None
+                for id_ in ended:
+                    epoch = replica.tree.sessions[id_].attach_epoch
+                    if epochs.get(id_) != epoch:  # a client that connects again at this moment keeps its session
+                        epochs[id_] = epoch
+                        replica.leadership.expire(id_, replica.tree)
+                host.poke()
+                await asyncio.sleep(0.001)
+
+        self._run(expire)
+
+    def advance_clock(self, seconds: float) -> None:
+        """Move the cell's clock, for tests: the times in a `Stat` go by it, and sessions do not.
+
+        Raises:
+            UserError: the cell was closed, or belongs to the parent process.
+        """
+        ahead_ms = round(arguments.seconds(seconds, "`seconds`") * 1_000)
+
+        async def advance() -> None:
+            self._ahead_ms += ahead_ms
+            host = self._server.host
+            host.inputs.tick(time.monotonic_ns() // 1_000, self._wall_ms())  # else the replica reads the clock later
+            host.poke()
+
+        self._run(advance)
+
+    def _wall_ms(self) -> int:
+        return time.time_ns() // 1_000_000 + self._ahead_ms
+
+    def _run(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+        """Run a coroutine function on the cell's event loop."""
+        if self._pid != os.getpid():
+            raise UserError("this cell belongs to the parent process; nothing was done: use it there")
+        try:
+            self._runner.call(work)
+        except threads.LoopEnded:
+            raise UserError("this cell is closed; nothing was done") from None
+
+    def __getattr__(self, name: str) -> Any:  # noqa: ANN401 -- what a client has
+        """Return the attribute of this cell's client."""
+        if name.startswith("_"):
+            raise AttributeError(f"a local cell has no {name}")
+        if self._entered is not None:
+            return getattr(self._entered, name)
+        if not hasattr(BlockingCell, name):
+            raise AttributeError(f"a local cell has no {name}")
+        try:
+            asyncio.get_running_loop()
+        except RuntimeError:
+            return getattr(call_locked(self._mutex, self._shared), name)
+        raise AttributeError(
+            f"{name} would block the event loop: write `async with synod.local() as cell`, or connect() to it"
+        )
+
+    def _shared(self) -> BlockingCell:
+        """Return the client behind this cell's own methods; make it for the first call."""
+        client = self._blocking.get("shared")
+        if client is None:
+            made = self.connect_blocking()
+            client = self._blocking.setdefault("shared", made)
+            if client is not made:
+                made.close()
+        return client
+
+    def close(self) -> None:
+        """Stop the cell; data in memory is lost.
+
+        In a forked child this does nothing, because the parent still uses the cell.
+        """
+        if self._pid != os.getpid():
+            return
+        for client in self._blocking.values():
+            client.close()
+        self._stop()
+        failure, self._failure = self._failure, None
+        if failure is not None:
+            raise failure
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if threads.must_not_wait(kind):
+            threading.Thread(target=self.close, name="synod-local-end").start()
+        else:
+            self.close()
+
+    def __await__(self) -> Generator[Any, Any, Self]:
+        """Connect its client, as `await synod.connect(...)` does."""
+        return self.__aenter__().__await__()
+
+    async def __aenter__(self) -> Self:
+        if self._entered is None:
+            self._entered = await self.connect()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await waiting.to_its_end(self._close_both())
+
+    async def _close_both(self) -> None:
+        try:
+            if self._entered is not None:
+                await self._entered.close()  # kept, so that later calls report that it is closed
+        finally:
+            await asyncio.get_running_loop().run_in_executor(None, self.close)
+
+
+def local(directory: str | None = None, *, session_timeout_ms_min: int = 1_000) -> LocalCell:
+    """Start a cell of one replica inside this process. The result is used like that of `connect`.
+
+        async with synod.local() as cell:  # or `with`, for the blocking client
+            await cell.create("/config", b"v1")
+
+    Args:
+        directory: for its data, which a later call finds again; None keeps it in memory.
+        session_timeout_ms_min: minimum session timeout, in milliseconds.
+
+    Raises:
+        DataDirError: the directory is in use or cannot be used.
+        UserError: Python runs with `-O`, which removes the checks of a replica.
+    """
+    return LocalCell(directory, session_timeout_ms_min=session_timeout_ms_min)

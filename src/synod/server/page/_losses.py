@@ -1,0 +1,80 @@
+"""Why the last holders of a lock lost it. Each replica knows what has happened since its start: see `synod.core.tree`'s `Losses`."""
+
+from __future__ import annotations
+
+from collections import OrderedDict
+from typing import TYPE_CHECKING, Any, Final
+
+from synod.core.tree import permits_read
+
+from ._queues import SHARED, Contender, contender_of, directory_of
+from ._sight import Document, Sight, text
+
+if TYPE_CHECKING:
+    from synod.core.tree import Loss, Tree
+
+BEFORE_MAX: Final = 3
+"""Former holders of a lock that are shown."""
+
+TAKEN_MAX: Final = 1_000
+"""Locks of which this replica knows which operator has broken them."""
+
+
+class Losses:
+    """The lost locks that this replica knows of, by their paths. All viewers share them."""
+
+    def __init__(self) -> None:
+        self._taken: OrderedDict[str, tuple[str, str]] = OrderedDict()
+        self._read: tuple[Tree | None, int] = None, 0
+        self._found: dict[bytes, list[tuple[Loss, Contender]]] = {}
+
+    def taken(self, path: str, by: str, why: str) -> None:
+        """Note which operator takes a lock from the contender at a path, and why. `by` may be empty."""
+        self._taken[path] = by, why
+        if len(self._taken) > TAKEN_MAX:
+            self._taken.popitem(last=False)
+
+    def of(self, sight: Sight, lock: bytes) -> list[Document]:
+        """Return the latest holders that lost a lock, the last one first."""
+        tree = sight.tree
+        if self._read != (tree, tree.losses.count):
+            self._read = tree, tree.losses.count
+            self._sort(tree)
+        found = self._found.get(lock, ())
+        shown = lock
+        while shown and shown not in tree.nodes:
+            shown = shown.rpartition(b"/")[0]  # the cell deletes empty directories of locks after a while
+        if not found or not sight.may_list(shown):
+            return []
+        return [
+            self._described(sight, loss, one) for loss, one in found if permits_read(loss.acl_above, sight.identities)
+        ]
+
+    def _sort(self, tree: Tree) -> None:
+        self._found = {}
+        for loss in reversed(tree.losses.kept):
+            one = contender_of(loss.path, loss)
+            if one is None:
+                continue
+            shares = one.is_shared and any(mark in loss.first for mark in SHARED)
+            known = self._found.setdefault(directory_of(one), [])
+            if (loss.first == loss.path or shares) and len(known) < BEFORE_MAX:
+                known.append((loss, one))
+
+    def _described(self, sight: Sight, loss: Loss, one: Contender) -> Document:
+        identifier = one.identifier if permits_read(loss.acl, sight.identities) else ""
+        taken = self._taken.get(text(loss.path))
+        by, why = taken or (f"0x{loss.by:x}" if loss.by else "", "")
+        teller: Any = one.teller
+        return {
+            "name": identifier or (teller.what if teller else ""),
+            "host": teller.host if teller else "",
+            "pid": teller.pid if teller else 0,
+            "session": f"0x{one.session:x}",
+            "since_ms": one.since_ms,
+            "lost_ms": loss.at_ms,
+            "reason": "operator" if taken else "client" if loss.by else "silent",
+            "silent_ms": loss.timeout_ms,
+            "by": by,
+            "why": why,
+        }

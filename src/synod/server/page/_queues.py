@@ -1,0 +1,445 @@
+"""The locks of a cell, from the names of the znodes in them.
+
+A lock is a directory with ephemeral, numbered znodes, one for each contender; the lowest number holds it. The marks in the names
+are those of synod and kazoo (`__lock__`) and of Curator (`-lock-`). Names of synod also say where the contender runs:
+`PROGRAM.HOST.PID.TASK-<digits>__lock__<number>`.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter, defaultdict
+from collections.abc import Iterable
+from dataclasses import dataclass, field
+from itertools import chain
+from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
+
+from synod.core.tree import permits_read
+
+from ._sight import Document, Sight, text
+from ._steps import Steps
+
+if TYPE_CHECKING:
+    from synod.core.tree import Tree
+
+    from ._losses import Losses
+
+_CONTENDER: Final = re.compile(
+    rb"(?P<id>.*?)(?P<mark>__r?lock__|__lease__|-lock-|-latch-)(?P<number>-?\d{1,12})$", re.DOTALL
+)
+_TELLING: Final = re.compile(
+    r"(?P<what>.+)\.(?P<host>[^.]+)\.(?P<pid>\d{1,10})\.(?P<task>\d{1,20})-[0-9a-f]{16}$", re.DOTALL
+)
+
+_OWN_ELECTION: Final = re.compile(rb".*(?:/shards/[^/]+/planner|/jobs/[^/]+/(?:[^/]+/leader|\.beat))")
+"""Paths of synod's own elections, below any chroot. Their candidates stand by for as long as the leader lives, which is no wait."""
+
+SHARED: Final = (b"__rlock__", b"__lease__")
+"""Marks of contenders that do not exclude each other."""
+
+LONG_MS: Final = 60_000
+"""A wait for a lock that is worth a look."""
+
+BRIEF_MS: Final = 2_000
+"""Minimum wait in a circle of known tasks: many locks are waited for with a timeout, and queues change during a look."""
+
+QUEUE_MAX: Final = 10
+"""Contenders of a lock that a list shows."""
+
+HOLDERS_MAX: Final = 20
+"""Maximum number of holders of one lock that are followed in the search for circles: readers may be very many."""
+
+CIRCLES_MAX: Final = 20
+"""Maximum number of circles of clients that wait for each other."""
+
+IDENTIFIER_BYTES_MAX: Final = 200
+"""Maximum part of a contender's identifier that is shown."""
+
+AT_ONCE: Final = 1_000
+"""Paths that are sorted into their directories between two looks at the clock."""
+
+VIEWS_MAX: Final = 100
+"""Views of one look that are kept for viewers with other rights."""
+
+
+class Teller(NamedTuple):
+    """Where a contender runs, as its name tells it."""
+
+    what: str
+    host: str
+    pid: int
+    task: str
+
+
+@dataclass(slots=True)
+class Contender:
+    """One client in the queue of a lock.
+
+    Args:
+        path: of its znode.
+        session: that owns it.
+        since_ms: when it came.
+        token: its fencing token.
+        is_shared: whether others of its kind may hold the lock at the same time.
+        identifier: the text that it gave, shown only to users that may read its znode.
+        teller: what its name tells; None if it tells nothing.
+
+    Attributes:
+        task: identifies what waits as one: the task if the name tells it, else the session.
+    """
+
+    path: bytes
+    number: int
+    session: int
+    since_ms: int
+    token: int
+    is_shared: bool
+    identifier: str
+    teller: Teller | None = None
+    task: object = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.task = (self.session, *self.teller[1:]) if self.teller else self.session
+
+    def described(self, sight: Sight) -> Document:
+        """Return what a page shows of it."""
+        silent = sight.silent_ms(self.session)
+        known = sight.tree.sessions.get(self.session)
+        return {
+            "node": text(self.path.rpartition(b"/")[2]),
+            "name": self.named(sight),
+            "host": self.teller.host if self.teller else "",
+            "pid": self.teller.pid if self.teller else 0,
+            "session": f"0x{self.session:x}",
+            "since_ms": self.since_ms,
+            "silent_ms": silent,
+            "passes_in_ms": max(0, known.timeout_ms - silent) if silent and known is not None else None,
+        }
+
+    def named(self, sight: Sight) -> str:
+        """Return its name, as far as the viewer may know it."""
+        identifier = text((sight.value(self.path) or b"")[:IDENTIFIER_BYTES_MAX])
+        return identifier or (self.teller.what if self.teller else "")
+
+    def has(self, wanted: str, sight: Sight) -> bool:
+        """Whether its name, host, process or session contains a text in lower case."""
+        place = f"{self.teller.host}:{self.teller.pid}" if self.teller else ""
+        return wanted in f"{self.named(sight)}\n{place}\n0x{self.session:x}".lower()
+
+
+@dataclass(slots=True)
+class Queue:
+    """A lock with its contenders, the holder first."""
+
+    path: bytes
+    contenders: list[Contender] = field(default_factory=list)
+
+    def holders(self) -> list[Contender]:
+        """Return the contenders that hold it: one, or the shared ones in front."""
+        if not self.contenders[0].is_shared:
+            return self.contenders[:1]
+        count = next((i for i, one in enumerate(self.contenders) if not one.is_shared), len(self.contenders))
+        return self.contenders[:count]
+
+    def waiting(self) -> list[Contender]:
+        """Return the contenders that wait."""
+        return self.contenders[len(self.holders()) :]
+
+    def present(self, tree: Tree) -> Queue | None:
+        """Return it without the contenders that have left since the look; None if no client is in it any more.
+
+        A busy lock has only new contenders a moment after the look. So it is read again if few of the old ones are left.
+        """
+        left = [one for one in self.contenders if one.path in tree.nodes]
+        if len(left) == len(self.contenders):
+            return self
+        return Queue(self.path, left) if len(left) > QUEUE_MAX else _read(tree, self.path)
+
+
+class View(NamedTuple):
+    """The locks that a viewer may see.
+
+    Args:
+        waited: those for which clients wait, the longest wait first.
+        held: how many there are in all.
+        waiting: how many clients wait.
+        circles: of clients that wait for each other: in each, the holders of the locks that it consists of.
+        queues: the locks in these circles, by their paths.
+    """
+
+    waited: list[Queue]
+    held: int
+    waiting: int
+    circles: list[list[Contender]]
+    queues: dict[bytes, Queue]
+
+    def lasts(self, circle: list[Contender], tree: Tree) -> bool:
+        """Whether each holder in a circle is still there, and the one before it still waits for its lock."""
+        for before, holder in zip([circle[-1], *circle], circle, strict=False):
+            task, queue = before.task, self.queues[directory_of(holder)]
+            waits = any(
+                one.path in tree.nodes for one in queue.waiting() if one.session == before.session and one.task == task
+            )
+            if not waits or holder.path not in tree.nodes:
+                return False
+        return True
+
+
+class Look:
+    """What one look at all locks has found. What it means for viewers with the same rights is computed once."""
+
+    def __init__(self, queues: dict[bytes, Queue], looked_ms: int) -> None:
+        self.looked_ms = looked_ms
+        self._queues = queues
+        self._waited: list[Queue] = []
+        self._circles: list[list[Contender]] = []
+        self._views: dict[tuple[object, ...], View] = {}
+        self._alike: Counter[tuple[bytes, Any]] | None = None  # locks by their parent and access list
+        self._cost = Steps()
+
+    async def sort(self, steps: Steps) -> None:
+        """Sort the queues, and find the contenders that wait. The time of later views is added to these steps."""
+        self._cost = steps
+        for queue in self._queues.values():
+            if len(queue.contenders) > 1:
+                queue.contenders.sort(key=lambda one: one.number)
+                if len(queue.contenders) > len(queue.holders()) and not _OWN_ELECTION.fullmatch(queue.path):
+                    self._waited.append(queue)
+            await steps.done()
+        self._waited.sort(key=lambda queue: queue.waiting()[0].since_ms)
+        self._circles = circles(await self._waits(steps))
+
+    async def _waits(self, steps: Steps) -> dict[object, list[Contender]]:
+        """Return for each task the holders for which it waits, one for each of their tasks.
+
+        Tasks of one session may wait for each other without harm, and two sessions that wait for each other may have several
+        tasks each. So without names that tell the task, only long waits count.
+        """
+        waits: dict[object, dict[object, Contender]] = {}
+        holding: set[object] = set()  # only these tasks can be in a circle
+        for queue in self._waited:
+            holding.update([one.task for one in queue.holders()])
+            await steps.done()
+        for queue in self._waited:
+            holders = queue.holders()[:HOLDERS_MAX]
+            for one in [one for one in queue.waiting() if one.task in holding]:
+                waited_ms = self.looked_ms - one.since_ms
+                for ahead in holders:
+                    is_known = one.teller is not None and ahead.teller is not None
+                    if waited_ms >= (BRIEF_MS if is_known else LONG_MS) and one.task != ahead.task:
+                        waits.setdefault(one.task, {}).setdefault(ahead.task, ahead)
+                await steps.done()
+            await steps.done()
+        return {task: list(ahead.values()) for task, ahead in waits.items()}
+
+    async def view(self, sight: Sight) -> View:
+        """Return what a viewer may see of it."""
+        key = sight.key
+        if key not in self._views:
+            steps, waited = Steps(), []
+            held = await self._held(sight, steps)
+            for queue in self._waited:
+                if sight.may_find(queue.path):
+                    waited.append(queue)
+                await steps.done()
+            shown = [one for one in self._circles if all(sight.may_find(directory_of(holder)) for holder in one)]
+            queues = {path: self._queues[path] for one in shown for path in map(directory_of, one)}
+            if len(self._views) >= VIEWS_MAX:
+                self._views.clear()
+            self._views[key] = View(waited, held, sum(len(queue.waiting()) for queue in waited), shown, queues)
+            steps.pause()
+            self._cost.took += steps.took
+        return self._views[key]
+
+    async def _held(self, sight: Sight, steps: Steps) -> int:
+        """Count the locks that a viewer can find. Locks with the same parent and access list are judged together."""
+        if self._alike is None:
+            alike: Counter[tuple[bytes, Any]] = Counter()
+            for path in self._queues:
+                if (node := sight.tree.nodes.get(path or b"/")) is not None:
+                    alike[path.rpartition(b"/")[0], node.acl] += 1
+                await steps.done()
+            self._alike = alike
+        held = 0
+        for (parent, acl), count in self._alike.items():
+            held += count * (sight.may_find(parent) and permits_read(acl, sight.identities))
+            await steps.done()
+        return held
+
+    async def find(self, sight: Sight, wanted: str, steps: Steps) -> list[Queue]:
+        """Return the locks with a text in their path or their clients, as far as a viewer may see them.
+
+        Args:
+            sight: of a viewer that knows `wanted`, which may be a path.
+            wanted: the text.
+            steps: of this search.
+        """
+        wanted, found = wanted.lower(), []
+        for queue in self._queues.values():
+            if sight.may_find(queue.path) and (
+                wanted in text(queue.path).lower() or any(one.has(wanted, sight) for one in queue.contenders)
+            ):
+                found.append(queue)
+            await steps.done()
+        return found
+
+
+class Locks:
+    """Looks at all locks of a cell. It keeps the queues of the last look: to read the names in them is most of the work."""
+
+    def __init__(self) -> None:
+        self._known: dict[bytes, tuple[int, list[bytes], Queue]] = {}  # with the directory's pzxid and ephemerals
+
+    async def look(self, tree: Tree, wall_ms: int, steps: Steps) -> Look:
+        """Return what a new look finds."""
+        known, queues = {}, {}
+        for directory, paths in (await _ephemerals(tree, steps)).items():
+            node, kept = tree.nodes.get(directory or b"/"), self._known.get(directory)
+            if node is None:
+                continue
+            if kept is None or kept[0] != node.pzxid or kept[1] != paths:
+                kept = node.pzxid, paths, Queue(directory)
+                for path in paths:
+                    _add(kept[2], tree, path)
+                    await steps.done()
+            known[directory] = kept
+            if kept[2].contenders:
+                queues[directory] = kept[2]
+            await steps.done()
+        if not self._known:  # the first look reads all names, so its time says nothing about the next one
+            steps.took = 0
+        self._known = known
+        look = Look(queues, wall_ms)
+        await look.sort(steps)
+        return look
+
+
+async def _ephemerals(tree: Tree, steps: Steps) -> dict[bytes, list[bytes]]:
+    """Return the paths of all ephemeral znodes, by their directories."""
+    found: defaultdict[bytes, list[bytes]] = defaultdict(list)
+    paths = list(chain.from_iterable(session.ephemerals for session in tree.sessions.values()))
+    for first in range(0, len(paths), AT_ONCE):
+        for path in paths[first : first + AT_ONCE]:
+            found[path.rpartition(b"/")[0]].append(path)
+        await steps.done()
+    return found
+
+
+def directory_of(one: Contender) -> bytes:
+    """Return the path of the lock."""
+    return one.path.rpartition(b"/")[0]
+
+
+def _add(queue: Queue, tree: Tree, path: bytes) -> None:
+    """Add a znode to a queue, if it is a contender."""
+    node = tree.nodes.get(path)
+    one = None if node is None else contender_of(path, node)
+    if one is not None:
+        queue.contenders.append(one)
+
+
+class Ephemeral(Protocol):
+    """What tells a contender: its znode, or what is known of one that is gone."""
+
+    owner: int
+    ctime: int
+    czxid: int
+    data: Any
+
+
+def contender_of(path: bytes, node: Ephemeral) -> Contender | None:
+    """Return the contender that an ephemeral znode stands for; None if it is none."""
+    match = _CONTENDER.match(path.rpartition(b"/")[2])
+    if match is None:
+        return None
+    told = _TELLING.match(text(match["id"]))
+    return Contender(
+        path=path,
+        number=int(match["number"]),
+        session=node.owner,
+        since_ms=node.ctime,
+        token=node.czxid,
+        is_shared=match["mark"] in SHARED,
+        identifier=text((node.data or b"")[:IDENTIFIER_BYTES_MAX]),
+        teller=Teller(told["what"], told["host"], int(told["pid"]), told["task"]) if told else None,
+    )
+
+
+def circles(waits: dict[object, list[Contender]]) -> list[list[Contender]]:
+    """Find the circles in what each task waits for: a search in depth, in which each task is visited once."""
+    found: list[list[Contender]] = []
+    done: set[object] = set()
+    for start in waits:
+        way: list[tuple[object, list[Contender], Contender | None]] = []
+        at: dict[object, int] = {}
+        following: Contender | None = None
+        task = start
+        while True:
+            if task in at:
+                if len(found) == CIRCLES_MAX:
+                    return found
+                found.append(
+                    [one for _, _, one in way[at[task] + 1 :] if one is not None] + ([following] if following else [])
+                )
+            elif task not in done:
+                at[task] = len(way)
+                way.append((task, list(waits.get(task, ())), following))
+            while way and not way[-1][1]:
+                left = way.pop()[0]
+                del at[left]
+                done.add(left)
+            if not way:
+                break
+            following = way[-1][1].pop()
+            task = following.task
+    return found
+
+
+def queue_at(tree: Tree, path: str) -> Queue | None:
+    """Return the lock at a path as it is at this moment; None if no client is in its queue."""
+    return _read(tree, path.encode(errors="surrogatepass"))
+
+
+def _read(tree: Tree, path: bytes) -> Queue | None:
+    directory, queue = tree.nodes.get(path or b"/"), Queue(path.rstrip(b"/"))
+    for child in (directory.children or ()) if directory is not None else ():
+        _add(queue, tree, child)
+    queue.contenders.sort(key=lambda one: one.number)
+    return queue if queue.contenders else None
+
+
+def holder_named(tree: Tree, path: str, name: str) -> str:
+    """Return what names the holder of a lock, if it is this contender; "" if it does not hold the lock now."""
+    queue = queue_at(tree, path)
+    for one in queue.holders() if queue is not None else ():
+        if one.path.endswith(f"/{name}".encode(errors="surrogatepass")):
+            return one.identifier or name
+    return ""
+
+
+def described(
+    queues: Iterable[Queue], sight: Sight, losses: Losses, count: int, contenders: int = QUEUE_MAX
+) -> list[Document]:
+    """Return the first locks of a list as a page shows them: as they are now, though the look was some time ago."""
+    found = []
+    for old in queues:
+        queue = old.present(sight.tree)
+        if queue is None or not sight.may_find(queue.path):
+            continue
+        waiting = queue.waiting()
+        holders = len(queue.contenders) - len(waiting)
+        found.append(
+            {
+                "path": text(queue.path),
+                "token": queue.contenders[0].token,
+                "since_ms": queue.contenders[0].since_ms,
+                "holders": holders,
+                "waiting": len(waiting),
+                "waiting_since_ms": waiting[0].since_ms if waiting else None,
+                "queue": [one.described(sight) for one in queue.contenders[:contenders]],
+                "before": losses.of(sight, queue.path),
+            }
+        )
+        if len(found) == count:
+            break
+    return found

@@ -1,0 +1,132 @@
+"""What one viewer may see of a replica's state: the same as through a client with the same login."""
+
+from __future__ import annotations
+
+import copy
+from collections.abc import Iterator
+from typing import TYPE_CHECKING, Any, Final
+
+from synod.base import read_json
+from synod.core.tree import permits_read
+
+if TYPE_CHECKING:
+    from synod.core.tree import Tree
+
+Identity = tuple[bytes, bytes]
+Document = dict[str, Any]
+
+TEXT_BYTES_MAX: Final = 64 * 1024
+"""Maximum part of a value that is sent to a page."""
+
+
+class Sight:
+    """A replica's state, as a caller with these identities may read it.
+
+    Args:
+        tree: the present state; take a new `Sight` for each request, as a replica may take over a snapshot.
+        identities: what the caller has proved.
+        status: the document of `/status`.
+        wall_ms: the time.
+        may_act: whether the caller is an operator.
+    """
+
+    def __init__(
+        self, tree: Tree, identities: list[Identity], status: Document, wall_ms: int, *, may_act: bool = False
+    ) -> None:
+        self.tree = tree
+        self.identities = identities
+        self.status = status
+        self.wall_ms = wall_ms
+        self.may_act = may_act
+        self.chroot = b""
+        """Locks outside this znode cannot be found; empty for the whole tree."""
+        self._base = b""  # what the paths of `value` and `names` are relative to
+        self._finds: dict[bytes, bool] = {}
+
+    @property
+    def key(self) -> tuple[object, ...]:
+        """Equal for callers that see the same, and so can share results."""
+        return (self.chroot, *self.identities)
+
+    def limited_to(self, chroot: str) -> Sight:
+        """Return a sight that finds only locks below a chroot. Paths remain those of the cell."""
+        sight = self.knowing(chroot)
+        sight.chroot = chroot.encode(errors="surrogatepass")
+        return sight
+
+    def inside(self) -> Sight:
+        """Return a sight whose paths are relative to the chroot, as for a client that has this chroot."""
+        sight = copy.copy(self)
+        sight._base = self.chroot  # noqa: SLF001 -- same class
+        return sight
+
+    def value(self, path: bytes) -> bytes | None:
+        """Return a znode's value; None if it does not exist or may not be read."""
+        node = self.tree.nodes.get(self._base + path)
+        return (node.data or b"") if node is not None and permits_read(node.acl, self.identities) else None
+
+    def names(self, path: bytes) -> list[bytes]:
+        """Return the names of a znode's children, sorted; none if they may not be read."""
+        node = self.tree.nodes.get(self._base + path)
+        if node is None or node.children is None or not permits_read(node.acl, self.identities):
+            return []
+        return sorted(child.rpartition(b"/")[2] for child in node.children)
+
+    def may_list(self, directory: bytes) -> bool:
+        """Whether the caller may know the children of a znode whose path it knows."""
+        node = self.tree.nodes.get(directory or b"/")
+        return node is not None and permits_read(node.acl, self.identities)
+
+    def may_find(self, directory: bytes) -> bool:
+        """Whether the caller can come to know the children of a znode: it may list all znodes on the way from the root.
+
+        Access lists are not passed on. So a znode that all may read often lies below one whose children are hidden, and its path
+        must not tell its name.
+        """
+        if self.chroot and not (directory + b"/").startswith(self.chroot + b"/"):
+            return False
+        way: list[bytes] = []
+        while directory not in self._finds:
+            way.append(directory)
+            if not directory or not self.may_list(directory):
+                self._finds[directory] = self.may_list(directory)
+            else:
+                directory = directory.rpartition(b"/")[0]
+        can = self._finds[directory]
+        self._finds.update(dict.fromkeys(way, can))
+        return can
+
+    def knowing(self, path: str) -> Sight:
+        """Return what the caller may see from a path on that it has named itself, though it may not be able to find it."""
+        sight = copy.copy(self)
+        raw = path.rstrip("/").encode(errors="surrogatepass")
+        known = (one for one in (raw, self.chroot) if one.startswith(b"/"))
+        sight._finds = {one: self.may_list(one) for one in known}  # noqa: SLF001 -- same class
+        return sight
+
+    def documents(self, directory: bytes) -> Iterator[tuple[str, Document]]:
+        """Yield the name and the JSON object of each child that has one."""
+        for name in self.names(directory):
+            found = self.document(directory + b"/" + name)
+            if found is not None:
+                yield text(name), found
+
+    def document(self, path: bytes) -> Document | None:
+        """Return the JSON object of a znode; None if there is none."""
+        try:
+            found = read_json(self.value(path) or b"null")
+        except ValueError:
+            return None
+        return found if isinstance(found, dict) else None
+
+    def silent_ms(self, session: int) -> int:
+        """Return for how long the cell has not heard a session; 0 if it lives, or is not known."""
+        known = self.tree.sessions.get(session)
+        if known is None or known.silent_since_ms is None:
+            return 0
+        return max(0, self.tree.cell_time_ms - known.silent_since_ms)
+
+
+def text(data: bytes) -> str:
+    """Return bytes that others have written as text."""
+    return data.decode(errors="replace")

@@ -1,0 +1,247 @@
+"""Read a crontab as `crontab -l` prints it.
+
+    # comment
+    PATH=/usr/local/bin:/usr/bin
+    CRON_TZ=Europe/Berlin
+    0 3 * * *    ./nightly.sh --full
+    @hourly      ./tidy.sh
+
+A line that would run at the wrong time, or run the wrong command, is refused with its number. A line that is merely suspicious
+gets a warning. Start with `read_crontab`. Ref: crontab(5) of Debian's cron and of cronie, which has CRON_TZ.
+"""
+
+from __future__ import annotations
+
+import codecs
+import os
+import re
+import time
+from collections.abc import Callable
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+import click
+
+from synod.base import BadArguments, UserError
+from synod.framework.jobs import NeverDue, cron_schedule, is_utc
+
+from ._crontab_checks import check_command, check_variable
+from ._options import Seconds
+from ._time_limit import time_limit_of
+
+BYTES_MAX: Final = 4 * 1024 * 1024
+"""Maximum size of a crontab, which is enough for tens of thousands of lines."""
+
+TIME_LIMIT: Final = "SYNOD_TIME_LIMIT"
+"""The variable that sets the time limit for the lines after it."""
+
+_VARIABLE: Final = re.compile(r"([A-Za-z_]\w*)\s*=\s*(.*)")
+_FIELDS: Final = 5
+
+Warn = Callable[[str], object]
+
+
+@dataclass(frozen=True, kw_only=True)
+class Entry:
+    """A command with its schedule.
+
+    Attributes:
+        name: of the job.
+        schedule: five fields, or a name such as `@daily`.
+        tz: the time zone in which the schedule is meant.
+        words: the command.
+        environment: variables for the command.
+        time_limit: seconds after which a run is stopped; None for no limit.
+        line: its number in the crontab; 0 for a command line's.
+    """
+
+    name: str
+    schedule: str
+    tz: str
+    words: tuple[str, ...]
+    environment: dict[str, str] = field(default_factory=dict)
+    time_limit: float | None = None
+    line: int = 0
+
+
+def load_crontab(file: str, tz: str | None, *, time_limit: float | None, warn: Warn) -> list[Entry]:
+    """Return the commands of a crontab file; see `read_crontab` for the arguments.
+
+    Raises:
+        UserError: the file or one of its lines cannot be read, or it has no command.
+    """
+    path = Path(file)
+    try:
+        with path.open("rb") as stream:
+            data = stream.read(BYTES_MAX + 1)
+    except (OSError, ValueError) as failure:
+        raise UserError(f"{file} cannot be read: {getattr(failure, 'strerror', None) or failure}") from failure
+    if len(data) > BYTES_MAX:
+        raise UserError(
+            f"{file} is larger than {BYTES_MAX >> 20} MiB, the limit for a crontab: check that it is the right file"
+        )
+    if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        raise UserError(f"{file} is encoded as UTF-16: save it as UTF-8")
+    # Like cron, pass the bytes on to the shell whatever the locale is. Job names are UTF-8 on every host.
+    text = data.decode("utf-8-sig", errors="surrogateescape")
+    is_system = path.absolute().parent.name == "cron.d" or path.absolute() == Path("/etc/crontab")
+    try:
+        entries = read_crontab(
+            text, tz, time_limit=time_limit, is_system=is_system, warn=lambda said: warn(f"{file}: {said}")
+        )
+    except UserError as mistake:
+        raise UserError(f"{file}: {mistake}") from None
+    if not entries:
+        raise UserError(f"{file} has no command to run: add a line such as `0 3 * * * ./nightly.sh`")
+    return entries
+
+
+def read_crontab(
+    text: str,
+    tz: str | None,
+    *,
+    time_limit: float | None = None,
+    is_system: bool = False,
+    warn: Warn = lambda _: None,
+) -> list[Entry]:
+    """Return the commands of a crontab.
+
+    The name of a job is its command. A repeated command also gets its schedule, and then a number.
+
+    Args:
+        text: of the crontab.
+        tz: the time zone where no CRON_TZ applies; None for UTC, with a warning if the host has another zone.
+        time_limit: in seconds, where no SYNOD_TIME_LIMIT applies.
+        is_system: whether the file is in a place where cron expects a column with the user.
+        warn: receives each warning.
+
+    Raises:
+        UserError: a line cannot be read.
+    """
+    reader = _Reader(tz, time_limit, is_system=is_system)
+    for number, full in enumerate(re.split(r"\r\n|\r|\n", text), 1):
+        line = full.lstrip("\ufeff").strip()  # concatenated files may each start with a byte order mark
+        if line and not line.startswith("#"):
+            try:
+                warnings = reader.read(line, number)
+            except (UserError, BadArguments) as mistake:
+                raise UserError(f"line {number} cannot be used: {mistake}") from None
+            for warning in warnings:
+                warn(f"line {number}: {warning}")
+    return reader.entries
+
+
+def zone_warning(schedule: str, local: str | None) -> str | None:
+    """Return a warning if a schedule in the default zone, UTC, was probably meant in local time.
+
+    Args:
+        schedule: a valid schedule.
+        local: the value of `TZ`; None if it is not set.
+    """
+    if not cron_schedule(schedule).depends_on_zone:
+        return None
+    if local and not is_utc(local):
+        why = f"TZ is {local}"
+    elif not local and (time.timezone or time.altzone):
+        why = f"this host's time zone is {time.tzname[0]}"
+    else:
+        return None
+    return (
+        f"{why}, but schedules are in UTC by default: choose their zone with --tz or CRON_TZ, or confirm with --tz UTC"
+    )
+
+
+class _Reader:
+    """The state that earlier lines pass on to later ones."""
+
+    def __init__(self, tz: str | None, time_limit: float | None, *, is_system: bool) -> None:
+        self.entries: list[Entry] = []
+        self._default_tz = self._tz = tz
+        self._default_limit = self._limit = time_limit
+        self._is_system = is_system
+        self._variables: dict[str, str] = {}
+        self._names: set[str] = set()
+        self._has_warned_of_zone = False
+
+    def read(self, line: str, number: int) -> list[str]:
+        """Read a line that is neither empty nor a comment, and return its warnings."""
+        if "\0" in line:
+            raise UserError("it contains a NUL byte; save the file as plain text in UTF-8")
+        if variable := _VARIABLE.fullmatch(line):
+            warnings = check_variable(variable[1], variable[2])
+            self._set(variable[1], _unquoted(variable[2]))
+            return warnings
+        if re.match(r"export\s", line):
+            raise UserError("a crontab is not a shell script; write NAME=value without `export`")
+        return self._add(line, number)
+
+    def _set(self, name: str, value: str) -> None:
+        if name == "CRON_TZ":
+            self._tz = value or self._default_tz
+            cron_schedule("@daily", self._tz or "UTC")  # report a wrong zone at this line
+            return
+        if name == TIME_LIMIT:
+            try:
+                self._limit = time_limit_of(Seconds().convert(value, None, None)) if value else self._default_limit
+            except click.BadParameter:
+                raise UserError(
+                    f"{TIME_LIMIT} must be a duration such as 30m, or 0 for no limit, got {value!r}"
+                ) from None
+        self._variables[name] = _for_the_system(value)
+
+    def _add(self, line: str, number: int) -> list[str]:
+        count = 1 if line.startswith("@") else _FIELDS
+        words = line.split(None, count)
+        if len(words) <= count:
+            raise UserError(f"it has no command after five schedule fields or a name such as @daily: {line[:100]!r}")
+        schedule, command = " ".join(words[:count]), _without_escapes(words[count])
+        name = self._name(command, schedule)
+        try:
+            cron_schedule(schedule)
+        except NeverDue:  # the usual way to disable a line
+            return [f"{schedule!r} is never due, so the line is skipped; comment it out if that is intended"]
+        warnings = check_command(command, self._variables, is_system=self._is_system)
+        if self._tz is None and not self._has_warned_of_zone:
+            about_zone = zone_warning(schedule, self._variables.get("TZ", os.environ.get("TZ")))
+            self._has_warned_of_zone = about_zone is not None
+            warnings += filter(None, [about_zone])
+        self.entries.append(
+            Entry(
+                name=name,
+                schedule=schedule,
+                tz=self._tz or "UTC",
+                words=(self._variables.get("SHELL") or "/bin/sh", "-c", _for_the_system(command)),
+                environment=dict(self._variables),
+                time_limit=self._limit,
+                line=number,
+            )
+        )
+        return warnings
+
+    def _name(self, command: str, schedule: str) -> str:
+        name, repeats = command, 0
+        while name in self._names:
+            repeats += 1
+            name = f"{command} ({schedule})" if repeats == 1 else f"{command} ({schedule}, {repeats})"
+        self._names.add(name)
+        return name
+
+
+def _for_the_system(text: str) -> str:
+    """Return the string that the operating system receives as the bytes of the file, in any locale."""
+    return os.fsdecode(text.encode(errors="surrogateescape"))
+
+
+def _unquoted(value: str) -> str:
+    return value[1:-1] if len(value) > 1 and value[0] == value[-1] and value[0] in "\"'" else value
+
+
+def _without_escapes(command: str) -> str:
+    r"""Return a command with `%` for `\%`. A plain `%` begins the standard input there, which is refused."""
+    if re.search(r"(?<!\\)%", command):
+        raise UserError(
+            "it has a %, after which cron expects standard input, and `synod cron` gives none: write \\% for a percent sign, "
+            "or put the command into a script"
+        )
+    return command.replace("\\%", "%")

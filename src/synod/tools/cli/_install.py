@@ -1,0 +1,577 @@
+"""`synod install`: turn this machine into a replica that systemd runs, from one file of `synod init`.
+
+The command can be interrupted anywhere and run again: everything is checked before anything is written, and the config
+is written after the data directory. So a config without data means that the data was lost, and a replica that lost its
+data must not vote as if it had never voted.
+"""
+
+from __future__ import annotations
+
+import errno
+import hashlib
+import os
+import pwd
+import shutil
+import subprocess
+import sys
+import tempfile
+import time
+import tomllib
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from datetime import timedelta
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from synod.base import UserError, is_loopback, text_of
+from synod.certs import MOVES, CertError, Files, backup_in, certificates_in, load, replica_uri, unpacked, write_file
+
+from ._certs import BESIDE
+from ._format import CONFIG, ETC, USER, format_replica, give_away
+from ._run import raise_on_signals
+
+if TYPE_CHECKING:
+    from synod.server import Config
+
+UNIT: Final = Path("/etc/systemd/system/synod.service")
+SYSTEMD_RUNS: Final = Path("/run/systemd/system")
+CLOCKS_DIFFER: Final = timedelta(days=1)
+"""Largest error of a clock that `synod certs` works with: it lets each certificate begin a day ago."""
+HIDDEN: Final = (Path("/home"), Path("/root"), Path("/run/user"))
+"""Directories that `ProtectHome` hides from the service, whatever their permissions."""
+
+UNFINISHED: Final = ".unfinished"
+"""An empty file in `/etc/synod` while a new replica is installed. Without it, a renewal leaves the service as it is."""
+
+MARK: Final = "Description=A replica of a synod cell\n"
+"""The line of a unit that shows that this command wrote it."""
+
+SERVICE: Final = """\
+[Unit]
+Description=A replica of a synod cell
+Wants=network-online.target
+After=network-online.target
+# Retry without limit: a full disk, a missing mount or a clock that is behind may be temporary.
+StartLimitIntervalSec=0
+
+[Service]
+Type=notify
+User={user}
+ExecStart={command}
+# The shell's built-in kill: small systems have no /bin/kill.
+ExecReload=/bin/sh -c "kill -HUP $MAINPID"
+Restart=on-failure
+# A reload within the first second of a start, before the replica handles the signal, ends it.
+RestartForceExitStatus=SIGHUP
+RestartSec=2
+# 1: the cell has removed this replica; 2: the config cannot be used.
+RestartPreventExitStatus=1 2
+# A replica reads its whole log before it serves, which can take minutes.
+TimeoutStartSec=infinity
+LimitNOFILE=65536
+
+CapabilityBoundingSet=
+LockPersonality=yes
+MemoryDenyWriteExecute=yes
+NoNewPrivileges=yes
+PrivateDevices=yes
+PrivateTmp=yes
+ProtectClock=yes
+ProtectControlGroups=yes
+ProtectHome=yes
+ProtectHostname=yes
+ProtectKernelLogs=yes
+ProtectKernelModules=yes
+ProtectKernelTunables=yes
+ProtectProc=invisible
+ProtectSystem=strict
+# The dash lets the service start without the directory, so that the replica itself reports that it is missing.
+ReadWritePaths=-{data}
+RestrictAddressFamilies=AF_INET AF_INET6 AF_UNIX
+RestrictNamespaces=yes
+RestrictRealtime=yes
+RestrictSUIDSGID=yes
+SystemCallArchitectures=native
+SystemCallFilter=@system-service
+SystemCallFilter=~@privileged
+SystemCallErrorNumber=EPERM
+UMask=0077
+
+[Install]
+WantedBy=multi-user.target
+"""
+
+
+def install(file: Path, root: Path, *, service: bool) -> None:
+    """Install a replica.
+
+    Args:
+        file: that `synod init` made for this machine.
+        root: of all paths that are written. Users are created, owners changed and services started only if it is `/`.
+        service: whether to create a systemd service.
+
+    Raises:
+        UserError: the machine or the file cannot be used; the text says why, and what was changed.
+    """
+    files = dict(unpacked(file))
+    moves = files.pop(MOVES, None) is not None
+    is_system = root == Path("/")
+    if is_system and os.geteuid() != 0:
+        raise UserError(f"install writes to {ETC} and creates a user; nothing was changed: run it with sudo")
+    if service and is_system and not SYSTEMD_RUNS.exists():
+        raise UserError("systemd does not run on this machine; nothing was changed: use --no-service")
+    if service and is_system:
+        _check_readable()
+    etc = _in_root(root, ETC)
+    known = _config_in(etc / CONFIG)
+    if not known and CONFIG not in files:
+        raise UserError(
+            f"{file} has no config, and {etc / CONFIG} is missing; nothing was changed: if this replica has run before and its "
+            f"data is lost, it needs the file of `synod member replace ID --bundle DIR`, from where `synod init` was run; if it "
+            f"runs here with a config elsewhere, {BESIDE}; for one that joins a cell, write what `synod member add` prints "
+            f"there first; for a cell that has never run, `synod certs replica ID HOST` writes a file with the config"
+        )
+    backup = backup_in(file)
+    starts_from_backup = _starts_from_backup(known, files.get(CONFIG, ""))
+    has_moved = moves and _has_moved(known, files.get(CONFIG, ""), etc)
+    is_new = not known or starts_from_backup or has_moved or _is_readmitted(known, files.get(CONFIG, ""))
+    unit = _in_root(root, UNIT)
+    stop = f"sudo systemctl stop {unit.stem} && " if unit.exists() else ""
+    source = file if is_new else etc / CONFIG
+    config = _load_checked(file, files if is_new else {**files, CONFIG: known}, stop, source=source)
+    if not is_new or has_moved:
+        _check_newer(file, files, etc)
+    data = _in_root(root, Path(config.data_dir))
+    if not is_new or has_moved:
+        _check_installed(config, unit, data, service=service, is_system=is_system)
+    had_data = not is_new and (
+        config.configuration.holds(config.id, config.incarnation) or _is_installed(known, files.get(CONFIG, ""), etc)
+    )
+    has_data = _has_own_data(config, data, stop, had_data=had_data)
+    if moves and not has_data:
+        raise UserError(
+            f"replica {config.id} moves to this machine and keeps its data, which is not in {data}; nothing was changed: "
+            f"stop it where it runs, copy its data directory, and run this again"
+        )
+
+    if (
+        not has_data
+        and backup is None
+        and config.begins_at
+        and config.configuration.holds(config.id, config.incarnation)
+    ):
+        raise UserError(
+            f"replica {config.id} begins with a backup, and {file} does not hold it; nothing was changed: `synod restore "
+            f"BACKUP --bundle DIR`, where `synod init` was run, writes new files for all machines"
+        )
+
+    if is_system and not known and not has_data:
+        _check_unused(config)
+    owner = _service_user(config.data_dir) if is_system else None
+    if not has_data:
+        if is_system and stop:
+            _run("systemctl", "stop", unit.name)  # it may still run, although its data was deleted
+        if backup is None:
+            format_replica(config, str(data))
+        else:
+            from ._restore import begin_replica
+
+            begin_replica(str(file), replace(config, data_dir=str(data), tls=None), part=backup)
+    if owner is not None:
+        give_away(data, owner)
+    etc.mkdir(parents=True, exist_ok=True)
+    if owner is not None:
+        _let_in(etc, owner)
+    unfinished = etc / UNFINISHED
+    if is_new:
+        _write(unfinished, "", owner)
+    is_begun = unfinished.exists()
+    if starts_from_backup or has_moved:
+        _write(etc / f"{CONFIG}.old", known, owner)
+    for name in sorted(files, key=lambda name: name == CONFIG):  # the config last: it marks a complete installation
+        if name != CONFIG or is_new:
+            _write(etc / name, files[name], owner)
+    if moves and CONFIG in files:
+        _write(etc / MOVES, _digest(files[CONFIG]), owner)
+    if service and (is_begun or not unit.exists()):
+        _install_unit(root, config, is_system=is_system, is_new=is_begun)
+    unfinished.unlink(missing_ok=True)
+    if has_moved:
+        print(f"replica {config.id} has the config for its new address; the one before is {etc / CONFIG}.old")
+    _print_result(config, etc, is_new=is_begun or not has_data, has_data=has_data, runs=service and is_system)
+
+
+def _config_in(path: Path) -> str:
+    """Return the text of this machine's config; nothing if there is none.
+
+    Raises:
+        UserError: it cannot be read.
+    """
+    try:
+        return text_of(path.read_bytes()) if path.exists() else ""
+    except (OSError, ValueError) as wrong:
+        raise UserError(f"{path} cannot be read, and nothing was changed: {wrong}") from wrong
+
+
+def _check_unused(config: Config) -> None:
+    """Check that no other process has the ports of a new replica: it may be this very replica, set up by hand.
+
+    Raises:
+        UserError: one is in use; nothing was changed.
+    """
+    from synod.server import listening_socket
+
+    for address in filter(None, (config.client, config.peer, config.http)):
+        try:
+            listening_socket(address).close()
+        except UserError as taken:
+            if getattr(taken.__cause__, "errno", 0) != errno.EADDRINUSE:
+                raise UserError(f"{taken}; nothing was changed: install each machine's own file") from taken
+            raise UserError(
+                f"{taken}. Nothing was changed: if that process is replica {config.id}, with a config and data of its own, "
+                f"{BESIDE}"
+            ) from taken
+
+
+def _check_installed(config: Config, unit: Path, data: Path, *, service: bool, is_system: bool) -> None:
+    """Check that this machine's replica was not set up by hand: its service and the owner of its data must stay.
+
+    Raises:
+        UserError: it was; nothing was changed.
+    """
+    reason = ""
+    if service and _is_by_hand(unit):
+        reason = f"{unit} was not written by this command"
+    elif is_system and data.exists() and (uid := data.stat().st_uid) not in {0, _service_uid()}:
+        reason = f"{data} belongs to the user {uid}, not to {USER}"
+    if reason:
+        raise UserError(f"replica {config.id} was set up by hand here: {reason}. Nothing was changed: {BESIDE}")
+    if service and is_system and not unit.exists():
+        _check_unused(config)
+
+
+def _is_by_hand(unit: Path) -> bool:
+    return unit.exists() and MARK not in unit.read_text(errors="replace")
+
+
+def _service_uid() -> int | None:
+    try:
+        return pwd.getpwnam(USER).pw_uid
+    except KeyError:
+        return None
+
+
+def _is_readmitted(known: str, given: str) -> bool:
+    """Whether a config belongs to the same replica after `synod member replace`, and so supersedes the known one."""
+    try:
+        before, after = tomllib.loads(known), tomllib.loads(given)
+    except tomllib.TOMLDecodeError:
+        return False
+    is_same = all(before.get(key) == after.get(key) for key in ("cell_id", "id"))
+    return is_same and after.get("incarnation", 1) > before.get("incarnation", 1)
+
+
+def _starts_from_backup(known: str, given: str) -> bool:
+    """Whether a config belongs to the same replica of a new cell that starts from a backup."""
+    try:
+        before, after = tomllib.loads(known), tomllib.loads(given)
+    except tomllib.TOMLDecodeError:
+        return False
+    is_other = "cell_id" in before and before["cell_id"] != after.get("cell_id")
+    return is_other and before.get("id") == after.get("id") and "backup" in after.get("began_with", {})
+
+
+def _has_moved(known: str, given: str, etc: Path) -> bool:
+    """Whether `synod member move` has given this machine's replica another address since its config was installed.
+
+    The machine keeps a digest of the config with which its replica has moved last. A renewed file still has that config,
+    and the installed one may have been edited since.
+    """
+    try:
+        before, after = tomllib.loads(known), tomllib.loads(given)
+    except tomllib.TOMLDecodeError:
+        return False
+    is_same = bool(known) and all(before.get(key) == after.get(key) for key in ("cell_id", "id"))
+    is_known = (etc / MOVES).exists() and (etc / MOVES).read_text() == _digest(given)
+    addresses = ("listen", "advertise")
+    return is_same and not is_known and any(before.get(key) != after.get(key) for key in addresses)
+
+
+def _digest(config: str) -> str:
+    return hashlib.sha256(config.encode()).hexdigest()
+
+
+def _check_newer(file: Path, files: Mapping[str, str], etc: Path) -> None:
+    """Refuse a certificate that is older than the installed one.
+
+    After a change of the CA, other replicas would refuse it, and it would restore the old CA. With the same CA, a day is
+    no difference: the clock where one of the two was issued may have been wrong.
+
+    Raises:
+        UserError: the certificate is older; nothing was changed.
+    """
+    try:
+        present = load(Files(etc / "ca.pem", etc / "replica.pem", etc / "replica.key"))
+    except CertError:
+        return  # the installed files are unusable, so any others are better
+    with raise_on_signals(), tempfile.TemporaryDirectory(prefix="synod-install-") as made:  # with mode 0700
+        room = Path(made)
+        for name, contents in files.items():
+            write_file(room / name, contents)
+        given = load(Files(room / "ca.pem", room / "replica.pem", room / "replica.key"))
+    is_same_ca = certificates_in(files["ca.pem"]) == certificates_in((etc / "ca.pem").read_text())
+    if given.begins < present.begins - (CLOCKS_DIFFER if is_same_ca else timedelta(0)):
+        raise UserError(
+            f"{file} is older than the certificate that this machine has, and other replicas may refuse it; nothing was "
+            f"changed: copy the file again from where `synod certs` was run"
+        )
+
+
+def _load_checked(file: Path, files: Mapping[str, str], stop: str, *, source: Path) -> Config:
+    """Load the config of this machine, and check that the new certificate belongs to it.
+
+    Args:
+        file: that holds them, for messages.
+        files: their contents by name.
+        stop: a shell command that stops the service, as a prefix for suggested commands; may be empty.
+        source: of the config: the file, or the installed config.
+
+    Raises:
+        UserError: the files cannot be used, or the certificate belongs to another replica.
+    """
+    from synod.server import load_config
+
+    with raise_on_signals(), tempfile.TemporaryDirectory(prefix="synod-install-") as made:  # with mode 0700
+        room = Path(made)
+        for name, contents in files.items():
+            write_file(room / name, contents)
+        try:
+            config = load_config(str(room / CONFIG))
+        except UserError as wrong:
+            where = str(wrong).replace(f"{room}/", "")
+            raise UserError(f"{source} cannot be used, and nothing was changed: {where}") from wrong
+        beside = Files(room / "ca.pem", room / "replica.pem", room / "replica.key")
+        if config.tls not in (None, beside):
+            raise UserError(
+                f"{source} names other files of certificates than install writes; nothing was changed: copy ca.pem, replica.pem "
+                f"and replica.key of the .tar over them"
+            )
+        try:
+            names = load(Files(room / "ca.pem", room / "replica.pem", room / "replica.key")).names
+        except UserError as wrong:
+            where = str(wrong).replace(f"{room}/", "")
+            raise UserError(f"{file} cannot be used, and nothing was changed: {where}") from wrong
+        if Path(config.data_dir).is_relative_to(room):  # a relative path: the config belongs into another directory
+            config = replace(config, data_dir=str(ETC / Path(config.data_dir).relative_to(room)))
+    if replica_uri(config.cell_id, config.id) not in names:
+        raise UserError(
+            f"this machine is replica {config.id} of the cell {config.cell_id}, and {file} belongs to "
+            f"{' and '.join(sorted(names))}; nothing was changed: install each machine's own file. If you want another "
+            f"replica on this machine, and its data is not needed, first run `{stop}sudo rm -r {ETC} && "
+            f"{_empty_command(config.data_dir)}`"
+        )
+    return config
+
+
+def _empty_command(directory: Path | str) -> str:
+    """Return the command that empties a directory. The directory itself stays: it may be a mount point."""
+    return f"sudo find {directory} -mindepth 1 -delete"
+
+
+def _is_installed(known: str, given: str, etc: Path) -> bool:
+    """Whether a replica that joined later was installed with the config in its file. Its data was made before that config.
+
+    A config that the user has saved comes before the data, and is not in the file.
+    """
+    try:
+        before, after = tomllib.loads(known), tomllib.loads(given)
+    except tomllib.TOMLDecodeError:
+        return False
+    is_same = all(before.get(key) == after.get(key) for key in ("cell_id", "id", "incarnation"))
+    return is_same and (etc / "replica.pem").exists()
+
+
+def _has_own_data(config: Config, data: Path, stop: str, *, had_data: bool) -> bool:
+    """Whether the data directory belongs to this replica; if not, it can be formatted. For `stop` see `_load_checked`.
+
+    Raises:
+        UserError: it belongs to another replica, or this replica's data is gone.
+    """
+    from synod.core.storage import IDENTITY, RealFileSystem, load_identity
+
+    if (data / IDENTITY).exists():
+        found = load_identity(RealFileSystem(), str(data))
+        if (found.cell_id, found.replica_id, found.incarnation) == (config.cell_id, config.id, config.incarnation):
+            return True
+        if (found.cell_id, found.replica_id) == (config.cell_id, config.id) and found.incarnation < config.incarnation:
+            raise UserError(
+                f"{data} has the data that replica {config.id} had before it was replaced, which its cell refuses for good; "
+                f"nothing was changed: run `{stop}{_empty_command(data)}`, and then this again"
+            )
+        raise UserError(
+            f"{data} has the data of replica {found.replica_id} of the cell {found.cell_id}, and this would be replica "
+            f"{config.id} of {config.cell_id}; nothing was changed: if its data is not needed, run "
+            f"`{stop}{_empty_command(data)}`, and then this again"
+        )
+    if had_data:
+        elsewhere = "" if stop else f"if it runs with its data elsewhere, as in a container, {BESIDE}. Else "
+        raise UserError(
+            f"this machine was replica {config.id}, and its data in {data} is gone; nothing was changed: {elsewhere}`synod "
+            f"member replace {config.id} --bundle DIR`, where `synod init` was run, writes a new file for this machine"
+        )
+    return False
+
+
+def _check_readable() -> None:
+    """Check that the service can read synod and its Python.
+
+    Raises:
+        UserError: one of them is in a home directory.
+    """
+    for path in (Path(sys.executable), Path(sys.base_prefix), Path(__file__)):
+        for place in (path, path.resolve()):
+            if any(place.is_relative_to(hidden) for hidden in HIDDEN):
+                is_elsewhere = not any(Path(sys.prefix).is_relative_to(hidden) for hidden in HIDDEN)
+                how = (
+                    "/usr/bin/python3 -m venv --clear" if is_elsewhere else "python3 -m venv"
+                )  # not that of pyenv or uv
+                raise UserError(
+                    f"{place} is in a home directory, which services cannot read; nothing was changed: install synod elsewhere, as "
+                    f"with `sudo {how} /opt/synod`"
+                )
+            closed = _closed(place)
+            if closed is not None:
+                is_in_venv = sys.prefix != sys.base_prefix and closed.is_relative_to(sys.prefix)
+                how = f"-R a+rX {sys.prefix}" if is_in_venv else f"a+rX {closed}"
+                raise UserError(
+                    f"{closed} is closed to the service, perhaps because of the umask with which it was made; nothing was changed: "
+                    f"run `sudo chmod {how}`, and then this again"
+                )
+
+
+def _closed(path: Path) -> Path | None:
+    """Return the first directory on the way to a file, or the file, that is closed to all but root; None if none is.
+
+    One that belongs to another group may be open to the service.
+    """
+    for part in (*reversed(path.parents), path):
+        status = part.stat()
+        if status.st_gid == 0 and not status.st_mode & (0o001 if part.is_dir() else 0o004):
+            return part
+    return None
+
+
+def _let_in(directory: Path, user: pwd.struct_passwd) -> None:
+    """Let the service's group into a directory that root has made with a umask that closes it to others."""
+    status = directory.stat()
+    if status.st_uid == 0 and status.st_gid == 0 and not status.st_mode & 0o001:
+        os.chown(directory, -1, user.pw_gid)
+        directory.chmod(status.st_mode & 0o7777 | 0o050)
+
+
+def _service_user(home: str) -> pwd.struct_passwd:
+    """Return the user that runs the service; create it if it does not exist."""
+    try:
+        return pwd.getpwnam(USER)
+    except KeyError:
+        shell = shutil.which("nologin", path="/usr/sbin:/sbin:/usr/bin:/bin") or "/bin/false"
+        _run("useradd", "--system", "--user-group", "--no-create-home", "--home-dir", home, "--shell", shell, USER)
+        return pwd.getpwnam(USER)
+
+
+def _write(path: Path, text: str, owner: pwd.struct_passwd | None) -> None:
+    """Write a file that the service can read and not change."""
+    if path.suffix != ".key":
+        write_file(path, text, mode=0o644)
+    elif owner is None:
+        write_file(path, text)
+    else:
+        write_file(path, text, mode=0o640, group=owner.pw_gid)
+
+
+def _install_unit(root: Path, config: Config, *, is_system: bool, is_new: bool) -> None:
+    unit = _in_root(root, UNIT)
+    unit.parent.mkdir(parents=True, exist_ok=True)
+    if _is_by_hand(unit):
+        unit.replace(unit.with_name(f"{unit.name}.old"))
+    write_file(unit, unit_text(config.data_dir), mode=0o644)
+    if is_system:
+        _run("systemctl", "daemon-reload")
+        _run("systemctl", "enable", unit.name)
+        _start(unit.name, config.id, is_new=is_new)
+
+
+def _start(unit: str, id_: int, *, is_new: bool) -> None:
+    """Start the service, or restart it if its config is new.
+
+    Raises:
+        UserError: it does not start; the text contains the replica's own reason.
+    """
+    began = int(time.time())
+    done = subprocess.run(
+        ["systemctl", "restart" if is_new else "start", unit], capture_output=True, text=True, check=False
+    )
+    if done.returncode == 0:
+        return
+    journal = ["journalctl", f"--unit={unit}", f"--since=@{began}", "--output=cat", "--no-pager"]
+    try:
+        logged = subprocess.run(journal, capture_output=True, text=True, check=False).stdout.splitlines()
+    except FileNotFoundError:
+        logged = []
+    reasons = [line.removeprefix("synod: ") for line in logged if line.startswith("synod: ")]
+    reason = (reasons or done.stderr.strip().splitlines() or ["systemd gives no reason"])[-1]
+    raise UserError(
+        f"replica {id_} is installed, and its service does not start: {reason}. `journalctl -u {unit}` has more; after "
+        f"fixing it, run: sudo systemctl restart {unit}"
+    )
+
+
+def unit_text(data_dir: str) -> str:
+    """Return the systemd unit; its command uses the Python that runs this process."""
+    words = [sys.executable, "-P", "-m", "synod", "serve", str(ETC / CONFIG)]
+    return SERVICE.format(user=USER, command=" ".join(map(_quoted, words)), data=_quoted(data_dir))
+
+
+def _quoted(word: str) -> str:
+    """Quote a word for a systemd unit."""
+    word = word.replace("%", "%%")
+    return f'"{word}"' if " " in word else word
+
+
+def _run(*command: str) -> None:
+    try:
+        done = subprocess.run(command, capture_output=True, text=True, check=False)
+    except FileNotFoundError:
+        raise UserError(f"there is no `{command[0]}` here, which install needs: see `synod install --help`") from None
+    if done.returncode:
+        said = (done.stderr.strip() or "it says nothing").splitlines()[-1]
+        raise UserError(f"`{' '.join(command)}` failed: {said}; fix that, and run this command again")
+
+
+def _print_result(config: Config, etc: Path, *, is_new: bool, has_data: bool, runs: bool) -> None:
+    if not is_new:
+        print(f"replica {config.id} has its new certificate; if it runs, it uses it within 10 s")
+        return
+    begins = config.configuration.holds(config.id, config.incarnation)
+    others = [str(member.id) for member in (config.peers if begins else config.known_members) if member.id != config.id]
+    waits = ""
+    if others and not has_data:
+        waits = f" and {'waits for' if begins else 'joins'} replica{'s' if others[1:] else ''} {_joined(others)}"
+    elif begins and not has_data:
+        waits = " and begins a new cell"
+    listens = {"clients": config.client, "replicas": config.peer, "HTTP": config.http}
+    ports = [f"{at.port} ({what})" for what, at in listens.items() if at is not None and not is_loopback(at.host)]
+    how = (
+        f"runs as {UNIT.name}{waits}" if runs else f"is installed: run `synod serve {etc / CONFIG}` as the user {USER}"
+    )
+    print(f"replica {config.id} {how}." + (f" Open ports {_joined(ports)}." if ports else ""))
+
+
+def _joined(words: Sequence[str]) -> str:
+    """Join words as in a sentence: a, b and c."""
+    *first, last = words
+    return f"{', '.join(first)} and {last}" if first else last
+
+
+def _in_root(root: Path, path: Path) -> Path:
+    return root / path.relative_to("/")

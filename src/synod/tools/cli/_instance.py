@@ -1,0 +1,255 @@
+"""One instance of `synod run`: the application in uvicorn, on a socket that all instances of this machine share.
+
+It leaves in steps, so that no request fails:
+
+    1. the keys go to other instances; every answer tells its caller to close the connection
+    2. after `linger` seconds it accepts no more connections. Those that wait go to the other instances of the machine; if
+       all leave, this one takes them first
+    3. after a moment for requests on connections just accepted, the idle connections are closed
+    4. the runs under way end, within `drain` seconds
+
+Read `Instance.handle_exit`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import math
+import os
+import signal
+import socket
+from collections.abc import Iterable, Iterator
+from types import FrameType
+from typing import Any, Final
+
+import uvicorn
+
+from synod._platform import after_fork_in_child
+from synod.framework.service import Service, supervisor, with_true_end
+
+from ._application import load, other_services
+from ._heartbeat import Heartbeat
+from ._http_protocol import PublicProtocol
+from ._run_logging import enable_loggers_again
+
+SETTLE_S: Final = 0.25
+"""Time for the first request on a connection that was just accepted."""
+
+KEPT_S: Final = 100
+"""Time after which an idle connection is closed: more than callers keep theirs, since one may send a request just then. httpx
+keeps them for 5 s, load balancers mostly for 60 s, and Go for 90 s."""
+
+
+def with_lifespan(app: Any, service: Service, others: Iterable[Service] = ()) -> Any:  # noqa: ANN401 -- ASGI applications
+    """Return an application whose lifespan is that of the service inside of it, too: a mounted one would not hear of it.
+
+    Args:
+        app: what the server runs.
+        service: joins and leaves with the application.
+        others: services that join with their first request. Here they leave, before the application ends.
+    """
+
+    async def run(scope: Any, receive: Any, send: Any) -> None:  # noqa: ANN401 -- as ASGI has them
+        async def receive_for_all() -> Any:  # noqa: ANN401 -- as ASGI has messages
+            message = await receive()
+            if message["type"] == "lifespan.shutdown":
+                await asyncio.gather(*(other.close() for other in others if other.is_unattended))
+            return message
+
+        if scope["type"] != "lifespan":
+            await app(scope, receive, send)
+            return
+        for other in others:
+            other.enter_through(app, scope.get("state"))
+        if app is service:
+            await app(scope, receive_for_all, send)
+        else:
+            await service.run_lifespan(app, scope, receive_for_all, send)
+
+    return run
+
+
+class StreamEnd:
+    """What libraries find that look for uvicorn's server behind the handler of SIGTERM.
+
+    sse-starlette ends every stream as soon as the server's `should_exit` is set. A run keeps its stream until it has ended.
+
+    Args:
+        instance: the server.
+    """
+
+    def __init__(self, instance: Instance) -> None:
+        self._instance = instance
+
+    @property
+    def should_exit(self) -> bool:
+        """Whether streams that have no end shall end."""
+        return self._instance.should_exit and not self._instance.has_runs
+
+    def handle_exit(self, sig: int, frame: FrameType | None) -> None:
+        """Pass the signal on."""
+        self._instance.handle_exit(sig, frame)
+
+
+class Instance(uvicorn.Server):
+    """The server of one instance.
+
+    Args:
+        service: the application.
+        config: of uvicorn.
+        listening: the public port.
+        linger_s: how long new requests are still accepted after the signal to end.
+        others: services of the application beside this one.
+        heartbeat: reports whether the event loop keeps running.
+    """
+
+    def __init__(
+        self,
+        service: Service,
+        config: uvicorn.Config,
+        listening: socket.socket,
+        *,
+        linger_s: float,
+        others: Iterable[Service] = (),
+        heartbeat: Heartbeat | None = None,
+    ) -> None:
+        super().__init__(config)
+        self._heartbeat = heartbeat or Heartbeat()
+        self._service = service
+        self._others = list(others)
+        self._listening = listening
+        self._sockets = [listening]
+        self._linger_s = linger_s
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._leaving: asyncio.Task[None] | None = None
+
+    @property
+    def has_runs(self) -> bool:
+        """Whether a run is under way here, also one that came from another instance."""
+        return any(service.has_runs for service in (self._service, *self._others))
+
+    def is_worth_logging(self, record: logging.LogRecord) -> bool:
+        """Filter out the traceback of each request that uvicorn cancels after the drain. It logs their number as well."""
+        return not (self.should_exit and record.exc_info and isinstance(record.exc_info[1], asyncio.CancelledError))
+
+    @contextlib.contextmanager
+    def capture_signals(self) -> Iterator[None]:
+        """Handle signals while the server runs."""
+        with super().capture_signals():
+            for number in (signal.SIGINT, signal.SIGTERM):
+                if signal.getsignal(number) == self.handle_exit:  # not in another thread than the main one
+                    signal.signal(number, StreamEnd(self).handle_exit)
+            yield
+
+    async def startup(self, sockets: list[socket.socket] | None = None) -> None:  # noqa: ARG002 -- see `handle_exit`
+        """Start the application, then accept requests, and tell the supervisor."""
+        self._loop = asyncio.get_running_loop()
+        await super().startup(self._sockets)
+        enable_loggers_again()
+        services = (self._service, *self._others)
+        drain_s = max(service.drain_s for service in services)  # only now: the lifespan may have added routes
+        self.config.timeout_graceful_shutdown = math.ceil(drain_s) if math.isfinite(drain_s) else None
+        if self.started and not self.should_exit:
+            self._heartbeat.loop = self._loop
+            supervisor.tell("ready", drain_s=drain_s, run_s=max(service.longest_run_s or 0 for service in services))
+
+    async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
+        """Wait for the requests in flight, and end the application."""
+        try:
+            await super().shutdown(sockets)
+        finally:
+            self._heartbeat.loop = None  # threads may still be finishing, which is not a hang
+
+    def handle_exit(self, sig: int, frame: FrameType | None) -> None:
+        """Leave, and after SIGINT cancel the runs under way.
+
+        A second SIGTERM changes nothing: the kernel sends one when the supervisor dies.
+        """
+        if self._loop is None or not self.started:
+            if not hasattr(self, "servers"):  # uvicorn will not close the port, and callers could still connect to it
+                self._sockets.clear()
+                self._listening.close()
+            super().handle_exit(sig, frame)  # there is nothing to hand over
+        else:
+            self._loop.call_soon_threadsafe(self._signalled, sig)
+
+    def _signalled(self, sig: int) -> None:
+        if self._leaving is None:
+            self._leaving = asyncio.get_running_loop().create_task(self._leave())
+        if sig == signal.SIGINT:
+            self.should_exit = True
+            for service in (self._service, *self._others):
+                service.drain_s = 0.0
+            for task in self.server_state.tasks:
+                task.cancel()
+
+    async def _leave(self) -> None:
+        try:
+            async with asyncio.TaskGroup() as steps:
+                steps.create_task(self._service.begin_to_leave())
+                for other in self._others:
+                    if other.is_unattended:
+                        steps.create_task(other.begin_to_leave())
+                steps.create_task(asyncio.sleep(self._linger_s))
+            supervisor.tell("left")
+            await self._close_port()
+            await asyncio.sleep(SETTLE_S)
+        finally:
+            self.should_exit = True
+
+    async def _close_port(self) -> None:
+        """Accept no more connections. If no other instance does, take those that wait: the kernel would break them off."""
+        waiting: list[socket.socket] = []
+        if supervisor.is_leaving:
+            with contextlib.suppress(OSError):  # no more wait
+                while True:
+                    waiting.append(self._listening.accept()[0])
+        for server in self.servers:
+            server.close()
+        for connection in waiting:
+            await asyncio.get_running_loop().connect_accepted_socket(self._make_protocol, connection)
+
+    def _make_protocol(self) -> asyncio.Protocol:
+        """Return uvicorn's side of a connection."""
+        kind: Any = self.config.http_protocol_class
+        made: asyncio.Protocol = kind(config=self.config, server_state=self.server_state, app_state=self.lifespan.state)
+        return made
+
+
+def config_for(app: Any) -> uvicorn.Config:  # noqa: ANN401 -- any ASGI application
+    """Return how uvicorn serves an instance. It leaves all loggers as they are."""
+    return uvicorn.Config(
+        app, http=PublicProtocol, log_config=None, lifespan="on", timeout_keep_alive=KEPT_S, proxy_headers=True
+    )
+
+
+def run_instance(
+    target: str,
+    name: str | None,
+    keys: tuple[str, ...],
+    *,
+    factory: bool,
+    socket_fd: int,
+    linger_s: float,
+    drain_s: float | None,
+) -> int:
+    """Run one instance until a signal ends it; return the exit code. Without `drain_s`, each service keeps its own."""
+    signal.signal(signal.SIGHUP, signal.SIG_IGN)  # it is meant for the supervisor
+    heartbeat = Heartbeat()
+    heartbeat.start()
+    listening = socket.socket(fileno=socket_fd)
+    listening.set_inheritable(False)  # a subprocess that goes on would keep the port
+    after_fork_in_child(listening.close)
+    app, service = load(target, name, keys, factory=factory)
+    enable_loggers_again()
+    others = other_services(service)
+    if drain_s is not None:
+        for each in (service, *others):
+            each.drain_s = drain_s
+    config = config_for(with_true_end(with_lifespan(app, service, others)))
+    instance = Instance(service, config, listening, linger_s=linger_s, others=others, heartbeat=heartbeat)
+    logging.getLogger("uvicorn.error").addFilter(instance.is_worth_logging)
+    instance.run(sockets=[listening])
+    return 0 if instance.started else os.EX_SOFTWARE

@@ -1,0 +1,170 @@
+"""The process of one instance as `synod run` sees it: what it reports, and what it leaves behind when it dies."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import signal
+import socket
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+
+from synod._parent import dying_with_parent, parent_environment
+from synod.base import SynodError
+from synod.client import SessionInfo, connect
+from synod.framework.service import SUPERVISOR_PIPE
+
+from ._heartbeat import PIPE as HEARTBEAT_PIPE
+from ._heartbeat import Pulse
+
+DRAIN_S: Final = 30.0
+"""The drain time of an instance that reports none: after a rollback, it may run an earlier version of synod."""
+
+
+class Process:
+    """One instance.
+
+    Args:
+        command: to run.
+        public: the listening socket.
+        directory: its working directory; None for that of this process.
+        variables: its additional environment variables.
+    """
+
+    def __init__(
+        self,
+        command: list[str],
+        public: socket.socket,
+        directory: Path | None = None,
+        variables: Mapping[str, str] | None = None,
+    ) -> None:
+        self._command = command
+        self._directory = directory
+        self._variables = variables or {}
+        self._public = public
+        self._process: asyncio.subprocess.Process | None = None
+        self._channel: socket.socket | None = None
+        self._sessions: dict[int, dict[str, Any]] = {}
+        self.began = time.monotonic()
+        self.is_ready = False
+        self.is_stopping = False
+        self.drain_s = DRAIN_S
+        """How long the instance waits for its requests in flight when it leaves. It reports that when it is ready."""
+        self.run_s = 0.0
+        """The longest `run_s` that its code sets."""
+        self.settled = asyncio.Event()
+        """It is ready, or has ended."""
+        self.left = asyncio.Event()
+        """It accepts no more requests, or has ended."""
+        self.ended = asyncio.Event()
+        """It has ended, or could not be started, and its sessions are closed."""
+
+    @property
+    def pid(self) -> int:
+        """The process id."""
+        assert self._process is not None
+        return self._process.pid
+
+    async def start(self) -> None:
+        """Start the process.
+
+        Raises:
+            OSError: it cannot be started.
+        """
+        with contextlib.ExitStack() as theirs, contextlib.ExitStack() as ours:
+            self._channel, other = socket.socketpair()
+            ours.enter_context(self._channel)
+            theirs.enter_context(other)
+            reading, writing = os.pipe()
+            self.pulse = ours.enter_context(contextlib.closing(Pulse(reading)))
+            theirs.callback(os.close, writing)
+            pipes = {SUPERVISOR_PIPE: str(other.fileno()), HEARTBEAT_PIPE: str(writing)}
+            self._process = await asyncio.create_subprocess_exec(
+                *self._command,
+                cwd=self._directory,
+                pass_fds=(self._public.fileno(), other.fileno(), writing),
+                # Ctrl-C then reaches only this process, which ends the others in order. A mere process group would do that
+                # too, but job control would stop the instance as soon as a debugger in it used the terminal.
+                start_new_session=True,
+                preexec_fn=dying_with_parent(),
+                env={**os.environ, **self._variables, **parent_environment(), **pipes},
+            )
+            ours.pop_all()
+        stream = asyncio.StreamReader()
+        transport, _ = await asyncio.get_running_loop().connect_read_pipe(
+            lambda: asyncio.StreamReaderProtocol(stream), self._channel
+        )
+        self._listening = asyncio.create_task(self._listen(stream, transport))
+
+    async def _listen(self, stream: asyncio.StreamReader, transport: asyncio.BaseTransport) -> None:
+        """Take note of what the instance tells."""
+        try:
+            async for line in stream:
+                event = json.loads(line)
+                if event["event"] == "session":
+                    self._sessions.pop(event["replaces"], None)
+                    self._sessions[event["id"]] = event
+                elif event["event"] == "session over":
+                    self._sessions.pop(event["id"], None)
+                elif event["event"] == "ready":
+                    self.drain_s, self.run_s = event.get("drain_s", DRAIN_S), event.get("run_s", 0.0)
+                    self.is_ready = True
+                    self.settled.set()
+                elif event["event"] == "left":
+                    self.left.set()
+        finally:
+            transport.close()
+
+    async def wait(self) -> int:
+        """Wait for the end of the process, and of all that is left of its group; return the exit code."""
+        assert self._process is not None
+        code = await self._process.wait()
+        with contextlib.suppress(ProcessLookupError, PermissionError):
+            os.killpg(self._process.pid, signal.SIGKILL)
+        await asyncio.to_thread(_reap, self._process.pid)
+        await asyncio.wait([self._listening], timeout=1.0)  # the pipe's end: everything was read
+        self._listening.cancel()
+        self.pulse.close()
+        self.settled.set()
+        self.left.set()
+        return code
+
+    async def end_sessions(self, hosts: str) -> None:
+        """End the sessions that a dead instance has left, so that others get its keys at once."""
+        await asyncio.gather(*(_end_session(hosts, session) for session in self._sessions.values()))
+
+    def tell_leaving(self) -> None:
+        """Tell the instance that the others of this machine leave too."""
+        if self._channel is not None:
+            with contextlib.suppress(OSError):  # it has ended
+                self._channel.shutdown(socket.SHUT_WR)
+
+    @property
+    def is_alive(self) -> bool:
+        """Whether the process has started and has not exited."""
+        return self._process is not None and self._process.returncode is None
+
+    def signal(self, number: signal.Signals) -> None:
+        """Send a signal, if the process lives."""
+        if self._process is not None and self._process.returncode is None:
+            with contextlib.suppress(ProcessLookupError):
+                self._process.send_signal(number)
+
+
+def _reap(group: int) -> None:
+    """Wait for the killed processes of a group that this process has adopted, as the first one of a container does."""
+    with contextlib.suppress(ChildProcessError):
+        while True:
+            os.waitpid(-group, 0)
+
+
+async def _end_session(hosts: str, session: dict[str, Any]) -> None:
+    """End a session that an instance has told."""
+    info = SessionInfo(session["id"], bytes.fromhex(session["password"]), session["timeout_ms"], "suspended", "", 0)
+    with contextlib.suppress(SynodError):  # it has expired, or the cell is away: the timeout ends it
+        cell = await connect(hosts, session=info, timeout=5.0)
+        await cell.close()

@@ -1,0 +1,237 @@
+"""`synod jobs`: what the cell knows of all jobs, of `synod.Jobs` as well as of `synod once` and `synod cron`.
+
+Each job has a record, from which everything here follows; no process is asked. Read `find_jobs`, then `forget`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import math
+import time
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from synod.base import BadArguments, BadVersion, NoNode, NotEmpty, UserError
+from synod.client import Cell, Delete, JobRecord, Stat
+from synod.framework.jobs import MEMBERS, parse_schedule
+
+from ._job_names import JOBS, shown
+from ._output import print_json
+
+AT_ONCE: Final = 200
+"""Number of records that are read together."""
+
+LEADER: Final = "leader"
+"""The schedule of work that one process does at a time, and the name of its election below the record."""
+
+ERROR_CHARS_MAX: Final = 60
+"""Length to which the table cuts an error."""
+
+_TITLES: Final = ("SCHEDULE", "NEXT", "LAST", "OUTCOME", "TOOK", "BY", "JOB")
+"""The job is the last one, as its name may be a long command."""
+
+
+@dataclass(frozen=True)
+class Known:
+    """A job as the cell knows it.
+
+    Attributes:
+        app: the application.
+        znode: the last part of the record's path.
+        record: as it was read.
+        version: of the record's znode.
+        is_running: whether a process runs it at this moment.
+    """
+
+    app: str
+    znode: str
+    record: JobRecord
+    version: int
+    is_running: bool
+
+    @property
+    def name(self) -> str:
+        """Its name for people."""
+        return shown(self.znode)
+
+    @property
+    def path(self) -> str:
+        """The path of its record."""
+        return f"{JOBS}/{self.app}/{self.znode}"
+
+    @property
+    def outcome(self) -> str:
+        """Of the last run; `running` while it lasts."""
+        if self.is_running:
+            return "running"
+        return "interrupted" if self.record.is_interrupted else self.record.state
+
+    def next_due(self, now: float) -> float | None:
+        """Return the next tick after this moment; None if the job has no schedule."""
+        try:
+            schedule = parse_schedule(self.record.schedule, self.znode)
+        except (BadArguments, ValueError):  # of another release
+            return None
+        due = math.inf if schedule is None else schedule.after(now)
+        return due if due < math.inf else None
+
+
+async def find_jobs(cell: Cell, app: str | None) -> list[Known]:
+    """Return all jobs in order, or those of one application."""
+    apps = [app] if app is not None else await _children(cell, JOBS)
+    names = [(app, name) for app in apps for name in await _children(cell, f"{JOBS}/{app}") if not name.startswith(".")]
+    found: list[Known] = []
+    for first in range(0, len(names), AT_ONCE):
+        some = names[first : first + AT_ONCE]
+        found += [job for job in await asyncio.gather(*(_read(cell, *name) for name in some)) if job is not None]
+    return sorted(found, key=lambda job: (job.app, job.name))
+
+
+async def _children(cell: Cell, path: str) -> list[str]:
+    try:
+        return await cell.children(path)
+    except NoNode:
+        return []
+
+
+async def _read(cell: Cell, app: str, znode: str) -> Known | None:
+    """Return a job; None if the znode is something else, or has no record yet."""
+    path = f"{JOBS}/{app}/{znode}"
+    try:
+        data, stat = await cell.get(path)
+        record = JobRecord.decode(data, path)
+    except (NoNode, UserError):
+        return None
+    if record.state == "new" and not record.schedule:
+        return None
+    return Known(app, znode, record, stat.version, await _is_running(cell, path, record, stat))
+
+
+async def _is_running(cell: Cell, path: str, record: JobRecord, stat: Stat) -> bool:
+    if record.schedule == LEADER:  # the directory of the election stays
+        return bool(await _children(cell, f"{path}/{LEADER}"))
+    return stat.children_count > 0
+
+
+def show_jobs(jobs: list[Known], *, as_json: bool) -> None:
+    """Print the jobs as a table, or as JSON."""
+    now = time.time()
+    if as_json:
+        print_json({"jobs": [_document(job, now) for job in jobs]})
+        return
+    if not jobs:
+        print("no job has run yet")
+        return
+    rows = [_TITLES, *(_row(job, now) for job in jobs)]
+    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
+    for row in rows:
+        print("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
+
+
+def _row(job: Known, now: float) -> tuple[str, ...]:
+    record = job.record
+    has_run = record.state != "new"
+    outcome = f"failed: {record.error[:ERROR_CHARS_MAX]}" if job.outcome == "failed" else job.outcome
+    took = f"{now - record.began:.0f} s" if job.is_running else f"{record.took:g} s"
+    return (
+        record.schedule,
+        _local(job.next_due(now)),
+        _local(record.due) if has_run else "",
+        outcome,
+        took if has_run and job.outcome != "interrupted" else "",
+        record.by,
+        f"{job.app}/{job.name}",
+    )
+
+
+def _local(moment: float | None) -> str:
+    return "" if moment is None else datetime.fromtimestamp(moment).astimezone().strftime("%Y-%m-%d %H:%M")
+
+
+def _document(job: Known, now: float) -> dict[str, Any]:
+    record = job.record
+    has_run = record.state != "new"
+    return {
+        "app": job.app,
+        "name": job.name,
+        "schedule": record.schedule,
+        "next": _utc(job.next_due(now)),
+        "last": _utc(record.due) if has_run else None,
+        "outcome": job.outcome,
+        "began": _utc(record.began) if has_run else None,
+        "took": record.took,
+        "error": record.error,
+        "starts": record.starts,
+        "by": record.by,
+        "revision": record.revision,
+    }
+
+
+def _utc(moment: float | None) -> str | None:
+    return None if moment is None else datetime.fromtimestamp(moment, UTC).isoformat()
+
+
+async def adopt(cell: Cell, app: str, name: str | None, environment: str, *, force: bool = False) -> list[str]:
+    """Make an environment the owner of an application's jobs, or of one of them, and return their names.
+
+    Raises:
+        NoNode: there is no such job.
+        NotEmpty: a process of another environment is running one of them or, without `force`, processes of the application
+            are still up; nothing was changed.
+    """
+    found = [job for job in await find_jobs(cell, app) if name in (None, job.name, job.znode, f"{app}/{job.name}")]
+    if not found:
+        raise NoNode(f"{app} has no such job; nothing was changed: `synod jobs` lists them")
+    foreign = [job for job in found if job.record.environment not in (None, environment)]
+    for job in foreign:
+        if job.is_running:  # its outcome would restore the owner
+            raise NotEmpty(f"{job.record.by} is running {job.name!r}; nothing was changed: stop that process first")
+    if foreign and not force and await _children(cell, f"{JOBS}/{app}/{MEMBERS}"):
+        raise NotEmpty(
+            f"processes of {app} are still up, and those with SYNOD_ENV={foreign[0].record.environment!r} would lose their "
+            "jobs; nothing was changed. If that environment is in use, give yours a chroot instead, as in "
+            "SYNOD_CELL=host:2181/staging. Otherwise stop its processes first, or add --force"
+        )
+    for job in found:
+        await _set_environment(cell, job.path, environment)
+    if name is None:
+        with contextlib.suppress(NoNode):  # only Celery beat owns a whole directory
+            await cell.set(f"{JOBS}/{app}/.environment", environment.encode(errors="surrogateescape"))
+    return [job.name for job in found]
+
+
+async def _set_environment(cell: Cell, path: str, environment: str) -> None:
+    while True:
+        with contextlib.suppress(BadVersion):
+            data, stat = await cell.get(path)
+            await cell.set(
+                path, replace(JobRecord.decode(data, path), environment=environment).encode(), version=stat.version
+            )
+            return
+
+
+async def forget(cell: Cell, name: str, app: str | None) -> Known:
+    """Delete the record of a job, and return what it was.
+
+    Raises:
+        NoNode: there is no such job.
+        NotEmpty: it runs; nothing was deleted.
+        UserError: several applications have one of this name.
+    """
+    found = [job for job in await find_jobs(cell, app) if name in (job.name, job.znode, f"{job.app}/{job.name}")]
+    if not found:
+        raise NoNode(f"no job is called {name!r}; nothing was deleted: `synod jobs` lists them")
+    if len(found) > 1:
+        apps = ", ".join(job.app for job in found)
+        raise UserError(f"several applications have a job {name!r} ({apps}); nothing was deleted: name one with --app")
+    [job] = found
+    below = [Delete(f"{job.path}/{name}") for name in await _children(cell, job.path) if name == LEADER]
+    try:
+        await cell.multi([*below, Delete(job.path, job.version)])
+    except NotEmpty:
+        raise NotEmpty(
+            f"{name!r} runs at this moment, begun by {job.record.by}; nothing was deleted: stop it first, or wait"
+        ) from None
+    return job

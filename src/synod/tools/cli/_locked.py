@@ -1,0 +1,115 @@
+"""`synod lock`: acquire a lock, run a command while it is held, and release it.
+
+`_command` runs the command, and stops it before another client could acquire the lock. Read `run_locked`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+from typing import Any, Final
+
+from synod.base import OutcomeUnknown, SynodError
+from synod.client import connect
+from synod.client.recipes import Lock
+
+from ._command import Ended, run_command
+from ._output import USER, exit_code, print_error
+from ._run import explain_delay
+from ._signals import Signals
+
+CONNECT_S: Final = 10.0
+"""Longest wait for the cell when the user gives no timeout; the wait for the lock itself has no limit then."""
+
+REACH_S: Final = 1.0
+"""Shortest time for the way to the cell, so that a lock that is free is acquired within any `--timeout`."""
+
+LEAVE_S: Final = 5.0
+"""Longest wait for the release of the lock. Longer than a fail-over, so that the next holder need not wait for the
+lease."""
+
+LEAVE_LOST_S: Final = 0.5
+"""The same when the lease was lost: the cell is unreachable, and the lock becomes free by itself."""
+
+
+async def run_locked(
+    hosts: str,
+    path: str,
+    command: list[str],
+    *,
+    timeout: float | None,  # noqa: ASYNC109 -- a user's option
+    blocking: bool,
+    failure_code: int,
+    session_timeout_ms: int,
+    at_least: float = 0.0,
+) -> int:
+    """Acquire the lock, run the command, and return the exit code of `synod lock`."""
+    signals = Signals()
+    if timeout == 0:
+        timeout, blocking = None, False
+    patience = CONNECT_S if timeout is None else max(timeout, REACH_S)
+    cell = connect(hosts, timeout=patience, session_timeout_ms=session_timeout_ms)
+    lock = cell.lock(path, identifier=f"{os.uname().nodename}:{os.getpid()} {command[0]}")
+
+    async def acquire() -> bool:
+        now = asyncio.get_running_loop().time
+        until = None if timeout is None else now() + timeout
+        async with asyncio.timeout(None if timeout is None else patience):
+            async with explain_delay(hosts, timeout or patience):
+                await cell.start()
+            left = None if until is None else max(0.0, until - now())
+            return await lock.acquire(timeout=left, blocking=blocking)
+
+    ended = Ended(failure_code)
+    acquiring = asyncio.create_task(acquire())
+    try:
+        first: set[asyncio.Future[Any]] = {acquiring, signals.received}
+        await asyncio.wait(first, return_when=asyncio.FIRST_COMPLETED)
+        if signals.received.done():
+            return 128 + signals.received.result()
+        try:
+            got = acquiring.result()
+        except TimeoutError:
+            got = False
+        except SynodError as failure:
+            if exit_code(failure) == USER:
+                raise
+            print_error(f"the lock {path} was not acquired: {failure}")
+            return failure_code
+        if not got:
+            print_error(f"the lock {path} was not acquired in time; the command was not run")
+            return failure_code
+        until = asyncio.get_running_loop().time() + at_least
+        ended = await run_command(cell, lock, command, signals, name=path)
+        if ended.has_run and not ended.is_lost:
+            await _stay(lock, signals, until)
+        return failure_code if ended.is_lost else ended.code
+    finally:
+        acquiring.cancel()
+        await asyncio.wait({acquiring})
+        patience = LEAVE_LOST_S if ended.is_lost else LEAVE_S
+        if lock.held:
+            try:
+                async with asyncio.timeout(patience):
+                    await lock.release()
+            except (OutcomeUnknown, TimeoutError):
+                if not ended.is_lost:
+                    print_error(f"the release of {path} was not confirmed; it becomes free when the session ends")
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(patience):
+                await cell.close()
+
+
+async def _stay(lock: Lock, signals: Signals, until: float) -> None:
+    """Hold the lock until this time of the event loop's clock, unless it is lost or a signal arrives."""
+    left = until - asyncio.get_running_loop().time()
+    if left <= 0:
+        return
+    losing = asyncio.create_task(lock.lost.wait())
+    first: set[asyncio.Future[Any]] = {losing, signals.received}
+    early, _ = await asyncio.wait(first, timeout=left, return_when=asyncio.FIRST_COMPLETED)
+    losing.cancel()
+    if early:
+        why = "it was lost" if lock.lost.is_set() else "a signal arrived"
+        print_error(f"the command has ended, and the lock {lock.path} is free before the time of --at-least: {why}")

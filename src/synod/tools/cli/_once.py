@@ -1,0 +1,239 @@
+"""`synod once`: run a command on one of several hosts that all start it.
+
+With `--revision`, one host runs the command, and the others wait until it is done. With `--within`, the first host runs
+it, and the others do nothing. The cell keeps a record of what has run, so this holds when the first host is gone as well.
+
+Read `run_once`, then `_Once.begin`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import sys
+from functools import partial
+from typing import Any, Final, Literal
+
+from synod.base import LockLost, NotApplied, SynodError
+from synod.client import Cell, Claim, JobRecord, claims, clock_here, connect, is_local, waiting
+from synod.framework.jobs import CheckedClock, JobFailed, overdue, wait_done
+
+from ._command import Ended, outcome_of, run_command
+from ._job_log import printed
+from ._job_names import job_path
+from ._locked import CONNECT_S, LEAVE_LOST_S, LEAVE_S, REACH_S
+from ._output import DONE, REFUSED, USER, exit_code, print_error
+from ._run import explain_delay
+from ._signals import Signals
+from ._time_limit import TIMED_OUT, run_limited
+
+ONCE: Final = "once"
+"""The schedule in the record of work that is done for each revision, as `synod.once` writes it."""
+
+
+CLOCK_MIN_S: Final = 60.0
+"""With a shorter `--within`, this host's clock may still differ from the cell's by this time in seconds."""
+
+REPORT_AFTER_S: Final = 60.0
+"""Minimum time in seconds before a command without a time limit is reported as still running."""
+
+_UNITS: Final = (("d", 86_400), ("h", 3_600), ("m", 60))
+
+
+def _typed(seconds: float) -> str:
+    """Return a duration as a user types it."""
+    for unit, size in _UNITS:
+        if seconds % size == 0:
+            return f"{seconds / size:g}{unit}"
+    return f"{seconds:g}s"
+
+
+def _about(seconds: float) -> str:
+    """Return roughly how long a duration is."""
+    for unit, size in _UNITS:
+        if seconds > 1.5 * size:
+            return f"{seconds / size:.0f}{unit}"
+    return f"{seconds:.0f}s"
+
+
+def _now() -> float:
+    return clock_here().wall_ms() / 1_000
+
+
+class _Once:
+    """A command that runs once, for a revision or within a time.
+
+    Args:
+        cell: the client.
+        app: the application to which the job belongs.
+        name: of the job.
+        revision: None for a command that runs once within a time.
+        within: that time in seconds.
+    """
+
+    def __init__(self, cell: Cell, app: str, name: str, *, revision: str | None, within: float) -> None:
+        self.path = job_path(app, name)
+        self._cell = cell
+        self._name = name
+        self._revision = revision
+        self._within = within
+
+    async def begin(self) -> Claim | None:
+        """Return the claim if this host must run the command; None if nothing is left to do.
+
+        Raises:
+            JobFailed: another host ran it for this revision while this one waited, and failed.
+        """
+        if self._revision is None:
+            await self._check_clock()
+        while True:
+            schedule = ONCE if self._revision is not None else f"within {_typed(self._within)}"
+            claim = await self._cell.claim(self.path, apart=self._within, revision=self._revision, schedule=schedule)
+            if claim is not None:
+                return claim
+            data, stat = await self._cell.get(self.path)
+            record = JobRecord.decode(data, self.path)
+            if self._revision is None:
+                ago = _now() - record.due
+                if ago < -2 * self._apart_max:
+                    raise NotApplied(
+                        f"{record.by} began it {_about(-ago)} in the future, by its clock; nothing will run until then: set "
+                        "that clock, and use `synod jobs forget`"
+                    )
+                if stat.children_count and ago > self._within:
+                    print_error(
+                        f"{self._name} was not run, because the run that {record.by} began {_about(ago)} ago is still "
+                        "running. If it hangs, stop it there, and add --time-limit"
+                    )
+                elif sys.stderr.isatty():  # cron sends everything that is printed by mail
+                    print_error(f"{record.by} began {self._name} {_about(max(0.0, ago))} ago; nothing was run here")
+                return None
+            if stat.children_count:
+                print_error(f"{record.by} runs {self._name} for revision {self._revision}; this host waits for it")
+            with printed():
+                is_done = await wait_done(self._cell, self.path, self._name, self._revision)
+            if is_done:
+                print_error(f"{self._name} was done for revision {self._revision}; nothing was run here")
+                return None
+
+    @property
+    def _apart_max(self) -> float:
+        return max(self._within, CLOCK_MIN_S)
+
+    async def _check_clock(self) -> None:
+        """Compare this host's clock with the cell's.
+
+        A claim has the time of this host. If that were next year, no host would run the command until then.
+
+        Raises:
+            NotApplied: the clocks differ by too much.
+        """
+        ahead = await CheckedClock().ahead(self._cell, waiting.parent_of(self.path))
+        if abs(ahead) > self._apart_max:
+            raise NotApplied(
+                f"this host's clock is {_about(abs(ahead))} {'ahead of' if ahead > 0 else 'behind'} the cell's; set it, and try "
+                "again"
+            )
+
+    async def run(self, claim: Claim, command: list[str], signals: Signals, time_limit: float | None) -> Ended:
+        """Run the command, and write its outcome into the record."""
+
+        def report(elapsed: float) -> None:
+            print_error(
+                f"{self._name} is still running after {_about(elapsed)}, and no host can run it again until it ends. If it "
+                "hangs, add --time-limit"
+            )
+
+        ended = Ended(DONE, is_lost=True)
+        with contextlib.suppress(LockLost):  # the command was killed, which `run_command` has told
+            async with claim:
+                start = partial(run_command, self._cell, claim, command, name=self.path)
+                try:
+                    with contextlib.nullcontext() if time_limit else overdue(max(self._within, REPORT_AFTER_S), report):
+                        ended = await run_limited(start, signals, time_limit, name=self._name)
+                except TimeoutError as late:
+                    ended = Ended(TIMED_OUT)
+                    await self._note(claim, ended, "failed", claims.error_text(late))
+                else:
+                    await self._note(claim, ended, *outcome_of(ended, signals))
+        return ended
+
+    async def _note(
+        self, claim: Claim, ended: Ended, outcome: Literal["done", "failed", "interrupted"], error: str
+    ) -> None:
+        try:
+            async with asyncio.timeout(LEAVE_LOST_S if ended.is_lost else LEAVE_S):
+                if ended.has_run:
+                    await claim.end(outcome, error=error)
+                else:
+                    await claim.release()  # another host may have the command
+        except (SynodError, TimeoutError):
+            if not ended.is_lost:
+                print_error(
+                    f"the cell did not confirm that {self._name} has ended ({outcome}); another host may run it again"
+                )
+
+
+async def run_once(
+    hosts: str,
+    name: str,
+    command: list[str],
+    *,
+    app: str,
+    revision: str | None,
+    within: float,
+    timeout: float | None,  # noqa: ASYNC109 -- a user's option
+    failure_code: int,
+    session_timeout_ms: int,
+    time_limit: float | None = None,
+) -> int:
+    """Run the command if it is this host's turn, and return the exit code of `synod once`."""
+    signals = Signals()
+    patience = CONNECT_S if timeout is None else max(timeout, REACH_S)
+    cell = connect(hosts, timeout=patience, session_timeout_ms=session_timeout_ms)
+    if is_local(hosts):
+        print_error("the cell `local` ends with this command, so the command runs every time and on every host")
+    once = _Once(cell, app, name, revision=revision, within=within)
+
+    async def begin() -> Claim | None:
+        async with asyncio.timeout(None if timeout is None else patience):
+            async with contextlib.nullcontext() if is_local(hosts) else explain_delay(hosts, patience):
+                await cell.start()
+            return await once.begin()
+
+    claim: Claim | None = None
+    ended = Ended(failure_code)
+    beginning = asyncio.create_task(begin())
+    try:
+        first: set[asyncio.Future[Any]] = {beginning, signals.received}
+        await asyncio.wait(first, return_when=asyncio.FIRST_COMPLETED)
+        if signals.received.done():
+            return 128 + signals.received.result()
+        try:
+            claim = beginning.result()
+        except JobFailed as failure:
+            print_error(str(failure))
+            return REFUSED
+        except (SynodError, TimeoutError) as failure:
+            if exit_code(failure) == USER:
+                raise
+            where = "another host still runs it" if cell.state == "connected" else "the cell did not answer"
+            why = str(failure) or f"{where} after {patience:g} s"
+            print_error(f"{name} was not run: {why}")
+            return failure_code
+        if claim is None:
+            return DONE
+        ended = await once.run(claim, command, signals, time_limit)
+        return failure_code if ended.is_lost else ended.code
+    finally:
+        beginning.cancel()
+        await asyncio.wait({beginning})
+        with contextlib.suppress(SynodError, TimeoutError):
+            async with asyncio.timeout(LEAVE_LOST_S if ended.is_lost else LEAVE_S):
+                if claim is None and not beginning.cancelled() and beginning.exception() is None:
+                    late = beginning.result()
+                    if late is not None:  # it came together with a signal, and nothing has run
+                        await late.release()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(LEAVE_LOST_S if ended.is_lost else LEAVE_S):
+                await cell.close()

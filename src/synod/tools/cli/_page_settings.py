@@ -1,0 +1,78 @@
+"""Live settings on the page of a replica. The rooms for that are loaded at the first change: most replicas never need them."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+
+from synod.base import UserError
+
+if TYPE_CHECKING:
+    from synod.framework.settings import Tried, Version
+
+Document = dict[str, Any]
+
+
+class _Enough(Exception):
+    """A version was tried, and shall not be published."""
+
+
+async def edit(connect: Callable[[Callable[[], asyncio.Protocol]], Awaitable[object]], asked: Document) -> Document:
+    """Change settings as `synod settings` does; see `PageActions.change_settings`.
+
+    Args:
+        connect: connects a client to the replica.
+        asked: the request.
+    """
+    await asyncio.to_thread(import_module, "synod.framework.settings")  # slow, and the replica has other work
+    from synod.client import InnerCell
+    from synod.framework.settings import Editor, Typed, try_elsewhere
+
+    path, values, reset = asked.get("path"), asked.get("values") or {}, asked.get("reset") or []
+    texts = asked.get("typed") or {}
+    seen, back, force = asked.get("seen"), asked.get("back"), asked.get("force") is True
+    are_numbers = all(one is None or type(one) is int for one in (seen, back))
+    if (
+        not isinstance(path, str)
+        or not isinstance(values, dict)
+        or not isinstance(texts, dict)
+        or not isinstance(reset, list)
+        or not are_numbers
+    ):
+        raise UserError("name the `path`, and `values` as an object; nothing was published")
+    values = {**values, **{name: Typed(str(text)) for name, text in texts.items()}}
+    if back is None and not values and not reset:
+        raise UserError("name a value to change; nothing was published")
+    tried: Tried | None = None
+    version = 0
+
+    async with InnerCell(connect) as cell:
+
+        async def check(proposal: Version) -> None:
+            nonlocal tried, version
+            tried, version = await try_elsewhere(cell, path, proposal), proposal.version
+            if asked.get("only_try"):
+                raise _Enough
+
+        editor = Editor(cell, path, check)
+        why, by = str(asked.get("why", "")), asked["by"]
+        is_published = True
+        try:
+            if back is not None:
+                await editor.back_to(back, why=why, by=by, seen=seen)
+            else:
+                names = tuple(map(str, reset))
+                environment = str(asked.get("environment", ""))
+                await editor.change(
+                    values, reset=names, environment=environment, why=why, by=by, seen=seen, force=force
+                )
+        except _Enough:
+            is_published = False
+    return {
+        "version": version,
+        "is_published": is_published,
+        "tried_by": "" if tried is None else tried.by,
+        "unknown": [] if tried is None else list(tried.unknown),
+    }

@@ -1,0 +1,115 @@
+"""The command `synod plan`. The arithmetic is in the room `plan`; `_measure` runs a cell for `--measure`."""
+
+from __future__ import annotations
+
+import dataclasses
+import math
+import sys
+from typing import Any
+
+import click
+
+from synod.base import UserError
+
+from ._options import Command, Seconds, json_option, option
+from ._output import print_json, report_errors
+
+_COUNT = click.IntRange(min=0)
+_RATE = click.FloatRange(min=0)
+
+
+@click.command(cls=Command)
+@option("--sites", metavar="NAME,...", default="here", about="where clients are; replicas can stand at each site")
+@option("--rtt", metavar="A-B=MS,...", default="", about="round trips between sites, in milliseconds")
+@option("--readers", metavar="NAME,...", default="", about="further sites, whose clients mostly read")
+@option("--survive", type=_COUNT, metavar="N", default=1, about="failed machines at one time")
+@option("--machine-fails", type=Seconds(1), metavar="SECONDS", default="90d", about="how often one machine fails")
+@option("--repair", type=Seconds(1), metavar="SECONDS", default=3_600.0, about="how long it then takes to be back")
+@option(
+    "--together", type=Seconds(), metavar="SECONDS", default=3_600.0, about="time a year that hits all machines at once"
+)
+@option("--znodes", type=_COUNT, metavar="N", default=10_000, about="znodes in the tree")
+@option("--value", type=_COUNT, metavar="BYTES", default=100, about="size of a value")
+@option("--sessions", type=_COUNT, metavar="N", default=100, about="clients that are connected")
+@option("--writes", type=_RATE, metavar="N", default=0.0, about="writes a second")
+@option("--reads", type=_RATE, metavar="N", default=0.0, about="reads a second")
+@option(
+    "--requests", type=click.IntRange(min=1), metavar="N", default=64, about="writes that clients wait for at one time"
+)
+@option("--hold", type=Seconds(), metavar="SECONDS", about="how long a client holds the lock that is wanted most")
+@option("--wanted", type=_RATE, metavar="N", about="how many clients want that lock in a second")
+@option("--measure", metavar="DIR", about="run a cell below this directory for some seconds, to time its writes here")
+@json_option
+def plan(**given: Any) -> None:  # noqa: ANN401 -- one value for each option above
+    """Say how many replicas a cell needs, and where.
+
+    Also estimates latency, throughput and availability.
+
+    Example: synod plan --sites A,B,C --rtt A-B=10,A-C=40,B-C=36 --machine-fails 30d --repair 30m
+    """
+    with report_errors():
+        from synod.tools.plan import Lock, Needs, as_text, make_plan
+
+        sites, readers = _names(given["sites"]), _names(given["readers"])
+        if (given["hold"] is None) != (given["wanted"] is None):
+            raise UserError("a lock is planned with both --hold and --wanted")
+        needs = Needs(
+            sites=sites,
+            readers=readers,
+            round_trips_ms=_round_trips(given["rtt"], (*sites, *readers)),
+            survive=given["survive"],
+            fails_every_s=given["machine_fails"],
+            repaired_in_s=given["repair"],
+            znodes=given["znodes"],
+            value_bytes=given["value"],
+            sessions=given["sessions"],
+            writes_per_s=given["writes"],
+            reads_per_s=given["reads"],
+            open_requests=given["requests"],
+            lock=None if given["hold"] is None else Lock(given["hold"], given["wanted"]),
+        )
+        if given["measure"] is not None:
+            from ._measure import write_ms
+
+            needs = dataclasses.replace(needs, own_ms=write_ms(given["measure"]))
+        made = make_plan(needs)
+        if given["as_json"]:
+            print_json(_plain(dataclasses.asdict(made)))
+        else:
+            sys.stdout.write(as_text(made, together_s=given["together"]) + "\n")
+
+
+def _names(text: str) -> tuple[str, ...]:
+    return tuple(name.strip() for name in text.split(",") if name.strip())
+
+
+def _round_trips(text: str, names: tuple[str, ...]) -> dict[tuple[str, str], float]:
+    """Parse `A-B=10,A-C=40`. Names may contain dashes, so each dash is tried.
+
+    Raises:
+        UserError: a part is no distance between two of the sites.
+    """
+    found: dict[tuple[str, str], float] = {}
+    for part in filter(None, (part.strip() for part in text.split(","))):
+        pair, _, number = part.rpartition("=")
+        dashes = [place for place, letter in enumerate(pair) if letter == "-"]
+        ends = [(pair[:place].strip(), pair[place + 1 :].strip()) for place in dashes]
+        known = [(a, b) for a, b in ends if a in names and b in names]
+        if len(known) != 1:
+            raise UserError(f"--rtt wants SITE-SITE=MILLISECONDS, with names of --sites or --readers, not {part!r}")
+        try:
+            trip = float(number.strip().removesuffix("ms"))
+        except ValueError:
+            raise UserError(f"--rtt wants milliseconds behind the `=`, not {part!r}") from None
+        if found.setdefault(known[0], trip) != trip:
+            raise UserError(f"--rtt names {pair} twice")
+    return found
+
+
+def _plain(value: Any) -> Any:  # noqa: ANN401 -- any value of a plan
+    """Return the value for JSON: pairs of names as `A-B`, and no infinite numbers."""
+    if isinstance(value, dict):
+        return {"-".join(key) if isinstance(key, tuple) else key: _plain(item) for key, item in value.items()}
+    if isinstance(value, list | tuple):
+        return [_plain(item) for item in value]
+    return None if isinstance(value, float) and math.isinf(value) else value

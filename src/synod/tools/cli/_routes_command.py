@@ -1,0 +1,81 @@
+"""`synod routes`: prints each route of a service with its key. It imports the application, and needs no cell."""
+
+from __future__ import annotations
+
+import contextlib
+import sys
+from typing import TYPE_CHECKING, Final
+
+import click
+
+from ._options import Command, argument, flag, json_option, option
+from ._output import print_json, report_errors
+
+if TYPE_CHECKING:
+    from synod.framework.service import RouteKey
+
+_INSTEAD_OF_A_KEY: Final = {
+    "creates": "(one for each Idempotency-Key)",
+    "unkeyed": "(needs none)",
+    "read": "-",
+    "websocket": "-",
+    "unprotected": "UNPROTECTED",
+    "unknown": "(its routes cannot be read)",
+}
+
+
+@click.command("routes", cls=Command)
+@argument("app", "MODULE:APP", "the ASGI application, or a synod.Service")
+@option("--name", metavar="NAME", about="of the service, unless APP is a synod.Service")
+@option("--key", "keys", multiple=True, metavar="TEMPLATE", about="writes below this path share a key: /items/{sku}")
+@flag("--factory", about="call APP to create the application; by default its signature decides")
+@flag("--check", about="exit with 1 if a write is unprotected or a key is doubtful")
+@json_option
+def routes(app: str, name: str | None, keys: tuple[str, ...], factory: bool, check: bool, as_json: bool) -> None:
+    """List the routes of a service with their keys.
+
+    Requests with the same key run one at a time, and writes without a key are flagged. The application is imported but not
+    started, so no cell is needed.
+
+    Example: synod routes shop:app
+    """
+    with report_errors():
+        from ._application import load
+
+        with contextlib.redirect_stdout(sys.stderr):  # the application may print while it is imported
+            service = load(app, name, keys, factory=factory)[1]
+            rows, warnings = service.route_keys()
+        unprotected = sum(row.kind == "unprotected" for row in rows)
+        if unprotected:
+            warnings.append(
+                f"{unprotected} {'route writes' if unprotected == 1 else 'routes write'} without a key: add "
+                "@synod.writes() or @synod.creates(), or @synod.unkeyed() if no key is needed"
+            )
+        if as_json:
+            print_json({"service": service.name, "routes": [_as_json(row) for row in rows], "warnings": warnings})
+        else:
+            click.echo(_table(rows))
+            for warning in warnings:
+                click.echo(f"warning: {warning}", err=True)
+        raise SystemExit(1 if check and warnings else 0)
+
+
+def _as_json(row: RouteKey) -> dict[str, object]:
+    return row._asdict() | {"options": None if row.options is None else _options(row)}
+
+
+def _options(row: RouteKey) -> dict[str, object]:
+    options = {} if row.options is None else row.options._asdict()
+    return {name: value for name, value in options.items() if name != "key"}
+
+
+def _table(rows: list[RouteKey]) -> str:
+    """Format the routes in columns. Methods of one path that have the same key and options share a line."""
+    methods: dict[tuple[str, str, str], list[str]] = {}
+    for row in rows:
+        values = {name: f"{one:g}" if isinstance(one, float) else one for name, one in _options(row).items()}
+        options = " ".join(name if one is True else f"{name}={one}" for name, one in values.items() if one is not False)
+        methods.setdefault((row.path, row.key or _INSTEAD_OF_A_KEY[row.kind], options), []).append(row.method)
+    lines = [("METHOD", "PATH", "KEY", "OPTIONS"), *((",".join(names), *rest) for rest, names in methods.items())]
+    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
+    return "\n".join("  ".join(map(str.ljust, line, widths)).rstrip() for line in lines)

@@ -1,0 +1,288 @@
+"""The command for services: `synod run`. The work is done in `_instances` and `_instance`."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import sys
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+from typing import Any, Final
+
+import click
+
+from synod.base import UserError
+
+from ._options import Command, F, Seconds, argument, flag, option
+from ._output import report_errors
+
+START_S: Final = 60.0
+LINGER_S: Final = 1.0
+HANG_S: Final = 60.0
+"""By then, proxies have given up on the request with their default timeouts."""
+
+RELOAD_DRAIN_S: Final = 1.0
+DEVELOPMENT_SESSION_MS: Final = 86_400_000
+"""Outlasts any pause in a debugger. `synod run` itself ends the sessions of an instance that dies."""
+
+
+def _instance_options(command: F) -> F:
+    """Declare what `synod run` passes on to `synod instance`."""
+    declarations: tuple[Callable[[F], F], ...] = (
+        argument("app", "MODULE:APP", "the ASGI application, a synod.Service, or a function that returns one"),
+        option("--name", metavar="NAME", about="of the service, unless APP is a synod.Service"),
+        option(
+            "--key", "keys", multiple=True, metavar="TEMPLATE", about="writes below this path share a key: /items/{sku}"
+        ),
+        flag("--factory", about="call APP to create the application; by default its signature decides"),
+        option(
+            "--linger",
+            type=Seconds(),
+            metavar="SECONDS",
+            default=LINGER_S,
+            about="how long a leaving instance still accepts requests; 5 behind Kubernetes, whose proxies learn late",
+        ),
+        option(
+            "--drain",
+            type=Seconds(),
+            metavar="SECONDS",
+            about="longest wait for requests in flight when an instance leaves; by default the service's drain_s, "
+            "which is 30 or the longest run_s",
+        ),
+        option(
+            "--log-level",
+            type=click.Choice(["debug", "info", "warning", "error", "critical"], case_sensitive=False),
+            metavar="LEVEL",
+            about="debug, info, warning, error or critical; by default info for this command and warning for instances",
+        ),
+        flag("--access-log/--no-access-log", default=None, about="log each request; on by default with --reload"),
+    )
+    for declare in reversed(declarations):
+        command = declare(command)
+    return command
+
+
+@click.command("run", cls=Command)
+@_instance_options
+@option("--instances", type=click.IntRange(1, 1000), metavar="N", default=1, about="how many processes")
+@option("--host", metavar="ADDRESS", default="127.0.0.1", about="public address")
+@option("--port", type=click.IntRange(0, 65535), metavar="PORT", default=8000, about="public port")
+@option(
+    "--internal-ports",
+    envvar="SYNOD_INTERNAL_PORTS",
+    show_envvar=True,
+    metavar="FIRST-LAST",
+    about="ports for traffic between instances, such as 7200-7210; by default any free ones",
+)
+@option(
+    "--cell",
+    envvar="SYNOD_CELL",
+    show_envvar=True,
+    metavar="HOSTS",
+    about="the cell; by default that of SYNOD_CELL or your login, else a new one for these instances only",
+)
+@option(
+    "--chdir",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    metavar="DIRECTORY",
+    about="working directory; each new instance follows the symbolic links in this path again",
+)
+@option(
+    "--start",
+    type=Seconds(min=0.001),
+    metavar="SECONDS",
+    default=START_S,
+    about="longest time for the start of an instance, such as to load a model or run a migration",
+)
+@option(
+    "--hang-timeout",
+    type=Seconds(),
+    metavar="SECONDS",
+    default=HANG_S,
+    about="replace an instance whose event loop is blocked for this long; 0 never does",
+)
+@flag("--reload", about="for development: restart when a Python file or .env changes")
+@option(
+    "--reload-dir",
+    "reload_dirs",
+    type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
+    multiple=True,
+    metavar="DIRECTORY",
+    about="watch this directory instead of the working directory; implies --reload",
+)
+@option(
+    "--reload-include",
+    "reload_patterns",
+    multiple=True,
+    metavar="GLOB",
+    about="also watch these files, such as '*.html'; implies --reload",
+)
+def run_service(
+    *,
+    instances: int,
+    host: str,
+    port: int,
+    internal_ports: str | None,
+    cell: str | None,
+    chdir: Path | None,
+    start: float,
+    hang_timeout: float,
+    reload: bool,
+    reload_dirs: tuple[Path, ...],
+    reload_patterns: tuple[str, ...],
+    **passed: Any,  # noqa: ANN401 -- the values of `_instance_options`
+) -> None:
+    """Run several instances of a service with one public port.
+
+    A dead or hung instance is replaced, and its keys are released immediately. SIGHUP restarts the instances one by one, with
+    new code, and no request fails.
+
+    Example: synod run shop:app --name inventory --key '/items/{sku}' --instances 3
+    """
+    with report_errors(), contextlib.ExitStack() as stack:
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until there are instances to restart
+
+        import asyncio
+
+        from ._hangs import Watchdog
+        from ._instances import Instances, Options
+        from ._release import Releases, logical_directory
+        from ._run_logging import configure_supervisor
+
+        configure_supervisor(passed["log_level"])
+        reload = reload or bool(reload_dirs or reload_patterns)
+        if reload:
+            _use_reload_defaults(passed)
+        started_in = logical_directory()
+        directory = started_in / (chdir or "")
+        os.chdir(directory)
+        releases = Releases(directory, started_in / sys.argv[0])
+        processes_max = _use_internal_ports(internal_ports, instances, is_reloading=reload)
+        hosts, end_sessions = _find_cell(stack, cell, instances, is_reloading=reload)
+        os.environ["SYNOD_CELL"] = hosts
+        options = Options(
+            count=instances,
+            hosts=hosts,
+            linger_s=passed["linger"],
+            drain_s=passed["drain"],
+            processes_max=processes_max,
+            is_reloading=reload,
+            end_sessions=end_sessions,
+        )
+        watchdog = Watchdog(start_s=start, hang_s=hang_timeout and max(hang_timeout, 1.0))
+        running = Instances(_arguments(passed), options, host=host, port=port, releases=releases, watchdog=watchdog)
+        if not reload:
+            raise SystemExit(asyncio.run(running.run(Instances.restart_on_signal)))
+
+        from ._reload import Sources, reload_on_changes
+
+        sources = Sources(reload_dirs or [directory], reload_patterns)
+        raise SystemExit(asyncio.run(running.run(partial(reload_on_changes, sources=sources))))
+
+
+def _use_reload_defaults(passed: dict[str, Any]) -> None:
+    """Prefer quick restarts and an access log, for the options that the user has not given."""
+    source = click.get_current_context().get_parameter_source
+    defaults = {"linger": 0.0, "drain": RELOAD_DRAIN_S, "access_log": True}
+    passed |= {name: value for name, value in defaults.items() if source(name) is click.core.ParameterSource.DEFAULT}
+
+
+def _arguments(passed: dict[str, Any]) -> list[str]:
+    """Return the arguments of `synod instance`. Unused options are left out: a rollback may start an earlier synod."""
+    arguments = [passed["app"], *(f"--key={key}" for key in passed["keys"])]
+    for name in ("name", "factory", "linger", "drain", "log_level", "access_log"):
+        word, value = "--" + name.replace("_", "-"), passed[name]
+        if value is True:
+            arguments.append(word)
+        elif value is not False and value not in (None, ""):
+            arguments.append(f"{word}={value}")
+    return arguments
+
+
+def _use_internal_ports(text: str | None, instances: int, *, is_reloading: bool) -> int | None:
+    """Check the range of internal ports and pass it to the instances; return its size, or None for any ports."""
+    from synod.framework.service import internal_ports_of
+
+    from ._run_logging import log
+
+    ports = internal_ports_of(text or None)
+    if text is None or ports is None:
+        return None
+    cure = f"use a range such as {ports.start}-{ports.start + 2 * instances - 1}"
+    if len(ports) < instances:
+        raise UserError(
+            f"--internal-ports {text} has fewer ports than the {instances} instances; nothing was started: {cure}"
+        )
+    if len(ports) == instances and not is_reloading:
+        log.warning("--internal-ports %s has no spare port, so a restart with SIGHUP will fail; %s", text, cure)
+    os.environ["SYNOD_INTERNAL_PORTS"] = text
+    return len(ports)
+
+
+def _find_cell(
+    stack: contextlib.ExitStack, cell: str | None, instances: int, *, is_reloading: bool
+) -> tuple[str, Callable[[], None] | None]:
+    """Find the cell that the user has named, or start a private one in this process.
+
+    Returns:
+        The cell's addresses. If its sessions do not time out, also a function that ends those of dead processes.
+
+    Raises:
+        ConfigError: the credentials file is unusable or names no cell. With a private cell instead, every machine would own
+            every key.
+    """
+    from synod.client import find_credentials, is_local, split_chroot
+
+    from ._heartbeat import DEVELOPMENT
+    from ._run_logging import log
+
+    credentials = find_credentials(cell or None)
+    if credentials.hosts is not None:
+        return cell or credentials.hosts, None
+
+    from synod.server.embedded import local
+
+    is_chosen = is_local(credentials.named)
+    # With several instances, a paused one must lose its keys to the others, as it does in production.
+    may_pause = instances == 1 and (is_reloading or is_chosen or os.isatty(0))
+    os.environ[DEVELOPMENT] = "1" if may_pause else ""
+    private = local(session_timeout_ms_min=DEVELOPMENT_SESSION_MS) if may_pause else local()
+    hosts = stack.enter_context(private).hosts + split_chroot(credentials.named or "local")[1]
+    if is_chosen or is_reloading:
+        log.info("using a private cell at %s, which ends with this command", hosts)
+    else:
+        log.warning(
+            "no cell is named: these instances have a private one at %s, which ends with them; other machines need "
+            "SYNOD_CELL",
+            hosts,
+        )
+    return hosts, private.expire if may_pause else None
+
+
+@click.command("instance", cls=Command, hidden=True)
+@_instance_options
+@option("--fd", type=int, required=True, about="the listening socket")
+def instance(
+    *,
+    app: str,
+    name: str | None,
+    keys: tuple[str, ...],
+    factory: bool,
+    linger: float,
+    drain: float | None,
+    log_level: str | None,
+    access_log: bool | None,
+    fd: int,
+) -> None:
+    """Run one instance for `synod run`."""
+    with report_errors():
+        from ._instance import run_instance
+        from ._run_logging import configure_instance
+
+        configure_instance(log_level, access_log=bool(access_log))
+        raise SystemExit(run_instance(app, name, keys, factory=factory, socket_fd=fd, linger_s=linger, drain_s=drain))
+
+
+COMMANDS = (run_service, instance)

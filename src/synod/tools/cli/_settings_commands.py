@@ -1,0 +1,218 @@
+"""`synod settings`: look at live settings, change them, and go back. A running instance tries each version first."""
+
+from __future__ import annotations
+
+import getpass
+import json
+import os
+import socket
+import sys
+from collections.abc import Awaitable, Callable, Iterable
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final, TypeVar
+
+import click
+
+from synod.base import UserError, printable
+
+from ._options import Command, Group, argument, cell_options, flag, option
+from ._output import print_json, report_errors
+
+if TYPE_CHECKING:
+    from synod.client import Cell
+    from synod.framework.settings import Editor, Version
+
+T = TypeVar("T")
+
+_path = argument("path", "PATH", "of the settings, such as /settings/shop")
+_environment = option("--env", "environment", metavar="NAME", default="", about="only for this environment")
+_why = option("--why", metavar="TEXT", default="", about="the reason, for the history")
+
+
+@click.group(cls=Group)
+def settings() -> None:
+    """Show and change the live settings of running programs.
+
+    Example: synod settings set /settings/shop discount=10
+    """
+
+
+@settings.command("get", cls=Command)
+@_path
+@cell_options()
+def get(path: str, cell: str, as_json: bool, timeout: float) -> None:
+    """Show what is set, and since when. Fields that are not shown have their defaults.
+
+    Example: synod settings get /settings/shop
+    """
+
+    async def read(editor: Editor) -> Version:
+        return await editor.read()
+
+    with report_errors():
+        _show([_with_editor(cell, timeout, path, read)], as_json=as_json, is_one=True)
+
+
+@settings.command("set", cls=Command)
+@_path
+@argument("changes", "NAME=VALUE...", "values as JSON, or as text; pool.size=5 changes one value of a group", nargs=-1)
+@option("--file", metavar="FILE", about="read values from a JSON, YAML or TOML file; - is standard input")
+@option("--reset", metavar="NAME", multiple=True, about="back to the default")
+@flag("--force", about="publish names that look misspelled, such as those of a future build")
+@_environment
+@_why
+@cell_options()
+def set_(
+    path: str,
+    changes: tuple[str, ...],
+    file: str | None,
+    reset: tuple[str, ...],
+    force: bool,
+    environment: str,
+    why: str,
+    cell: str,
+    as_json: bool,
+    timeout: float,
+) -> None:
+    """Change settings for all running instances.
+
+    One of them tries the new values first. A name that looks misspelled is rejected.
+
+    Example: synod settings set /settings/shop discount=10 --why "January sale"
+    """
+    with report_errors():
+        values = {**(_read(file) if file is not None else {}), **dict(map(_value, changes))}
+        if not values and not reset:
+            raise UserError("nothing was changed: name a value, as in discount=10, or --reset discount")
+
+        async def change(editor: Editor) -> Version:
+            return await editor.change(values, reset=reset, environment=environment, why=why, by=_me(), force=force)
+
+        _show([_with_editor(cell, timeout, path, change, environment=environment)], as_json=as_json, is_one=True)
+
+
+@settings.command("history", cls=Command)
+@_path
+@cell_options()
+def history(path: str, cell: str, as_json: bool, timeout: float) -> None:
+    """Show the last hundred versions, the latest one first.
+
+    Example: synod settings history /settings/shop
+    """
+
+    async def read(editor: Editor) -> list[Version]:
+        return await editor.history()
+
+    with report_errors():
+        _show(_with_editor(cell, timeout, path, read), as_json=as_json, is_one=False)
+
+
+@settings.command("back", cls=Command)
+@_path
+@argument("version", "VERSION", "whose values become the latest ones", type=int)
+@_why
+@cell_options()
+def back(path: str, version: int, why: str, cell: str, as_json: bool, timeout: float) -> None:
+    """Publish the values of an old version again.
+
+    Example: synod settings back /settings/shop 17
+    """
+
+    async def go_back(editor: Editor) -> Version:
+        return await editor.back_to(version, why=why, by=_me())
+
+    with report_errors():
+        _show([_with_editor(cell, timeout, path, go_back)], as_json=as_json, is_one=True)
+
+
+def _value(text: str) -> tuple[str, Any]:
+    from synod.framework.settings import Typed
+
+    name, found, value = text.partition("=")
+    if not found or not name:
+        raise UserError(f"a change is NAME=VALUE, not {text!r}; nothing was changed")
+    return name, Typed(value)
+
+
+def _read(file: str) -> dict[str, Any]:
+    from synod.framework.settings import parse_file
+
+    if file == "-":
+        return parse_file(sys.stdin.buffer.read(), "standard input")
+    try:
+        data = Path(file).read_bytes()
+    except OSError as error:
+        raise UserError(f"cannot read {file}: {error.strerror}; nothing was published") from None
+    return parse_file(data, file)
+
+
+def _me() -> str:
+    """Return the user and the host, for the history."""
+    try:
+        return f"{getpass.getuser()}@{socket.gethostname()}"
+    except (KeyError, OSError):  # a container may run as a user without a name
+        return socket.gethostname()
+
+
+def _scope_warning(environment: str, running: set[str]) -> str:
+    """Return a warning if a change for this environment ("" is all) probably reaches other instances than the user meant."""
+    own = os.environ.get("SYNOD_ENV", "")
+    if environment and running and environment not in running:
+        names = ", ".join(map(repr, sorted(running)))
+        return (
+            f"no running instance has SYNOD_ENV={environment!r}, so the change affects none of them; they have {names}"
+        )
+    if not environment and own and running - {own}:
+        names = ", ".join(map(repr, sorted(running - {own})))
+        return (
+            f"the change also applies to the instances with SYNOD_ENV={names}, because this command ignores SYNOD_ENV. "
+            f"If it was meant for {own} only, undo it with `synod settings back`, and repeat it with --env {own}"
+        )
+    return ""
+
+
+def _with_editor(
+    hosts: str, timeout: float, path: str, work: Callable[[Editor], Awaitable[T]], *, environment: str | None = None
+) -> T:
+    """Call a function with an editor whose versions a running instance tries. `environment` is the `--env` of a change."""
+    from synod.framework.settings import Editor, running_environments, try_elsewhere
+
+    from ._run import with_cell
+
+    async def connected(cell: Cell) -> T:
+        async def check(version: Version) -> None:
+            tried = await try_elsewhere(cell, path, version)
+            if tried is None:
+                sys.stderr.write(
+                    "synod: no instance is running: nothing has checked the values. If one should be running, check the "
+                    f"path ({path}) and the chroot ({cell.chroot or 'none'})\n"
+                )
+            elif tried.unknown:
+                names = ", ".join(tried.unknown)
+                sys.stderr.write(f"synod: {tried.by} does not know {names}, which only another build could use\n")
+
+        warning = "" if environment is None else _scope_warning(environment, await running_environments(cell, path))
+        result = await work(Editor(cell, path, check))
+        if warning:
+            sys.stderr.write(f"synod: {warning}\n")
+        return result
+
+    return with_cell(hosts, timeout, connected)
+
+
+def _show(versions: Iterable[Version], *, as_json: bool, is_one: bool) -> None:
+    if as_json:
+        documents = [json.loads(version.encode()) for version in versions]
+        print_json(documents[0] if is_one else {"versions": documents})
+        return
+    for version in versions:
+        since = f", since {version.at} by {version.by}" if version.at else ""
+        print(printable(f"version {version.version}{since}{f': {version.why}' if version.why else ''}"))
+        for environment, values in (("", version.values), *sorted(version.environments.items())):
+            for name, value in sorted(values.items()):
+                where = f"  (only {environment})" if environment else ""
+                shown = name[1:].replace("/", ".") if name.startswith("/") and "~" not in name else name
+                print(printable(f"  {shown} = {json.dumps(value, ensure_ascii=False)}{where}"))
+
+
+GROUPS: Final = (settings,)

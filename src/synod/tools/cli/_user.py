@@ -1,0 +1,329 @@
+"""`synod user`: names and tokens for programs that log in without a certificate. Only for operators."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import hashlib
+import secrets
+import ssl
+import sys
+import tomllib
+from collections.abc import Awaitable, Callable, Iterator
+from pathlib import Path
+from typing import TYPE_CHECKING, Final, TypeVar
+
+from synod.base import NoAuth, NodeExists, NoNode, OutcomeUnknown, SynodError, UserError
+from synod.certs import Bundle, certificates_in, checked_name, write_file
+from synod.client import find_credentials, parse_hosts, split_chroot
+from synod.wire import ACL, PERM_ALL
+
+from ._operator import RefusedByCell
+from ._output import print_json
+from ._run import raise_on_signals, with_cell
+
+if TYPE_CHECKING:
+    from synod.client import Cell
+
+T = TypeVar("T")
+
+ROOM: Final = "/zookeeper/synod/users"
+"""The znode above those of the users: `USERS` of `synod.core.replica`, which takes long to load."""
+
+OPERATORS_ONLY: Final = (ACL(PERM_ALL, "digest", "operators:-"),)
+"""Only operators pass this list, because they pass every list: no password has the hash `-`."""
+
+TOKENS_MAX: Final = 2
+"""Tokens of one user: the new one and the previous one, which programs may still use."""
+
+MARK: Final = "ca:"
+"""Begins a line of a user's record that names a CA. The other lines are hashes of tokens, which have no colon."""
+
+
+def marks(authorities: str) -> list[str]:
+    """Return a line for each CA of a login, so that `synod certs new-ca` can tell which logins know the new one."""
+    found = map(ssl.PEM_cert_to_DER_cert, certificates_in(authorities))
+    return [MARK + hashlib.sha256(one).hexdigest() for one in found]
+
+
+def marks_in(record: bytes) -> frozenset[str]:
+    """Return these lines of a user's record. One that an older version has written has none."""
+    return frozenset(line for line in record.decode(errors="replace").split("\n") if line.startswith(MARK))
+
+
+def tokens_in(record: bytes) -> list[str]:
+    """Return the hashes of the tokens in a user's record. That of a removed user has none, and keeps the identity."""
+    return [line for line in record.decode(errors="replace").split("\n")[1:] if not line.startswith(MARK)]
+
+
+async def records(cell: Cell) -> dict[str, bytes]:
+    """Return the records of the users that can log in, in the order of their names."""
+
+    async def record_of(name: str) -> bytes:
+        try:
+            return (await cell.get(f"{ROOM}/{name}"))[0]
+        except NoNode:
+            return b""
+
+    try:
+        names = sorted(await cell.children(ROOM))
+    except NoNode:
+        return {}
+    found = await asyncio.gather(*map(record_of, names))
+    return {name: record for name, record in zip(names, found, strict=True) if tokens_in(record)}
+
+
+async def _record(cell: Cell, name: str) -> tuple[bytes, int]:
+    """Return a user's record and its version.
+
+    Raises:
+        UserError: the user does not exist, or was removed.
+    """
+    with contextlib.suppress(NoNode):
+        record, stat = await cell.get(f"{ROOM}/{checked_name(name)}")
+        if tokens_in(record):
+            return record, stat.version
+    raise UserError(
+        f"there is no user {name}; nothing was changed: `synod user list` names them. A login "
+        "by certificate ends only with `synod certs new-ca`"
+    )
+
+
+def identity_in(record: bytes) -> bytes:
+    """Return the identity in a user's record. Alone, it is the record of a removed user."""
+    return record.partition(b"\n")[0]
+
+
+def add(name: str, out: str | None, hosts: str, timeout: float) -> None:
+    """Add a user, and write the login file. One that was removed gets its identity back, and so its znodes.
+
+    Raises:
+        UserError: the user exists, or the name or the file cannot be used.
+        RefusedByCell: this login is not an operator's.
+    """
+    from synod.core.replica import digest_identity, token_hash, user_record
+
+    checked_name(name)
+    token = secrets.token_urlsafe(32)  # 256 bits
+    identity = digest_identity(f"{name}:{token}".encode())
+    assert identity is not None
+
+    authorities = _authorities(hosts)
+    lines = [token_hash(token.encode()), *marks(authorities)]
+
+    async def work(cell: Cell) -> None:
+        try:
+            await cell.ensure_path(ROOM, acl=OPERATORS_ONLY)
+            await cell.create(f"{ROOM}/{name}", user_record(identity, lines), acl=OPERATORS_ONLY)
+        except NodeExists:
+            known, stat = await cell.get(f"{ROOM}/{name}")
+            if not tokens_in(known):
+                await cell.set(f"{ROOM}/{name}", user_record(identity_in(known), lines), version=stat.version)
+            elif lines[0] not in tokens_in(known):  # else the answer to the first attempt was lost
+                raise UserError(
+                    f"there is a user {name}; nothing was changed: `synod user renew {name}` issues a new token"
+                ) from None
+
+    _write_login(name, token, authorities, out, hosts, timeout, work)
+
+
+def renew(name: str, out: str | None, hosts: str, timeout: float) -> None:
+    """Issue a new token for a user.
+
+    The previous one stays valid until the next renewal. Access lists need no change.
+
+    Raises:
+        UserError: the user does not exist, or the file cannot be used.
+        RefusedByCell: this login is not an operator's.
+    """
+    from synod.core.replica import token_hash, user_record
+
+    token = secrets.token_urlsafe(32)
+    authorities = _authorities(hosts)
+
+    async def work(cell: Cell) -> None:
+        known, version = await _record(cell, name)
+        previous = tokens_in(known)
+        if token_hash(token.encode()) in previous:
+            return  # the answer to the first attempt was lost
+        hashes = [token_hash(token.encode()), *previous][:TOKENS_MAX]
+        record = user_record(identity_in(known), [*hashes, *marks(authorities)])
+        await cell.set(f"{ROOM}/{name}", record, version=version)
+
+    _write_login(name, token, authorities, out, hosts, timeout, work)
+
+
+def remove(name: str, hosts: str, timeout: float) -> None:
+    """Remove a user. Open connections of the user stay until they are closed.
+
+    Its record stays, without a token. Otherwise the name would be that of an ordinary `digest` identity: the cell would
+    accept it from a client that resumes its session, and the first token would pass the user's access lists again.
+
+    Raises:
+        UserError: the user does not exist.
+        RefusedByCell: this login is not an operator's.
+    """
+
+    async def work(cell: Cell) -> None:
+        known, _ = await _record(cell, name)
+        await cell.set(f"{ROOM}/{name}", identity_in(known))
+
+    _as_operator(hosts, timeout, work)
+    print(f"{name} can no longer log in; open connections of {name} stay until they are closed")
+
+
+def show(hosts: str, timeout: float, *, as_json: bool) -> None:
+    """Print the users that can log in with a token.
+
+    Raises:
+        RefusedByCell: this login is not an operator's.
+    """
+    names = list(_as_operator(hosts, timeout, records))
+    if as_json:
+        print_json({"users": names})
+    else:
+        print("\n".join(names) if names else "no user can log in with a token yet; `synod user add NAME` adds one")
+
+
+def _as_operator_twice(hosts: str, timeout: float, work: Callable[[Cell], Awaitable[None]]) -> None:
+    """Make a change that recognizes itself, and repeat it if its outcome is unknown.
+
+    A user who repeated the command would get a third token, which ends the first one: programs still use that.
+
+    Raises:
+        OutcomeUnknown: the cell did not answer, and the repetition did not find out either.
+    """
+    try:
+        _as_operator(hosts, timeout, work)
+    except OutcomeUnknown:
+        try:
+            _as_operator(hosts, timeout, work)
+        except UserError:  # the cell has answered: there is no such user, or another one of that name
+            raise
+        except SynodError as failure:
+            raise OutcomeUnknown(str(failure)) from failure
+
+
+def _as_operator(hosts: str, timeout: float, work: Callable[[Cell], Awaitable[T]]) -> T:
+    try:
+        return with_cell(split_chroot(hosts)[0], timeout, work)  # users belong to the whole cell
+    except NoAuth:
+        raise RefusedByCell(
+            "only an operator may do that; nothing was changed: set SYNOD_CONFIG to the client.toml of one, as "
+            "`synod init` makes it. A cell without TLS has no users"
+        ) from None
+
+
+def _authorities(hosts: str) -> str:
+    """Return the CAs for a new login.
+
+    They are those of the cell's directory if that is here, because the operator's login may be an older copy. A directory
+    without any CA of that login belongs to another cell, which was at the same addresses.
+
+    Raises:
+        UserError: the operator's login has none.
+    """
+    known = find_credentials(hosts).authorities
+    if known is None:
+        raise UserError("a token is sent over TLS only, and your login names no `ca`; nothing was changed")
+    trusted = {*certificates_in(known)}
+    here = bundle_here(hosts, trusted)
+    return known if here is None or trusted.isdisjoint(certificates_in(here.authorities)) else here.authorities
+
+
+def bundle_here(hosts: str, trusted: set[str], *more: Path) -> Bundle | None:
+    """Return the directory of `synod init` for the cell at these addresses, in the working directory or at it.
+
+    Of several, one with a trusted CA goes first, and then the one whose CAs have changed last: the others are older copies.
+    """
+
+    def rank(bundle: Bundle) -> tuple[bool, tuple[int, int]]:
+        return not trusted.isdisjoint(certificates_in(bundle.authorities)), bundle.progress
+
+    served = {*parse_hosts(hosts)}
+    found = (bundle for bundle in directories_here(*more) if not served.isdisjoint(parse_hosts(bundle.clients)))
+    return max(found, key=rank, default=None)
+
+
+def directories_here(*more: Path) -> Iterator[Bundle]:
+    """Return the directories of `synod init`, of any cell, in the working directory or at it."""
+    for path in (*Path().glob("ca/cell.toml"), *Path().glob("*/ca/cell.toml"), *more):
+        try:
+            yield Bundle.open(path.parent.parent)
+        except UserError:
+            continue  # a damaged directory, perhaps of another cell
+
+
+def _may_replace(path: Path, name: str) -> bool:
+    """Whether a file is empty or a login of this user. That of another user has the only copy of its token."""
+    try:
+        text = path.read_text()
+        return not text.strip() or tomllib.loads(text).get("user") == name
+    except (OSError, ValueError):  # a file that is no TOML, or no text
+        return False
+
+
+def _write_login(
+    name: str,
+    token: str,
+    authorities: str,
+    out: str | None,
+    hosts: str,
+    timeout: float,
+    work: Callable[[Cell], Awaitable[None]],
+) -> None:
+    """Write the login file, and make the change of the cell by which it is valid. The token is stored nowhere else.
+
+    Until the change is known, the login is in a file beside it, because programs may still use the old one.
+    """
+    path = Path(out or f"{name}.toml")
+    untried = path.with_name(f"{path.name}.new")
+    how = f"run `SYNOD_CONFIG={untried} synod ls /`. If that logs in, rename the file to {path}, else delete it"
+    if path.is_dir() or not path.parent.is_dir():
+        raise UserError(f"{path} cannot be written; nothing was changed: name a file in a directory that is there")
+    if path.exists() and out is None:
+        raise UserError(f"{path} exists; nothing was changed: name another file for the login with --out")
+    if path.exists() and not _may_replace(path, name):
+        raise UserError(
+            f"{path} is not a login of {name}, and may be the only copy of what it holds; nothing was changed: name another file, "
+            f"or delete this one first"
+        )
+    if untried.exists():
+        raise UserError(
+            f"{untried} has a login that the cell may have accepted; nothing was changed: {how}, and run this again"
+        )
+    has_begun = False
+
+    async def begin(cell: Cell) -> None:
+        nonlocal has_begun
+        has_begun = True
+        await work(cell)
+
+    with raise_on_signals():
+        try:
+            write_file(
+                untried,
+                f"# The login of {name}. Anyone who can read this file can log in.\n"
+                f'cell = "{hosts}"\nuser = "{name}"\ntoken = "{token}"\nca = """\n{authorities}"""\n',
+            )
+            _as_operator_twice(hosts, timeout, begin)
+            untried.replace(path)
+        except BaseException as failure:
+            is_refused = isinstance(failure, SynodError) and not isinstance(failure, OutcomeUnknown)
+            if is_refused or not has_begun:
+                untried.unlink(missing_ok=True)
+                if isinstance(failure, OSError):
+                    raise UserError(f"{path} cannot be written: {failure.strerror}; nothing was changed") from failure
+                raise
+            if isinstance(failure, OSError):
+                raise OutcomeUnknown(
+                    f"the cell has accepted the new login, and {path} cannot be replaced ({failure.strerror}): the login is "
+                    f"in {untried}. Copy it to where {name} works, and delete that file"
+                ) from failure
+            why = str(failure) if isinstance(failure, SynodError) else "interrupted"
+            raise OutcomeUnknown(
+                f"the cell may have accepted the new login ({why}). It is in {untried}: when the cell answers, {how}. Do that "
+                f"before another renewal, which would end the token that programs use"
+            ) from failure
+    print(path)
+    sys.stderr.write(f"copy it to where {name} works, and set SYNOD_CONFIG to it there\n")

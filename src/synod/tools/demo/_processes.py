@@ -1,0 +1,257 @@
+"""The processes of the demo: a cell below `synod up`, and each instance of the service below a `synod run`.
+
+With one `synod run` for each instance, the three behave as on three machines, and each has an address of its own.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import selectors
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Any, Final
+from urllib.request import ProxyHandler, build_opener
+
+from synod._parent import dying_with_parent, parent_environment
+from synod.base import SynodError
+
+REPLICAS: Final = 3
+START_S: Final = 60.0
+STOP_S: Final = 10.0
+STATUS_S: Final = 2.0
+LOOK_PAUSE_S: Final = 0.05  # polling: replicas do not announce the leader
+
+
+_direct = build_opener(ProxyHandler({}))
+
+
+def status_of(url: str, timeout: float) -> dict[str, Any]:
+    """Return the status of a replica.
+
+    Args:
+        url: of its HTTP port.
+        timeout: in seconds.
+
+    Raises:
+        OSError, ValueError: it does not answer.
+    """
+    with _direct.open(f"{url}/status", timeout=timeout) as answer:
+        status: dict[str, Any] = json.load(answer)
+        return status
+
+
+class NotStarted(SynodError):
+    """A process of the demo did not start."""
+
+
+class Process:
+    """A child process that prints a line once it serves, and stops on SIGTERM.
+
+    Args:
+        arguments: after the Python interpreter.
+        log: a file for its standard error.
+        environment: variables for the child.
+    """
+
+    def __init__(self, arguments: list[str], log: Path, environment: Mapping[str, str] | None = None) -> None:
+        self._log = log
+        with log.open("ab") as errors:
+            self._popen = subprocess.Popen(
+                [sys.executable, *arguments],
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE,
+                bufsize=0,  # `_line` waits for the pipe, so no line may wait in a buffer
+                stderr=errors,
+                # The processes talk only to each other, so they must not use the proxy of the environment.
+                env={name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
+                | dict(environment or {})
+                | parent_environment(),
+                start_new_session=True,  # Ctrl-C must reach only the parent, which then stops its children
+                preexec_fn=dying_with_parent(),
+            )
+
+    @property
+    def pid(self) -> int:
+        """The process id of the child."""
+        return self._popen.pid
+
+    def greeting(self) -> dict[str, Any]:
+        """Wait for a line, and parse it as JSON.
+
+        Raises:
+            NotStarted: the child ended, or printed nothing in time; the message contains its last line.
+        """
+        greeting: dict[str, Any] = json.loads(self._line())
+        return greeting
+
+    def wait_for(self, text: str) -> None:
+        """Wait for a line that contains a text.
+
+        Raises:
+            NotStarted: the child ended, or printed nothing in time; the message contains its last line.
+        """
+        while text not in self._line():
+            pass
+
+    def _line(self) -> str:
+        assert self._popen.stdout is not None
+        with selectors.DefaultSelector() as selector:
+            selector.register(self._popen.stdout, selectors.EVENT_READ)
+            line = self._popen.stdout.readline() if selector.select(START_S) else b""
+        if not line:
+            raise NotStarted(f"a process of the demo did not start: {self._last_error()}")
+        return line.decode(errors="replace")
+
+    def _last_error(self) -> str:
+        lines = self._log.read_text(errors="replace").strip().splitlines()
+        return lines[-1].removeprefix("synod: ") if lines else f"it said nothing within {START_S:g} s"
+
+    def kill(self) -> None:
+        """Kill the child (SIGKILL)."""
+        self._popen.kill()
+        self._popen.wait()
+
+    def terminate(self) -> None:
+        """Send SIGTERM; call `wait` afterwards."""
+        self.signal(signal.SIGTERM)
+
+    def signal(self, number: signal.Signals) -> None:
+        """Send a signal, if the child lives."""
+        if self._popen.poll() is None:
+            self._popen.send_signal(number)
+
+    def wait(self) -> None:
+        """Wait until the child has ended; kill it if it takes too long."""
+        try:
+            self._popen.wait(STOP_S)
+        except subprocess.TimeoutExpired:
+            self.kill()
+        if self._popen.stdout is not None:
+            self._popen.stdout.close()
+
+
+class Replicas:
+    """A cell of three replicas, run by `synod up --restart`."""
+
+    def __init__(self, directory: Path) -> None:
+        from synod.server import free_ports
+
+        port = free_ports(REPLICAS).start
+        options = ["--replicas", str(REPLICAS), "--client-port", str(port), "--data-dir", str(directory / "cell")]
+        self._process = Process(
+            ["-m", "synod", "up", "--json", "--restart", *options],
+            directory / "cell.log",
+        )
+        try:
+            announced = self._process.greeting()
+        except BaseException:
+            self.stop()
+            raise
+        self.hosts: str = announced["cell"]
+        self.urls = [f"http://{row['http']}" for row in announced["replicas"]]
+        self._pids: dict[int, int] = {row["id"]: row["pid"] for row in announced["replicas"]}
+
+    def kill_leader(self) -> str:
+        """Kill the leader, as soon as there is one, and return its name for messages. `synod up` restarts it.
+
+        Raises:
+            NotStarted: no replica leads or answers for a long time.
+        """
+        until = time.monotonic() + START_S
+        while time.monotonic() < until:
+            for url in self.urls:
+                try:
+                    status = status_of(url, STATUS_S)
+                except (OSError, ValueError):
+                    continue
+                if status["role"] == "leader":
+                    os.kill(self._pids[status["id"]], signal.SIGKILL)
+                    return f"replica {status['id']}, the leader"
+            time.sleep(LOOK_PAUSE_S)
+        raise NotStarted("no replica leads the cell of the demo")
+
+    def stop(self) -> None:
+        """Stop the cell, and wait for its end."""
+        self._process.terminate()
+        self._process.wait()
+
+
+class Instance:
+    """An instance of the service, run by `synod run`, which starts it again after a kill.
+
+    Args:
+        name: of the instance.
+        port: for callers that do not use `synod.Transport`.
+        hosts: of the cell.
+        directory: for its log.
+        environment: what `instance` reads.
+    """
+
+    def __init__(self, name: str, port: int, hosts: str, directory: Path, environment: Mapping[str, str]) -> None:
+        self.address = f"http://127.0.0.1:{port}"
+        self._process = Process(
+            [
+                "-m",
+                "synod",
+                "run",
+                "synod.tools.demo.instance:app",
+                "--port",
+                str(port),
+                "--cell",
+                hosts,
+                "--linger",
+                "0.2",
+            ],
+            directory / f"instance-{name}.log",
+            {**environment, "SYNOD_DEMO_INSTANCE": name},
+        )
+
+    def wait_until_ready(self) -> None:
+        """Wait until the first process serves.
+
+        Raises:
+            NotStarted: it does not start.
+        """
+        self._process.wait_for("SIGHUP restarts")
+
+    def pid(self, after: int = 0) -> int:
+        """Return the id of the process that serves; wait for the next one while there is none.
+
+        Args:
+            after: the id of a process that was killed.
+
+        Raises:
+            NotStarted: no process serves.
+        """
+        until = time.monotonic() + START_S
+        while time.monotonic() < until:
+            try:
+                with _direct.open(f"{self.address}/process", timeout=START_S) as answer:
+                    pid = int(json.load(answer)["pid"])
+            except OSError:  # the killed process had taken the connection
+                continue
+            if pid != after:
+                return pid
+        raise NotStarted(f"the instance at {self.address} does not serve")
+
+    def restart(self) -> None:
+        """Replace the process by a new one, as for a new version; return when the old one has handed over everything.
+
+        Raises:
+            NotStarted: the new one does not start.
+        """
+        self._process.signal(signal.SIGHUP)
+        self._process.wait_for("restarted")
+
+    def terminate(self) -> None:
+        """Send SIGTERM; call `wait` afterwards."""
+        self._process.terminate()
+
+    def wait(self) -> None:
+        """Wait until the instance has ended."""
+        self._process.wait()

@@ -1,0 +1,246 @@
+"""One run of the demo, from an empty directory to the verdict."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shutil
+import signal
+import subprocess
+import sys
+import tempfile
+from collections.abc import Callable, Coroutine, Sequence
+from pathlib import Path
+from typing import Any, Final, Literal
+
+from synod.client import connect
+from synod.framework.service import http_module
+
+from ._history import History
+from ._ledger import Ledger
+from ._load import Load
+from ._processes import Instance, Replicas
+from ._progress import Progress
+from ._stream import Wanted, generate, read_stream
+
+INSTANCES: Final = ("a", "b", "c")
+KILLED: Final = "b"
+RESTARTED: Final = "c"
+INTERRUPTED: Final = 130
+
+Broken = Literal["guard", "duplicates"]
+"""A safeguard that can be turned off, to see the audit fail."""
+
+
+def run(
+    *,
+    requests: str | None = None,
+    keep: bool = False,
+    seed: int = 0,
+    json: bool = False,
+    broken: Broken | None = None,
+) -> int:
+    """Run the demo; return 0 if the audit holds, 1 if it fails, and 130 after Ctrl-C.
+
+    Args:
+        requests: a file of JSON lines, or `-` for standard input. The answers are printed before the report, one a line
+            in the same order; with `json`, they are part of it. None generates 20,000 requests.
+        keep: continue to serve after the audit, until Ctrl-C.
+        seed: for the generated requests and the balancer.
+        json: print the report as one JSON document.
+        broken: a safeguard to turn off in every instance, to see the audit fail.
+
+    Raises:
+        UserError: the requests cannot be used, or no HTTP client is installed; nothing was started.
+        NotStarted: a process did not start; everything was stopped again.
+    """
+    http_module()
+    stream = read_stream(requests) if requests is not None else generate(seed=seed)
+    directory = Path(tempfile.mkdtemp(prefix="synod-demo-"))
+    demo = Demo(directory, stream, seed=seed, json=json, broken=broken, answers=requests is not None)
+    code = None
+    try:
+        code = demo.run(keep=keep)
+    except KeyboardInterrupt:
+        sys.stderr.write("\nstopped\n")
+        return INTERRUPTED
+    finally:
+        demo.stop()
+        if code in (0, None):
+            shutil.rmtree(directory, ignore_errors=True)
+        else:
+            sys.stderr.write(f"history, store and logs are kept in {directory}\n")
+    return code
+
+
+class Demo:
+    """One run: the processes, the load, the restart and the kills.
+
+    Args:
+        directory: for all files.
+        stream: the requests.
+        seed: for the balancer.
+        json: print the report as JSON.
+        broken: the safeguard to turn off.
+        answers: print the answer to each request.
+    """
+
+    def __init__(
+        self,
+        directory: Path,
+        stream: Sequence[Wanted],
+        *,
+        seed: int,
+        json: bool,
+        broken: Broken | None,
+        answers: bool = False,
+    ) -> None:
+        self._directory = directory
+        self._stream = stream
+        self._seed = seed
+        self._json = json
+        self._broken = broken
+        self._answers = answers
+        self._replicas: Replicas | None = None
+        self._instances: dict[str, Instance] = {}
+
+    def run(self, *, keep: bool) -> int:
+        """Start everything, send the requests, and audit the result; return the exit code."""
+        signal.signal(signal.SIGTERM, _interrupt)  # stops as Ctrl-C does
+        replicas = self._replicas = Replicas(self._directory)
+        Ledger.create(self._store)
+        self._start(replicas.hosts)
+        self._say(f"cell       {replicas.hosts}")
+        for name, instance in self._instances.items():
+            self._say(f"instance {name} {instance.address}")
+        import uvloop
+
+        gave_up = uvloop.run(self._load(replicas))
+        code = self._audit(replicas)
+        if gave_up:
+            self._say(f"{gave_up} requests were never answered")
+            code = 1
+        if keep:
+            item = f"{self._instances[INSTANCES[0]].address}/items/sku-0"
+            self._say(f"curl {item}")
+            self._say(f"""curl -X PUT -d '{{"op": "reserve", "quantity": 2}}' {item}""")
+            self._say("still serving; Ctrl-C stops everything")
+            while True:
+                signal.pause()
+        return code
+
+    def stop(self) -> None:
+        """End everything that runs."""
+        for instance in self._instances.values():
+            instance.terminate()
+        for instance in self._instances.values():
+            instance.wait()
+        if self._replicas is not None:
+            self._replicas.stop()
+
+    def _say(self, text: str) -> None:
+        sys.stderr.write(text + "\n")
+
+    # -- instances -----------------------------------------------------------------------------------------
+
+    def _start(self, hosts: str) -> None:
+        from synod.server import free_ports
+
+        environment = {"SYNOD_DEMO_STORE": str(self._store), "SYNOD_DEMO_WITHOUT": self._broken or ""}
+        if self._broken == "guard":
+            # A missing guard shows only when an owner is late, so pause one owner of a busy key.
+            environment["SYNOD_DEMO_PAUSE_ON"] = self._busiest_key()
+        for name, port in zip(INSTANCES, free_ports(len(INSTANCES)), strict=True):
+            self._instances[name] = Instance(name, port, hosts, self._directory, environment)
+        for instance in self._instances.values():
+            instance.wait_until_ready()
+
+    def _busiest_key(self) -> str:
+        writes = [wanted.key for wanted in self._stream if wanted.type == "write"]
+        return max(sorted(set(writes)), key=writes.count, default="")
+
+    # -- load ----------------------------------------------------------------------------------------------
+
+    @property
+    def _store(self) -> Path:
+        return self._directory / "store.sqlite"
+
+    @property
+    def _history(self) -> Path:
+        return self._directory / "history.jsonl"
+
+    async def _load(self, replicas: Replicas) -> int:
+        """Send all requests, with a fault after each quarter; return how many were given up."""
+        total = len(self._stream)
+        with History(self._history) as history, Progress(total) as progress:
+            faults = Faults(
+                {
+                    max(1, total // 4): lambda: self._restart_instance(history, progress),
+                    max(2, total // 2): lambda: self._kill_leader(replicas, history, progress),
+                    max(3, 3 * total // 4): lambda: self._kill_instance(history, progress),
+                }
+            )
+
+            def done(count: int) -> None:
+                progress.update(count)
+                faults.reached(count)
+
+            async with connect(replicas.hosts) as cell:
+                load = Load(cell, history, progress=done, seed=self._seed)
+                await load.run(self._stream)
+                await faults.finish()
+            return load.gave_up
+
+    async def _kill_leader(self, replicas: Replicas, history: History, progress: Progress) -> None:
+        what = await asyncio.to_thread(replicas.kill_leader)
+        history.write("kill", what=what)
+        progress.remark(f"killed {what}; it is started again")
+
+    async def _kill_instance(self, history: History, progress: Progress) -> None:
+        instance = self._instances[KILLED]
+        pid = await asyncio.to_thread(instance.pid)
+        history.write("kill", what=f"instance {KILLED}")
+        os.kill(pid, signal.SIGKILL)
+        progress.remark(f"killed instance {KILLED}; it is started again")
+        await asyncio.to_thread(instance.pid, after=pid)
+        history.write("restart", what=f"instance {KILLED}")
+        progress.remark(f"instance {KILLED} serves again at {instance.address}")
+
+    async def _restart_instance(self, history: History, progress: Progress) -> None:
+        history.write("restarting", what=f"instance {RESTARTED}")
+        await asyncio.to_thread(self._instances[RESTARTED].restart)
+        history.write("restarted", what=f"instance {RESTARTED}")
+        progress.remark(f"restarted instance {RESTARTED}, as for a new version")
+
+    # -- audit ---------------------------------------------------------------------------------------------
+
+    def _audit(self, replicas: Replicas) -> int:
+        """Run the audit in a separate process, which gets only the files and the addresses."""
+        arguments = ["-m", "synod.tools.demo.audit", str(self._history), str(self._store)]
+        arguments += ["--cell", replicas.hosts, "--status", ",".join(replicas.urls)]
+        if self._json:
+            arguments.append("--json")
+        if self._answers:
+            arguments.append("--answers")
+        return subprocess.run([sys.executable, *arguments], check=False).returncode
+
+
+class Faults:
+    """Starts each fault once, when its number of requests is done; it runs concurrently with the load."""
+
+    def __init__(self, at: dict[int, Callable[[], Coroutine[Any, Any, None]]]) -> None:
+        self._at = at
+        self._running: list[asyncio.Task[None]] = []
+
+    def reached(self, count: int) -> None:
+        """Start the faults that are due after this many requests."""
+        for due in [due for due in self._at if due <= count]:
+            self._running.append(asyncio.ensure_future(self._at.pop(due)()))
+
+    async def finish(self) -> None:
+        """Wait for all started faults."""
+        await asyncio.gather(*self._running)
+
+
+def _interrupt(_number: int, _frame: object) -> None:
+    raise KeyboardInterrupt

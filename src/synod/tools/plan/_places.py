@@ -1,0 +1,94 @@
+"""Where voters stand, and what reads and writes take from each site.
+
+L is the leader, i the replica of the client, d(x, y) the round trip between two sites, q the quorum of n voters, and Q the
+round trip to the (q - 1)th nearest other voter of the leader: together they are a quorum.
+
+- A write takes d(i, L) + Q.
+- A linearizable read takes d(i, L) + Q as well, since a quorum confirms that L still leads. In a cell of three, the leader and
+  a voter that asks are a quorum already: d(i, L).
+
+All times are without what the cell itself needs, which is the same at each site.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import combinations_with_replacement
+
+from synod.core.paxos import quorum_size
+
+from ._needs import Needs
+
+
+@dataclass(frozen=True, slots=True)
+class Placement:
+    """One way to place the voters, with the leader at one of their sites.
+
+    Args:
+        voters: the site of each, in order; a site may have several.
+        leader: the site of the leader.
+    """
+
+    voters: tuple[str, ...]
+    leader: str
+
+    @property
+    def others(self) -> list[str]:
+        """The sites of the voters that do not lead."""
+        rest = list(self.voters)
+        rest.remove(self.leader)
+        return rest
+
+    def survives_a_site(self) -> bool:
+        """Whether a quorum is left when all machines of any one site are gone."""
+        return max(Counter(self.voters).values()) <= len(self.voters) - quorum_size(len(self.voters))
+
+
+def quorum_ms(needs: Needs, placement: Placement) -> float:
+    """Return Q: how long the leader waits until a quorum has accepted."""
+    return _nearest(needs, placement.leader, placement.others, quorum_size(len(placement.voters)) - 1)
+
+
+def write_ms(needs: Needs, placement: Placement, site: str) -> float:
+    """Return the time of a write by a client whose replica is at this site."""
+    return needs.distance_ms(site, placement.leader) + quorum_ms(needs, placement)
+
+
+def read_ms(needs: Needs, placement: Placement, site: str) -> float:
+    """Return the time of a linearizable read at this site's replica; a local read takes none."""
+    asks = site in placement.others
+    confirmed = asks and quorum_size(len(placement.voters)) <= 2
+    return needs.distance_ms(site, placement.leader) + (0.0 if confirmed else quorum_ms(needs, placement))
+
+
+def mean_write_ms(needs: Needs, placement: Placement) -> float:
+    """Return the mean over the sites that write."""
+    return sum(write_ms(needs, placement, site) for site in needs.sites) / len(needs.sites)
+
+
+def best_placement(needs: Needs, voters: int) -> Placement:
+    """Return the best way to place so many voters: it survives the loss of a site if possible, and writes take least time."""
+
+    def rank(placement: Placement) -> tuple[bool, float, float, tuple[str, ...]]:
+        slowest = max(write_ms(needs, placement, site) for site in needs.sites)
+        return not placement.survives_a_site(), mean_write_ms(needs, placement), slowest, placement.voters
+
+    return min(_placements(needs.sites, voters), key=rank)
+
+
+def _placements(sites: Sequence[str], voters: int) -> Iterator[Placement]:
+    """Yield all placements that spread the voters as evenly as the number of sites allows."""
+    each = -(-voters // len(sites))
+    for places in combinations_with_replacement(sites, voters):
+        if max(Counter(places).values()) <= each:
+            for leader in dict.fromkeys(places):
+                yield Placement(places, leader)
+
+
+def _nearest(needs: Needs, leader: str, others: Sequence[str], count: int) -> float:
+    """Return the round trip within which so many of the other voters have answered the leader."""
+    if count <= 0:
+        return 0.0
+    return sorted(needs.distance_ms(leader, other) for other in others)[count - 1]

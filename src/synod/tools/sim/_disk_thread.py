@@ -1,0 +1,273 @@
+"""The disk thread of a simulated server: it does what the core asks of the disk, as the real one does."""
+
+from __future__ import annotations
+
+from collections import deque
+from typing import TYPE_CHECKING, Final
+
+from synod.base import SECOND, Corruption, Micros, NoSpace, StorageError
+from synod.core.replica import (
+    DiskWrite,
+    LogRead,
+    Ready,
+    Replica,
+    SnapshotInstall,
+    SnapshotRead,
+    SnapshotWrite,
+    TransferRead,
+    TransferWrite,
+)
+from synod.core.storage import Store
+
+from ._faulty_disk import PowerLost
+
+if TYPE_CHECKING:
+    from ._machine import Machine
+
+Job = DiskWrite | LogRead | SnapshotWrite | SnapshotRead | TransferWrite | TransferRead | SnapshotInstall
+
+ROOM_PAUSE: Final[Micros] = 500_000
+"""Time until the next look for room on a full disk."""
+
+
+def _bytes_written(job: Job) -> int:
+    if isinstance(job, DiskWrite):
+        return sum(len(entry.value) for entry in job.entries)
+    if isinstance(job, SnapshotWrite):
+        return len(job.chunk)
+    return len(job.data) if isinstance(job, TransferWrite) else 0
+
+
+class DiskThread:
+    """The jobs for the disk in one life of a process.
+
+    All jobs that wait are begun at once; after a while they are done, and durable. On a disk with `sync_takes` they
+    first wait for each sync that the store has made beside those of the log's writes.
+    """
+
+    def __init__(self, machine: Machine, store: Store) -> None:
+        self._machine = machine
+        self._store = store
+        self._waiting: deque[Job] = deque()
+        self._busy: list[Job] = []
+        self._is_full = False
+        self._snapshot_dropped = False
+        self._other_syncs = 0  # made by the store, and not told to the core yet
+        self.waits_for_room = False
+        """Whether a write had no room, so that nothing is begun until it is tried again."""
+        store.watch_syncs(self._synced)
+
+    def _synced(self) -> None:
+        self._other_syncs += 1
+
+    def _time_of_next_sync(self) -> Micros:
+        """How long the next sync takes on a disk with `sync_takes`; 0 if the jobs wait for none."""
+        syncs = self._other_syncs or any(isinstance(job, DiskWrite) for job in self._busy)
+        return self._machine.sync_takes if syncs else 0
+
+    def take(self, ready: Ready) -> bool:
+        """Take the jobs that the core asks for; False when the disk fails at once."""
+        for jobs in (
+            ready.writes,
+            ready.log_reads,
+            ready.snapshot_writes,
+            ready.snapshot_reads,
+            ready.transfer_writes,
+        ):
+            if jobs:
+                self._waiting.extend(jobs)
+        if ready.transfer_read is not None:
+            self._waiting.append(ready.transfer_read)
+        if ready.snapshot_install is not None:
+            self._waiting.append(ready.snapshot_install)
+        if any("is too slow: abstains" in note.text for note in ready.notes):
+            self._machine.world.count("disk falls behind")
+        if self._waiting and not self._busy:
+            self._begin()
+        return self._machine.replica is not None
+
+    def _begin(self) -> None:
+        """Begin all jobs that wait."""
+        machine, world = self._machine, self._machine.world
+        if self._busy or self.waits_for_room or not self._waiting or machine.store is None:
+            return
+        self._busy = list(self._waiting)
+        self._waiting.clear()
+        try:
+            for job in self._busy:
+                if isinstance(job, DiskWrite):
+                    self._store.append(
+                        promised=job.promised, chosen_mark=job.chosen_mark, entries=job.entries, peers=job.peers
+                    )
+        except NoSpace:
+            # Nothing of this job was written: try it again a little later.
+            written = self._busy.index(job)
+            self._waiting.extendleft(reversed(self._busy[written:]))
+            self._busy = self._busy[:written]
+            self._say_room(has_room=False)
+            self.waits_for_room = True
+            world.after(ROOM_PAUSE, "retry", machine.id, machine.life)
+            if not self._busy:
+                return
+        except StorageError:
+            machine.die()
+            return
+        latency = machine.rng.randrange(60, 400)
+        if world.now < machine.slow_until:
+            latency = machine.rng.randrange(1_000, 900_000)
+            world.count("slow sync")
+        if world.plan.throttled and not world.healed:
+            latency += sum(map(_bytes_written, self._busy)) * SECOND // world.plan.throttled
+            world.count("sync throttled")
+        latency += self._time_of_next_sync()
+        if machine.doomed and any(isinstance(job, DiskWrite) for job in self._busy):
+            machine.doomed = False
+            world.after(machine.rng.randrange(latency), "crash", machine.id, machine.life)
+        world.after(latency, "disk", machine.id, machine.life)
+
+    def retry(self) -> None:
+        """Try again to write what had no room."""
+        self.waits_for_room = False
+        self._begin()
+
+    def done(self) -> None:
+        """Finish the jobs that were begun, and tell the core."""
+        machine, store, jobs = self._machine, self._store, self._busy
+        if machine.replica is None:
+            return
+        if machine.sync_takes and self._other_syncs:
+            self._other_syncs -= 1
+            machine.replica.disk_worked(machine.now())
+            machine.world.after(self._time_of_next_sync(), "disk", machine.id, machine.life)
+            return
+        self._busy = []
+        try:
+            store.sync()
+            self._other_syncs = 0  # their time has passed
+            writes = [job for job in jobs if isinstance(job, DiskWrite)]
+            machine.witness.synced(writes)
+            for job in jobs:
+                if not isinstance(job, DiskWrite):
+                    machine.light_fuse()
+                    self._do(job)
+            machine.fuse = 0
+            if writes and machine.replica is not None:
+                machine.replica.persisted(writes[-1].id, machine.now())
+            try:
+                self._prepare()
+                self._say_room(has_room=True)
+            except NoSpace:
+                self._say_room(has_room=False)
+                machine.world.after(ROOM_PAUSE, "room", machine.id, machine.life)
+        except PowerLost:
+            machine.lose_power()
+            return
+        except StorageError:
+            machine.die()
+            return
+        if self._other_syncs and not machine.sync_takes and machine.replica is not None:
+            self._other_syncs = 0
+            machine.replica.disk_worked(machine.now())
+        machine.drain()
+        self._begin()
+
+    def _prepare(self) -> None:
+        """Prepare the next segment, in the room of what only peers need if there is no other."""
+        try:
+            self._store.prepare()
+        except NoSpace:
+            if not self._store.reclaim():
+                raise
+            self._machine.world.count("room reclaimed")
+            self._store.prepare()
+
+    def look_for_room(self) -> None:
+        """The disk was full: see whether there is room again."""
+        if self._machine.replica is None:
+            return
+        machine = self._machine
+        try:
+            self._prepare()
+            self._say_room(has_room=True)
+        except NoSpace:
+            machine.world.after(ROOM_PAUSE, "room", machine.id, machine.life)
+        except StorageError:
+            machine.die()
+            return
+        machine.drain()
+
+    def _say_room(self, *, has_room: bool) -> None:
+        machine = self._machine
+        if self._is_full == has_room and machine.replica is not None:
+            self._is_full = not has_room
+            machine.replica.abstain(not has_room, machine.now())
+
+    def _do(self, job: Job) -> None:
+        store, replica, now = self._store, self._machine.replica, self._machine.now()
+        if replica is None:
+            return
+        match job:
+            case LogRead(id_, from_slot, bytes_max, upto):
+                entries = store.read(from_slot, bytes_max, upto)
+                if not entries and from_slot > store.log_start:  # the replica would never read up to there again
+                    self._machine.world.violated(
+                        f"replica {self._machine.id} does not find slot {from_slot} in its log"
+                    )
+                replica.log_read(id_, entries, now)
+            case SnapshotWrite():
+                self._write_snapshot(job)
+                if job.last:
+                    replica.snapshot_saved(store.snapshot_slot, store.log_start, now)
+                else:
+                    replica.snapshot_written(now)
+            case SnapshotRead(id_, slot, offset, bytes_max):
+                replica.snapshot_read(id_, *store.snapshot_read(slot, offset, bytes_max), now)
+            case TransferWrite() | TransferRead() | SnapshotInstall():
+                self._transfer(replica, job)
+            case _:
+                pass
+
+    def _transfer(self, replica: Replica, job: TransferWrite | TransferRead | SnapshotInstall) -> None:
+        """Write, read or install a peer's snapshot. The chunks are read now, so that an error of the disk shows here."""
+        machine, world, store, now = self._machine, self._machine.world, self._store, self._machine.now()
+        try:
+            if isinstance(job, TransferWrite):
+                store.transfer_write(job.slot, job.offset, job.data)
+                replica.transfer_written(job.slot, job.offset + len(job.data), now)
+                return
+            if isinstance(job, TransferRead):
+                store.snapshot_abort()  # the core has abandoned its own
+                replica.transfer_read(job.slot, list(store.transfer_chunks(job.slot)), now)
+                return
+            store.transfer_install(job.slot, promised=job.promised)
+        except (Corruption, NoSpace) as failure:
+            no_room = isinstance(failure, NoSpace)
+            if not no_room:
+                world.count("snapshot refused")
+            store.transfer_abort()
+            if no_room:
+                store.reclaim()
+            upto = job.offset + len(job.data) if isinstance(job, TransferWrite) else 0
+            replica.snapshot_refused(job.slot, upto, no_room, now)
+            return
+        world.count("snapshot installed")
+        machine.witness.check_history(store, job.slot)  # as the next start will see it
+        replica.snapshot_installed(job.slot, now)
+        if replica.snapshot_slot < job.slot <= replica.tree.slot:  # the log was faster: its state stays
+            world.violated(f"replica {machine.id} has installed the snapshot of slot {job.slot}, and offers it to none")
+
+    def _write_snapshot(self, job: SnapshotWrite) -> None:
+        """Write a part of an own snapshot. Without room there is no snapshot this time."""
+        store = self._store
+        try:
+            if job.first:
+                self._snapshot_dropped = False
+                store.snapshot_begin(job.slot)
+            if not self._snapshot_dropped:
+                store.snapshot_write(job.chunk)
+                if job.last:
+                    store.snapshot_commit(job.keep)
+                    self._machine.world.count("snapshot")
+        except NoSpace:
+            self._snapshot_dropped = True
+            store.snapshot_abort()

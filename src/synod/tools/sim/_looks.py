@@ -1,0 +1,89 @@
+"""Hellos on connections of their own, by which a peer judges a disk as it does by the main connection.
+
+A server sends them when it asks a peer to check its disk, and when both peers call at once. The hello and its answer take
+their time, so the main connection may overtake either, and show more in the meantime.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from synod.base import MILLISECOND, Micros, RemoteProtocolError
+from synod.core.replica import RolledBackDisk
+
+if TYPE_CHECKING:
+    from ._machine import Machine
+    from ._world import World
+
+LATE_WITHIN: Final = 600 * MILLISECOND
+"""Maximum delay of a late hello, and of its answer."""
+
+FIRST_SHARE: Final = 0.3
+"""The share of calls in which the hellos arrive in time, and the main connection is made later."""
+
+
+class Looks:
+    """The hellos of one world that travel beside the main connections."""
+
+    def __init__(self, world: World) -> None:
+        self._world = world
+        self._rng = world.stream("looks")
+
+    def exchange(self, one: Machine, two: Machine) -> bool:
+        """Have two running replicas say hello to each other. True if their main connection must wait for its next call."""
+        world = self._world
+        if not world.plan.looks or world.healed:
+            return False
+        comes_first = self._rng.random() < FIRST_SHARE
+        for host, guest in ((one, two), (two, one)):
+            assert guest.replica is not None
+            there, back = self._delay(comes_first), self._delay(comes_first)
+            world.after(there, "look", host.id, guest.id, guest.life, guest.replica.hello(host.id), back)
+        return comes_first
+
+    def _delay(self, is_prompt: bool) -> Micros:
+        return self._world.plan.delay if is_prompt else self._rng.randrange(LATE_WITHIN)
+
+    def on_look(self, host: int, guest: int, life: int, hello: bytes, back: Micros) -> None:
+        """A hello arrives, perhaps after its sender's process has ended. The answer takes the time `back`."""
+        world = self._world
+        judge = world.machines[host]
+        if judge.replica is None or not judge.running:
+            return
+        world.count("look")
+        try:
+            judge.replica.check_hello(hello)
+        except RolledBackDisk as refusal:
+            world.after(back, "look_refused", host, guest, life, str(refusal))
+        except RemoteProtocolError:
+            pass  # the call of the main connection is refused for the same reason
+        else:
+            world.after(back, "look_answered", host, guest, life, judge.replica.hello(guest))
+        judge.drain()
+
+    def on_answered(self, host: int, guest: int, life: int, hello: bytes) -> None:
+        """The hello of a peer that has accepted this disk arrives."""
+        machine = self._world.machines[guest]
+        if machine.life != life or machine.replica is None or not machine.running:
+            return
+        try:
+            answer = machine.replica.check_hello(hello, False)
+        except RemoteProtocolError:
+            return
+        machine.replica.welcomed(host, answer.changes, machine.now())
+        machine.drain()
+
+    def on_refused(self, host: int, guest: int, life: int, reason: str) -> None:
+        """A refusal arrives. It must count only for a disk that has lost something."""
+        machine = self._world.machines[guest]
+        if machine.life != life or machine.replica is None or not machine.running:
+            return
+        if not machine.replica.forgotten(host, reason, machine.now()):
+            self._world.count("refusal of a late hello")
+        elif machine.forgetful:
+            machine.refused = True
+        else:
+            self._world.violated(
+                f"replica {guest} has lost nothing, and believes a refusal of replica {host}: {reason}"
+            )
+        machine.drain()

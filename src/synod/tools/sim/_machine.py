@@ -1,0 +1,464 @@
+"""A simulated machine: a disk that survives, and a process on it that comes and goes.
+
+Hosts the very same `Replica`, `Store` and `Tree` as the server does.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import random
+from dataclasses import replace
+from typing import TYPE_CHECKING, Final
+
+from synod.base import (
+    BALLOT_ZERO,
+    MILLISECOND,
+    Configuration,
+    Corruption,
+    DataDirError,
+    Micros,
+    NoSpace,
+    Slot,
+    StorageError,
+    invariant,
+)
+from synod.core.replica import Ready, Replica, UnknownCommand
+from synod.core.storage import (
+    IDENTITY,
+    Identity,
+    MemoryFileSystem,
+    Store,
+    StoreOptions,
+    format_directory,
+    mark_rolled_back,
+)
+from synod.core.tree import FEATURE_LEVEL, Tree
+
+from ._disk_thread import DiskThread
+from ._faulty_disk import DIRECTORY, FaultyDisk, PowerLost
+from ._witness import CHECKED, Witness
+
+if TYPE_CHECKING:
+    from ._world import World
+
+SEGMENT_BYTES = 64 * 1024
+READY_TURNS_MAX = 10_000
+
+OWN_SEGMENTS: Final = 16
+"""Segments for which there is always room beside what a replica has: for the log until the next snapshot. Each group takes a
+block of it, and the snapshots follow the bytes of the values, which are small here."""
+
+LEVEL_NEW = 2
+"""The feature level of the version to which machines are upgraded."""
+
+LOOSE_KERNEL: Final = 0.2
+"""The share of process ends after which the kernel drops its clean pages, so that the next process reads the disk."""
+
+
+class Machine(FaultyDisk):
+    """One machine of the cell."""
+
+    def __init__(self, world: World, id_: int, configuration: Configuration, incarnation: int = 1) -> None:
+        super().__init__(world, id_, random.Random(world.rng.getrandbits(64)))
+        self.incarnation = incarnation
+        self.disk = 0
+        self._formats = 0
+        self.store: Store | None = None
+        self.replica: Replica | None = None
+        self.life = 0
+        self.paused_until: Micros = 0
+        self._has_slept = False
+        self.rate = 1_000_000 + (self.rng.randrange(-world.plan.drift, world.plan.drift + 1) if world.plan.drift else 0)
+        if self.rate != 1_000_000:
+            world.count("clock drifts")
+        self.offset = self.rng.randrange(0, 1 << 40)
+        self.wall_offset_ms = 0
+        self.build = 0  # which bounds and sizes it was built with
+        self.hurt = False  # its disk was damaged once: at most a minority of machines
+        self.forgetful = False  # its disk was replaced: peers may refuse it
+        self.refused = False  # and one did
+        self.late = False  # a first member that was started late: the members may have changed before
+        self.looping_until: Micros = 0  # it dies soon after each start
+        self.image: MemoryFileSystem | None = None  # an older state of its disk
+        self._image_of = (0, 0)  # the incarnation and the disk that it is of
+        self._more_to_do = False  # the next turn of the core has its own time
+        self.gone: str | None = None  # its process refuses to start from what the disk holds
+        self.witness = Witness(self)
+        self.configuration = configuration
+        self.disk_thread: DiskThread | None = None  # of this life of the process
+        self._tree: Tree | None = None
+        # What its version of the software knows: see `_applies`.
+        self.level = world.stream(f"version/{id_}").choice((1, 1, 2)) if world.plan.versions else FEATURE_LEVEL
+        self._format()
+
+    def _format(self) -> None:
+        self._formats += 1
+        self.fs.fail = self.fs.after = self.fs.bytes_max = None  # an operator formats a disk until it is done
+        self.disk = self.world.stream(f"disk {self.id}.{self._formats}").randrange(1, 1 << 62)
+        identity = Identity(self.id, self.incarnation, self.configuration, self.disk)
+        if self.world.restored is not None and identity.needs_snapshot:
+            self.world.restored.put_on(self.fs, identity)
+        else:
+            format_directory(self.fs, DIRECTORY, identity)
+
+    # -- clocks --------------------------------------------------------------------------------------------
+
+    def now(self) -> Micros:
+        """This machine's monotonic clock."""
+        return self.world.now * self.rate // 1_000_000 + self.offset
+
+    def wall_ms(self) -> int:
+        """This machine's wall clock."""
+        return 1_700_000_000_000 + self.world.now // 1000 + self.wall_offset_ms
+
+    def at(self, local: Micros) -> Micros:
+        """When the world's time will be so that this machine's clock shows `local`."""
+        return (local - self.offset) * 1_000_000 // self.rate + 1
+
+    @property
+    def running(self) -> bool:
+        """Whether its process runs and is not paused."""
+        return self.replica is not None and self.world.now >= self.paused_until
+
+    @property
+    def leads(self) -> bool:
+        """Whether its replica thinks that it leads."""
+        return self.replica is not None and self.replica.paxos.role == "leader"
+
+    def suspend(self, length: Micros) -> None:
+        """Suspend the machine, and its monotonic clock with it."""
+        self.paused_until = self.world.now + length
+        self.offset -= length * self.rate // 1_000_000
+        self._has_slept = True
+
+    def notice_sleep(self) -> None:
+        """Tell the core that the machine was suspended, before it says how old its state is; as the server does."""
+        if self._has_slept and self.replica is not None:
+            self._has_slept = False
+            self.replica.tick(self.now(), self.wall_ms())
+
+    # -- life ----------------------------------------------------------------------------------------------
+
+    def start(self) -> None:
+        """Start the process from what the disk holds; it may refuse to, for a damaged disk only."""
+        if self.gone is not None:
+            return
+        try:
+            self.light_fuse()
+            self._start()
+        except PowerLost:
+            self.lose_power()
+        except (Corruption, DataDirError) as refusal:
+            if not (self.hurt or self.forgetful) or "/data" not in str(refusal):
+                self.world.violated(f"replica {self.id} refuses to start: {refusal}")
+            self.gone = str(refusal)
+            self.world.count("start refused")
+        except UnknownCommand as refusal:
+            self._stopped(str(refusal))
+        except StorageError as failure:
+            if not self._failed and not isinstance(failure, NoSpace):
+                raise
+            self.store = None
+            self._end_process(power_cut=self._failed != "read" and self._disk_rng.random() < 0.5)
+            self.world.after(self.rng.randrange(100_000, 1_000_000), "restart", self.id)
+
+    def _start(self) -> None:
+        self.life += 1
+        self._more_to_do = False
+        self._failed = ""
+        self.fs.fail = self._fail
+        self.fs.misdirect = self._misdirect if self.world.plan.misdirected else None
+        store = self.store = Store.open(
+            self.fs,
+            DIRECTORY,
+            cell_id=self.configuration.cell_id,
+            replica_id=self.id,
+            # Where snapshots are taken, logs must be trimmed behind them.
+            options=StoreOptions(segment_bytes=self._segment_bytes()),
+        )
+        self.disk_thread = DiskThread(self, store)
+        recovered = store.recovered
+        self.witness.check_history(store, recovered.chosen_mark)
+        if recovered.snapshot_slot:
+            tree = Tree.restore(store.snapshot_chunks(), self.level)
+        else:
+            tree = Tree(configuration=self.configuration.encode(), supported_level=self.level)
+        if recovered.unknown:
+            self.world.count("slot unknown")
+        if recovered.lost_upto:
+            self.world.count("snapshot lost")
+        self.witness.started(recovered.promised, recovered.entries)
+        self.fuse = 0
+        self.replica = Replica(
+            id=self.id,
+            configuration=self.configuration,
+            incarnation=self.incarnation,
+            disk=self.disk,
+            options=replace(self.world.plan.options(self.build), client_address=f"machine-{self.id}:2181"),
+            recovered=recovered,
+            tree=tree,
+            boot=store.boot,
+            rng=random.Random(self.rng.getrandbits(64)),
+            draw_secret=self.rng.randbytes,
+            now=self.now(),
+            wall_ms=self.wall_ms(),
+        )
+        self.replica.observer = self._applies
+        self._tree = tree
+        self.world.oracles.begins(self.id, tree.slot)
+        self.world.machine_started(self)
+        self.drain()
+        self._arm()
+
+    def _segment_bytes(self) -> int:
+        # Beside replicas that trim their logs early, some keep what they accepted for long.
+        long = self.world.plan.long_logs and self.id % 2 == 1
+        if long:
+            self.world.count("long log")
+        return (SEGMENT_BYTES // 4 if self.world.plan.snapshots and not long else SEGMENT_BYTES) << self.build % 2
+
+    def _applies(self, slot: Slot, batch: bytes) -> None:
+        """Check a value that this replica is about to apply: each slot has one value, on every machine.
+
+        In plans with versions, the new one has a further rule: at level 2 every slot takes a zxid. A replica that follows
+        it too early, or goes on without knowing it, gets another digest.
+        """
+        replica = self.replica
+        first = slot not in self.world.oracles.values
+        if replica is not None:
+            if replica.tree is not self._tree:  # it has taken over a snapshot
+                self._tree = replica.tree
+                self.world.oracles.begins(self.id, replica.tree.slot)
+            self.world.oracles.applies(self.id, slot, batch, replica.tree)
+            if first:
+                self.world.oracles.time_passed(slot - 1, replica.tree.cell_time_ms * MILLISECOND)
+        self.world.value_applied(self.id, slot, batch, first=first)
+        is_new = self.world.plan.versions and self.level >= LEVEL_NEW
+        if is_new and replica is not None and replica.tree.feature_level >= LEVEL_NEW:
+            replica.tree.zxid += 1
+
+    def _stopped(self, reason: str) -> None:
+        """Install the new version on a machine that stopped: that is right only if the cell's level was raised."""
+        if (
+            self.level >= LEVEL_NEW
+            or "feature level 2, and this version of synod knows the levels 1 to 1" not in reason
+        ):
+            self.world.violated(f"replica {self.id} stopped: {reason}")
+        self.world.count("too old")
+        self.level = LEVEL_NEW
+        self.kill(power_cut=False)
+        self.world.after(self.rng.randrange(100_000, 1_000_000), "restart", self.id)
+
+    def kill(self, *, power_cut: bool) -> None:
+        """End the process. With a power cut, writes that were not synced are torn, lost and reordered."""
+        self.replica = None
+        self.fuse = 0
+        if power_cut or self.store is not None:
+            self._end_process(power_cut=power_cut)
+        self.store = None
+        if self.unproved:
+            # The last write landed elsewhere, and nothing on this disk shows it. No promise covers a disk that lies, so
+            # it is taken away.
+            self.gone = "its last write is lost without a trace"
+            self.world.count("disk taken away")
+        self.world.machine_stopped(self)
+
+    def _end_process(self, *, power_cut: bool) -> None:
+        """End the process for the file system. Without a power cut the kernel keeps its writes, which are not durable."""
+        if power_cut:
+            self.fs.crash_randomly(self.rng)
+        else:
+            # A kernel that has dropped its pages also shows which writes landed elsewhere.
+            dropped = bool(self.world.plan.misdirected) or self._disk_rng.random() < LOOSE_KERNEL
+            self.fs.process_ended(dropped=dropped)
+
+    def lose_power(self) -> None:
+        """End the process between two operations of the disk: power failed, or it was killed."""
+        self.world.count("power lost within a job")
+        self.fs.after = None
+        self.kill(power_cut=self._disk_rng.random() < 0.7)
+        self.world.after(self.rng.randrange(10_000, 1_000_000), "restart", self.id)
+
+    # -- what goes wrong with the disk ---------------------------------------------------------------------
+
+    def mend_disk(self) -> None:
+        """End all faults of the disk. If it was crowded once, it has room for this replica's own data, and no more."""
+        super().mend_disk()
+        self.make_room()
+
+    def make_room(self) -> None:
+        """Leave a replica on a crowded disk the room that it needs for itself."""
+        if self.fs.bytes_max is None:
+            return
+        own = None if self.store is None else self.store.own_bytes()
+        self.fs.bytes_max = None if own is None else own + (OWN_SEGMENTS * SEGMENT_BYTES << self.build % 2)
+
+    def wipe(self) -> None:
+        """Replace the disk by a new one, and format it."""
+        if self.replica is not None:
+            self.kill(power_cut=True)
+        self.fs.wipe()
+        self._format()
+        self._forget_all()
+
+    def delete_log(self, *, keeps_boot: bool) -> None:
+        """Delete the log and the snapshots, as an unfinished copy of the directory would lack them."""
+        if self.replica is not None:
+            self.kill(power_cut=True)
+        # While it deletes, the disk has no errors, and power does not fail.
+        fail, self.fs.fail = self.fs.fail, None
+        self.fs.after = None
+        for name in self.fs.list_dir(DIRECTORY):
+            if name != IDENTITY and not (keeps_boot and name.endswith(".json")):
+                self.fs.unlink(f"{DIRECTORY}/{name}")
+        self.fs.sync_dir(DIRECTORY)
+        self.fs.fail = fail
+        self._forget_all()
+
+    def _forget_all(self) -> None:
+        self.gone = None
+        self.unproved = ""
+        self.witness.promised = BALLOT_ZERO
+        self.forgetful = True
+        self.world.forgotten(self)
+
+    def put_back(self, image: MemoryFileSystem) -> None:
+        """Put an older state of the disk back, as from a backup of the machine."""
+        if self.replica is not None:
+            self.kill(power_cut=True)
+        self.fs = image.copy()
+        self.gone = None
+        self.unproved = ""
+        self.forgetful = True
+        self.world.forgotten(self)
+
+    def keep_image(self) -> None:
+        """Keep a copy of the disk as it is now, as a backup of the whole machine does."""
+        if self.replica is not None:
+            self.image = self.fs.copy()
+            self.image.crash(lambda: True, lambda count: count)
+            self._image_of = self.incarnation, self.disk
+
+    def image_fits(self) -> bool:
+        """Whether the kept copy is an older state of the present disk."""
+        return self.image is not None and self._image_of == (self.incarnation, self.disk) and self.gone is None
+
+    def readmit(self, incarnation: int) -> None:
+        """Start as a new replica with a new disk: the cell has replaced this member."""
+        if self.replica is not None:
+            self.kill(power_cut=True)
+        self.incarnation = incarnation
+        self.wipe()
+        self.forgetful = self.refused = self.hurt = False
+        self.misdirects_until = 0
+        self.start()
+
+    # -- inputs --------------------------------------------------------------------------------------------
+
+    def wake(self) -> None:
+        """Let the core do what is due."""
+        if self.replica is not None and self.running and self.now() >= self.replica.next_deadline():
+            self.replica.tick(self.now(), self.wall_ms())
+            self.drain()
+        self._arm()
+
+    def _arm(self) -> None:
+        if self.replica is None:
+            return
+        due = max(self.at(self.replica.next_deadline()), self.world.now + 200, self.paused_until + 1)
+        self.world.wake_at(self, due)
+
+    def drain(self) -> None:
+        """Do what the core asks for, until it asks for nothing.
+
+        If the core has more to do, the server looks at its sockets between two turns. Messages may arrive then, and the core
+        is not called for them.
+        """
+        if self._more_to_do:
+            return
+        if self.world.plan.turns and self.replica is not None and self.now() >= self.replica.next_deadline():
+            self.replica.tick(self.now(), self.wall_ms())  # as the server does before it asks what should happen
+        for _ in range(READY_TURNS_MAX):
+            replica = self.replica
+            if replica is None:
+                return
+            ready = replica.ready()
+            self._do(ready)
+            if not ready.more:
+                return
+            if self.world.plan.turns:
+                self.world.count("turn of its own")
+                self._more_to_do = True
+                self.world.after(self._disk_rng.randrange(20, self.world.plan.turns), "go_on", self.id, self.life)
+                return
+        invariant(False, "the core comes to rest")
+
+    def go_on(self) -> None:
+        """Give the core its next turn, as it had more to do."""
+        self._more_to_do = False
+        self.drain()
+
+    def _do(self, ready: Ready) -> None:
+        world = self.world
+        if ready.stop is not None and not ready.forgetful and world.has_left(self):
+            self.gone = ready.stop
+            self.kill(power_cut=False)
+            world.count("left for good")
+            return
+        if ready.forgetful and ready.stop is not None:
+            with contextlib.suppress(StorageError):  # as in the server: even without the mark its peers refuse it
+                mark_rolled_back(self.fs, DIRECTORY, ready.stop)
+            self.gone = ready.stop
+            self.kill(power_cut=False)
+            world.count("forgetful replica stopped")
+            return
+        if ready.stop is not None:
+            self._stopped(ready.stop)
+            return
+        if self.disk_thread is not None and not self.disk_thread.take(ready):
+            return  # the disk failed at once: nothing more leaves
+        for peer, message, _bulk in ready.messages:
+            if message[0] in CHECKED:
+                self.witness.check(message)
+            world.network.send(self.id, peer, message)
+        for peer in ready.peer_closes:
+            world.network.close_gently(self.id, peer)
+        for conn, data in ready.client_output:
+            world.links.to_client(self, conn, data)
+        for conn, _reason in ready.client_closes:
+            world.links.close(self, conn)
+        for note in ready.notes:
+            world.note(self, note.kind, note.text)
+        replica = self.replica
+        if replica is not None and replica.paxos.role == "leader":
+            world.oracles.leads(self.id, replica.paxos.ballot)
+            for write in ready.writes if replica.paxos.serving else ():
+                for entry in write.entries:
+                    world.oracles.proposes(entry.value, self.at(replica.clock.logged_at))
+            world.oracles.votes(self.id, self.incarnation, self.disk)  # a leader accepts as well, without a message
+
+    # -- the disk ------------------------------------------------------------------------------------------
+
+    def disk_done(self) -> None:
+        """Finish the jobs that the disk thread has begun."""
+        if self.store is not None and self.disk_thread is not None:
+            self.disk_thread.done()
+
+    def retry(self) -> None:
+        """Try again to write what had no room."""
+        if self.world.healed:
+            self.make_room()  # its own log has grown in that time, as when it catches up
+        if self.disk_thread is not None:
+            self.disk_thread.retry()
+
+    def look_for_room(self) -> None:
+        """See whether a disk that was full has room again."""
+        if self.world.healed:
+            self.make_room()
+        if self.store is not None and self.disk_thread is not None:
+            self.disk_thread.look_for_room()
+
+    def die(self) -> None:
+        """Stop the process at once, because the disk failed, and start it again later."""
+        self.kill(power_cut=self._disk_rng.random() < 0.5)
+        self.world.after(self.rng.randrange(100_000, 1_000_000), "restart", self.id)

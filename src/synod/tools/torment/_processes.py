@@ -1,0 +1,578 @@
+"""The replicas of a run, each in its own process, and the operations on them."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import os
+import random
+import re
+import secrets
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections import defaultdict
+from collections.abc import Callable, Sequence
+from pathlib import Path
+from typing import Any, Final
+
+from synod._parent import dying_with_parent
+from synod._platform import stop_signal
+from synod.base import SynodError
+from synod.client import credentials_in
+
+from . import _clocked, _launch, _unsynced
+from ._certificates import SUBJECT, Certificates
+from ._network import Network
+
+STATUS_S: Final = 1.0
+OPERATE_S: Final = 5.0
+STOP_S: Final = 15.0
+DISK_BYTES: Final = 2 << 30
+"""Size of a small disk, which is in memory, while it is not full."""
+
+SETTINGS: Final = {
+    "session": {"timeout_ms_min": 1_000},
+    "limits": {"snapshot_log_bytes": 1 << 20},
+}
+"""Settings for short sessions, so that some expire in every run, and for many snapshots."""
+
+EPOCH_NS: Final = 10**17
+"""Largest start value of a replica's monotonic clock: a machine may have been up for three years."""
+
+DRIFT: Final = 30_000
+"""Largest error of a replica's clock rate, in millionths: half of what the margin of a client's lease allows."""
+
+LENGTH: Final = re.compile(rb"\r\ncontent-length: *(\d+)", re.IGNORECASE)
+
+LEADS: Final = re.compile(r" election: replica \d+ leads with ballot ")
+REASONS: Final = {
+    "silence": re.compile(r" election: replica \d+ was silent$"),
+    "closed connection": re.compile(r" election: the connection to replica \d+ closed$"),
+    "hand-over": re.compile(r" election: replica \d+ hands over$"),
+}
+"""The reasons for an election, as replicas log them."""
+
+
+def whole_answer(answer: bytes) -> bytes | None:
+    """Return the body of a successful HTTP answer; None for an error or an incomplete answer."""
+    head, _, body = answer.partition(b"\r\n\r\n")
+    length = LENGTH.search(head)
+    ok = b" 200 " in head.partition(b"\r\n")[0] and length is not None and len(body) == int(length[1])
+    return body if ok else None
+
+
+async def wait_paused(pid: int, seconds: float) -> bool:
+    """Wait until all threads of a child have stopped after SIGSTOP; return False if they do not in time.
+
+    The signal does not interrupt a system call on a file: a thread may still write, rename or delete after it.
+    """
+    until = time.monotonic() + seconds
+    with contextlib.suppress(ChildProcessError):  # it has ended
+        while stop_signal(pid, consume=False) is None:
+            if time.monotonic() >= until:
+                return False
+            await asyncio.sleep(0.001)
+        return True
+    return False
+
+
+Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
+
+
+class NotStarted(SynodError):
+    """A process did not start."""
+
+
+class Replicas:
+    """The processes of a cell.
+
+    Args:
+        directory: for all their files; empty at first.
+        count: the number of replicas.
+        network: between them; not started yet.
+        seed: of the replicas' clocks.
+        small_disks: replicas whose data is in a file system that can be made full (needs root).
+        python: the command that runs the replicas.
+        tls: whether all connections use TLS.
+    """
+
+    def __init__(
+        self,
+        directory: Path,
+        count: int,
+        network: Network,
+        *,
+        seed: int = 0,
+        small_disks: Sequence[int] = (),
+        python: Sequence[str] = (sys.executable,),
+        tls: bool = False,
+    ) -> None:
+        self.ids = list(range(1, count + 1))
+        self.small_disks = tuple(small_disks)
+        self._directory = directory
+        self._network = network
+        self._python = tuple(python)
+        self._rng = random.Random(f"{seed}/clocks")
+        self._running: dict[int, subprocess.Popen[bytes]] = {}
+        self._mounted: list[Path] = []
+        self._expected: set[int] = set()
+        self._kept: defaultdict[int, list[Connection]] = defaultdict(list)
+        # One more than there are, for a replica that is added later.
+        self._places = network.lay([*self.ids, count + 1])
+        self._wall_ns = dict.fromkeys(self._places, 0)
+        self._disks: dict[int, Path] = {}
+        self._cell_id = secrets.token_hex(16)
+        self._first = self._peers("peers", self.ids)
+        for i in self._places:
+            self._home(i).mkdir(mode=0o700, parents=True)
+            names = network.names(i).items()
+            self._hosts(i).write_text("".join(f"{address} {name}\n" for name, address in names))
+        hosts = {i: [place.client.rpartition(":")[0]] for i, place in self._places.items()}
+        self.certificates = Certificates(directory, self._cell_id, hosts) if tls else None
+        self._login = None if self.certificates is None else credentials_in(self.certificates.login)
+        for i in self.ids:
+            self._format(i, 1, "")
+
+    @property
+    def spare(self) -> int:
+        """The replica that has an address and is not a member."""
+        return next(i for i in self._places if i not in self.ids)
+
+    @property
+    def threads(self) -> list[int]:
+        """Replicas that write their log in a thread.
+
+        strace can tamper with their system calls. The others use io_uring.
+        """
+        return [i for i in self._places if i % 2]
+
+    @property
+    def hosts(self) -> str:
+        """The addresses of the cell for clients."""
+        return ",".join(place.client_front for place in self._places.values())
+
+    def host(self, i: int) -> str:
+        """Return the address of one replica without the proxy."""
+        return self._places[i].client
+
+    def _home(self, i: int) -> Path:
+        return self._directory / f"replica-{i}"
+
+    def _peers(self, section: str, ids: Sequence[int]) -> str:
+        return "".join(f'[[{section}]]\nid = {i}\naddress = "{self._places[i].peer_front}"\n' for i in ids)
+
+    def _format(self, i: int, incarnation: int, contacts: str) -> None:
+        """Write the config of a replica, and format a new data directory for this incarnation."""
+        home, place = self._home(i), self._places[i]
+        disk = home / "disk"
+        if i in self.small_disks and disk not in self._mounted:
+            disk.mkdir()
+            options = f"size={DISK_BYTES},mode=0700"
+            subprocess.run(["mount", "-t", "tmpfs", "-o", options, "synod", str(disk)], check=True)
+            self._mounted.append(disk)
+        settings = "".join(
+            f"[{section}]\n" + "".join(f"{key} = {value}\n" for key, value in keys.items())
+            for section, keys in SETTINGS.items()
+        )
+        config = home / "synod.toml"
+        tls = ""
+        if self.certificates is not None:
+            files = self.certificates.files(i)
+            tls = f'tls = {{ ca = "{files.ca}", cert = "{files.cert}", key = "{files.key}" }}\n'
+            settings += f'[auth]\noperators = ["{SUBJECT}"]\n'
+        config.write_text(
+            f'id = {i}\ncell_id = "{self._cell_id}"\nincarnation = {incarnation}\n'
+            f"io_uring = {'false' if i in self.threads else 'true'}\n"
+            f'data_dir = "{self._data(i, incarnation).relative_to(home)}"\n'
+            f"{tls}"
+            f'[listen]\nclient = "{place.client}"\npeer = "{place.peer}"\nhttp = "{place.http}"\n'
+            f"{settings}{self._first}{contacts}"
+        )
+        self._make_disk(i)
+
+    def _make_disk(self, i: int) -> None:
+        """Format the data directory, as `synod format` does."""
+        from synod.core.storage import Identity, RealFileSystem, format_directory
+        from synod.server import load_config
+
+        config = load_config(str(self._home(i) / "synod.toml"))
+        identity = Identity(i, config.incarnation, config.configuration, secrets.randbits(62) + 1)
+        format_directory(RealFileSystem(), config.data_dir, identity)
+        self._disks[i] = Path(config.data_dir)
+        _unsynced.forget(self._disks[i], self._notes(i))
+
+    def _data(self, i: int, incarnation: int) -> Path:
+        return self._home(i) / ("disk" if i in self.small_disks else "") / f"data-{incarnation}"
+
+    # -- one replica ---------------------------------------------------------------------------------------
+
+    def start(self, i: int) -> None:
+        """Start a replica. Call this in the main thread: the child ends together with the thread that started it.
+
+        Each start gets a new monotonic clock, as if the machine had been replaced.
+        """
+        self._expected.discard(i)
+        _clocked.write_clock(
+            self._clock(i),
+            wall_ns=self._wall_ns[i],
+            epoch_ns=self._rng.randrange(EPOCH_NS),
+            rate=_clocked.MILLION + self._rng.randint(-DRIFT, DRIFT),
+        )
+        with (self._home(i) / "log").open("ab") as log:
+            self._running[i] = subprocess.Popen(
+                # -P keeps the modules beside _launch.py out of the import path.
+                [
+                    *(*self._python, "-P", _launch.__file__),
+                    *(self._clock(i), self._hosts(i), self._disks[i], self._notes(i)),
+                    *("serve", self._home(i) / "synod.toml"),
+                ],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                start_new_session=True,  # Ctrl-C must reach only this process, which then stops them
+                preexec_fn=_preparation(self._network.enter(i)),
+            )
+
+    def _clock(self, i: int) -> Path:
+        return self._home(i) / "clock"
+
+    def _hosts(self, i: int) -> Path:
+        return self._home(i) / "hosts"
+
+    def _notes(self, i: int) -> Path:
+        return self._home(i) / "unsynced"
+
+    def jump(self, i: int, seconds: float) -> None:
+        """Move its wall clock by some seconds."""
+        self._wall_ns[i] += round(seconds * 1e9)
+        with self._clock(i).open("r+b") as file:
+            file.write(self._wall_ns[i].to_bytes(8, "little", signed=True))
+
+    def pid(self, i: int) -> int:
+        """Return its process id."""
+        return self._running[i].pid
+
+    def running(self, i: int) -> bool:
+        """Whether its process runs."""
+        return i in self._running and self._running[i].poll() is None
+
+    def kill(self, i: int) -> None:
+        """Kill it (SIGKILL)."""
+        self._expected.add(i)
+        self._running[i].kill()
+        self._running[i].wait()
+
+    def pause(self, i: int) -> None:
+        """Pause it (SIGSTOP)."""
+        self._running[i].send_signal(signal.SIGSTOP)
+
+    def resume(self, i: int) -> None:
+        """Continue it (SIGCONT)."""
+        self._running[i].send_signal(signal.SIGCONT)
+
+    def expect_end(self, i: int) -> None:
+        """From now on, do not report its end as unexpected."""
+        self._expected.add(i)
+
+    def terminate(self, i: int) -> None:
+        """Stop it (SIGTERM)."""
+        self._expected.add(i)
+        self._running[i].terminate()
+
+    async def wait_ended(self, i: int, seconds: float) -> int | None:
+        """Wait for its end; return the exit code, or None if it still runs."""
+        until = time.monotonic() + seconds
+        while True:
+            code = self._running[i].poll()
+            if code is not None or time.monotonic() >= until:
+                return code
+            await asyncio.sleep(0.02)
+
+    def ended(self) -> dict[int, int]:
+        """Return the exit codes of replicas that ended unexpectedly."""
+        codes = {i: process.poll() for i, process in self._running.items() if i not in self._expected}
+        return {i: code for i, code in codes.items() if code is not None}
+
+    def last_error(self, i: int) -> str:
+        """Return its last message."""
+        lines = (self._home(i) / "log").read_text(errors="replace").strip().splitlines()
+        said = [line.removeprefix("synod: ") for line in lines[-40:] if line.startswith("synod: ")]
+        return said[-1] if said else lines[-1] if lines else "nothing"
+
+    def elections(self) -> tuple[int, dict[str, int]]:
+        """Return the number of elections won, and how often replicas had each reason to hold one."""
+        led = 0
+        reasons = dict.fromkeys(REASONS, 0)
+        for i in (i for i in self._places if (self._home(i) / "log").exists()):
+            for line in (self._home(i) / "log").read_text(errors="replace").splitlines():
+                led += LEADS.search(line) is not None
+                for reason, pattern in REASONS.items():
+                    reasons[reason] += pattern.search(line) is not None
+        return led, reasons
+
+    # -- as members ----------------------------------------------------------------------------------------
+
+    def wipe(self, i: int) -> None:
+        """Delete the data of a replica that does not run."""
+        for data in (self._home(i) / ("disk" if i in self.small_disks else "")).glob("data-*"):
+            shutil.rmtree(data)
+
+    def join(self, i: int, incarnation: int, members: Sequence[int]) -> None:
+        """Start an admitted replica on an empty disk."""
+        if self.running(i):
+            self.kill(i)
+        self.wipe(i)
+        self._format(i, incarnation, self._peers("contacts", [j for j in members if j != i]))
+        if i not in self.ids:
+            self.ids = sorted([*self.ids, i])
+        self.start(i)
+
+    def leave(self, i: int) -> None:
+        """Forget a removed replica, and kill it if it still runs."""
+        if self.running(i):
+            self.kill(i)
+        self.ids = [j for j in self.ids if j != i]
+
+    async def members(self) -> dict[int, dict[str, Any]] | None:
+        """Ask the leader for the members, by id; None if no leader answers."""
+        leader = await self.leader()
+        body = None if leader is None else await self._ask(leader, "/operator/member-list", {})
+        return None if body is None else {member["id"]: member for member in json.loads(body)["members"]}
+
+    async def operate(self, action: str, i: int) -> None:
+        """Ask the leader for a change of one member. `members` shows whether it was made."""
+        leader, place = await self.leader(), self._places[i]
+        if leader is not None:
+            asked = {"id": i, "address": place.peer_front, "client": place.client, "http": place.http}
+            await self._ask(leader, f"/operator/{action}", asked, OPERATE_S)
+
+    # -- its disk ------------------------------------------------------------------------------------------
+
+    def empty(self, i: int) -> None:
+        """Delete the data of a replica that does not run, and format its directory again with the same config."""
+        self.wipe(i)
+        self._make_disk(i)
+
+    async def copy_disk(self, i: int) -> bool:
+        """Pause a running replica and copy its data; return False if it could not be paused."""
+        copy = self._copy(i)
+        if copy.exists():
+            shutil.rmtree(copy)
+        self.pause(i)
+        try:
+            if paused := await wait_paused(self.pid(i), STOP_S):
+                shutil.copytree(self._disks[i], copy)
+            return paused
+        finally:
+            self.resume(i)
+
+    def put_back(self, i: int) -> None:
+        """Replace the data of a replica that does not run by the copy."""
+        shutil.rmtree(self._disks[i])
+        shutil.copytree(self._copy(i), self._disks[i])
+        shutil.rmtree(self._copy(i))
+        _unsynced.forget(self._disks[i], self._notes(i))
+
+    def _copy(self, i: int) -> Path:
+        return self._home(i) / "copy"
+
+    def writes(self, i: int) -> bool:
+        """Whether it has unsynced writes."""
+        return _unsynced.pending(self._notes(i))
+
+    def lose_power(self, i: int, rng: random.Random) -> dict[str, int]:
+        """Undo part of the unsynced writes of a replica that does not run; see `_unsynced.lose_power`."""
+        if not self._disks[i].exists():  # deleted by another fault, and not yet replaced
+            return {}
+        return _unsynced.lose_power(self._disks[i], self._notes(i), rng)
+
+    def fill_disk(self, i: int) -> bool:
+        """Make its small disk full; return whether that worked."""
+        disk = self._home(i) / "disk"
+        for _ in range(5):
+            found = os.statvfs(disk)
+            used = (found.f_blocks - found.f_bfree) * found.f_frsize
+            if self._resize(disk, used):
+                return True
+        return False
+
+    def empty_disk(self, i: int) -> None:
+        """Give its small disk room again."""
+        self._resize(self._home(i) / "disk", DISK_BYTES)
+
+    def _resize(self, disk: Path, size: int) -> bool:
+        command = ["mount", "-o", f"remount,size={size}", str(disk)]
+        return subprocess.run(command, check=False, stderr=subprocess.DEVNULL).returncode == 0
+
+    # -- status ---------------------------------------------------------------------------------------------
+
+    async def status(self, i: int) -> dict[str, Any] | None:
+        """Return its `/status`; None if it does not answer."""
+        body = await self._ask(i, "/status")
+        if body is None:
+            return None
+        found: dict[str, Any] = json.loads(body)
+        return found
+
+    async def ready(self, i: int) -> bool:
+        """Whether it is in contact with a leader that has a quorum."""
+        return await self._ask(i, "/readyz") is not None
+
+    async def transfer_leader(self, i: int) -> bool:
+        """Ask a leader to transfer its leadership; return whether it did."""
+        return await self._ask(i, "/operator/transfer-leader", {}, OPERATE_S) is not None
+
+    async def _ask(
+        self, i: int, path: str, asked: dict[str, Any] | None = None, seconds: float = STATUS_S
+    ) -> bytes | None:
+        """Send a request, and return the body of a successful answer, else None.
+
+        With `asked`, it is an operator's request.
+        """
+        host = self._places[i].http.rpartition(":")[0]
+        head = f"{'GET' if asked is None else 'POST'} {path} HTTP/1.1\r\nHost: {host}\r\n"
+        body = b""
+        if asked is not None:
+            body = json.dumps(asked).encode()
+            head += f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n"
+        request = head.encode() + b"\r\n" + body
+        with contextlib.suppress(OSError, EOFError):  # includes TimeoutError
+            async with asyncio.timeout(seconds):
+                while asked is None and self._kept[i]:
+                    with contextlib.suppress(ConnectionError, EOFError):  # of a process that has ended since
+                        return await self._exchange(i, self._kept[i].pop(), request)
+                return await self._exchange(i, await self._connect(i), request)
+        return None
+
+    async def _connect(self, i: int) -> Connection:
+        host, _, port = self._places[i].http.rpartition(":")
+        reader, writer = await asyncio.open_connection(host, int(port))
+        tls = None if self._login is None else self._login.tls()
+        if tls is not None:
+            try:
+                await writer.start_tls(tls, server_hostname=host)
+            except BaseException:
+                writer.transport.abort()
+                raise
+        return reader, writer
+
+    async def _exchange(self, i: int, connection: Connection, request: bytes) -> bytes | None:
+        """Send a request, and keep the connection for the next one: over TLS, a new one costs more than the answer."""
+        reader, writer = connection
+        is_whole = False
+        try:
+            writer.write(request)
+            head = await reader.readuntil(b"\r\n\r\n")
+            length = LENGTH.search(head)
+            body = b"" if length is None else await reader.readexactly(int(length[1]))
+            is_whole = True
+        finally:
+            if is_whole:
+                self._kept[i].append(connection)
+            else:
+                writer.transport.abort()
+        return whole_answer(head + body)
+
+    def close_connections(self) -> None:
+        """Close all kept connections."""
+        for connections in self._kept.values():
+            for _, writer in connections:
+                writer.transport.abort()
+            connections.clear()
+
+    async def certificate(self, i: int) -> bytes | None:
+        """Return the certificate that it presents; None if it does not answer."""
+        with contextlib.suppress(OSError):  # includes TimeoutError
+            async with asyncio.timeout(STATUS_S):
+                _, writer = await self._connect(i)
+            shown: bytes = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
+            writer.transport.abort()
+            return shown
+        return None
+
+    async def reload(self, i: int) -> None:
+        """Tell it to reload its certificate, if it has already installed its signal handlers."""
+        process = self._running.get(i)
+        if process is not None and await self.status(i) is not None and self._running.get(i) is process:
+            process.send_signal(signal.SIGHUP)
+
+    async def leader(self) -> int | None:
+        """Return the leader; if two replicas claim to lead, the one with the higher ballot."""
+        found = await asyncio.gather(*(self.status(i) for i in self.ids if self.running(i)))
+        leading = [status for status in found if status is not None and status["role"] == "leader"]
+        best = max(leading, key=lambda status: tuple(status["ballot"]), default=None)
+        return None if best is None else int(best["id"])
+
+    # -- all of them ---------------------------------------------------------------------------------------
+
+    async def wait_ready(self, seconds: float, ids: Sequence[int] | None = None) -> list[int]:
+        """Wait until these replicas, by default all, are ready; return those that are not in time."""
+        ids = self.ids if ids is None else ids
+        until = time.monotonic() + seconds
+        while True:
+            found = await asyncio.gather(*(self.ready(i) for i in ids))
+            missing = [i for i, ready in zip(ids, found, strict=True) if not ready]
+            if not missing or time.monotonic() > until:
+                return missing
+            await asyncio.sleep(0.1)
+
+    async def wait_met(self, seconds: float, ids: Sequence[int], peers: Sequence[int]) -> bool:
+        """Wait until each of these replicas answers and is connected to each of these peers.
+
+        Returns:
+            Whether that was reached in time.
+        """
+        until = time.monotonic() + seconds
+        while time.monotonic() < until and all(self.running(i) for i in ids):
+            found = await asyncio.gather(*(self.status(i) for i in ids))
+            if all(status is not None and set(peers) <= _connected(status) for status in found):
+                return True
+            await asyncio.sleep(0.05)
+        return False
+
+    def stop(self) -> None:
+        """End every process, whatever its state, and unmount the disks."""
+        for kept in self._kept.values():
+            for _, writer in kept:
+                with contextlib.suppress(RuntimeError):  # the event loop has ended
+                    writer.transport.abort()
+            kept.clear()
+        for process in self._running.values():
+            if process.poll() is None:
+                with contextlib.suppress(ProcessLookupError):
+                    process.send_signal(signal.SIGCONT)
+                process.terminate()
+        until = time.monotonic() + STOP_S
+        for process in self._running.values():
+            try:
+                process.wait(timeout=max(0.1, until - time.monotonic()))
+            except subprocess.TimeoutExpired:
+                process.kill()
+                process.wait()
+        self._running.clear()
+        for disk in self._mounted:
+            subprocess.run(["umount", "-l", disk], check=False, stderr=subprocess.DEVNULL)
+        self._mounted.clear()
+
+
+def _connected(status: dict[str, Any]) -> set[int]:
+    return {peer["id"] for peer in status["peers"] if peer["connected"]}
+
+
+def _preparation(enter: Callable[[], None] | None) -> Callable[[], None]:
+    """Return what the process of a replica runs first: it ends with this one, and enters its network.
+
+    By SIGKILL, because a replica that is stopped does not react to SIGTERM.
+    """
+    end_with_parent = dying_with_parent(signal.SIGKILL)
+
+    def prepare() -> None:
+        end_with_parent()
+        if enter is not None:
+            enter()
+
+    return prepare

@@ -1,0 +1,227 @@
+"""A cell of one replica: it is its own quorum, and just as durable."""
+
+from __future__ import annotations
+
+import struct
+from dataclasses import replace
+
+import pytest
+from replica_alone import new_replica, started
+
+from synod.base import MILLISECOND, SECOND, Ballot, Configuration, Member, Micros
+from synod.core.paxos import PaxosOptions, Probe, encode
+from synod.core.replica import DiskWrite, Hello, Replica, ReplicaOptions, encode_message
+from synod.core.storage import Identity, MemoryFileSystem, Store, format_directory
+from synod.core.storage._boot import Boot, write_boot
+from synod.server._status import why_not_ready
+from synod.wire import OP_CREATE, OPEN_ACL, Create, FrameSplitter, frame
+
+ONE = Configuration("c" * 32, (Member(1, "127.0.0.1:1"),))
+CONNECT = struct.pack(">iiqiqi", 44, 0, 0, 30_000, 0, 16) + bytes(16)
+WRITES = 4
+
+
+class One:
+    """The only replica of a cell, started from a disk; each operation of its disk is a step."""
+
+    def __init__(
+        self,
+        fs: MemoryFileSystem,
+        first_wait: Micros = 0,
+        configuration: Configuration = ONE,
+        paxos: PaxosOptions | None = None,
+    ) -> None:
+        self.fs = fs
+        self.now = SECOND
+        self.store: Store
+        self.replica: Replica
+        options = ReplicaOptions(paxos=paxos or PaxosOptions(), first_wait=first_wait)
+        self.store, self.replica = started(fs, configuration, self.now, options)
+        self.appended: list[DiskWrite] = []
+        self.told: list[int] = []
+        self._splitter = FrameSplitter(1 << 20)
+        self._greeted = False
+
+    def turn(self) -> bool:
+        """Send before anything is written, so that code that relies on the opposite order fails."""
+        ready = self.replica.ready()
+        for _, data in ready.client_output:
+            for answer in self._splitter.feed(data):
+                if self._greeted:
+                    self.told.append(struct.unpack_from(">i", answer)[0])
+                self._greeted = True
+        for write in ready.writes:
+            self.store.append(
+                promised=write.promised, chosen_mark=write.chosen_mark, entries=write.entries, peers=write.peers
+            )
+            self.appended.append(write)
+        return ready.more
+
+    def sync(self) -> None:
+        self.store.sync()
+        for write in self.appended:
+            self.replica.persisted(write.id, self.now)
+        self.appended.clear()
+
+    def run(self, micros: int) -> None:
+        for _ in range(micros // (10 * MILLISECOND)):
+            self.now += 10 * MILLISECOND
+            self.replica.tick(self.now, 0)
+            while self.turn() or self.appended:
+                self.sync()
+
+
+def survives(fs: MemoryFileSystem, xids: list[int]) -> None:
+    """Lose power now, with everything that is not synced."""
+    after = fs.copy()
+    after.crash(lambda: False, lambda _: 0)
+    again = One(after)
+    again.run(2 * SECOND)
+    assert again.replica.paxos.serving
+    assert [xid for xid in xids if b"/%d" % xid not in again.replica.tree.nodes] == []
+
+
+def test_what_a_cell_of_one_has_acknowledged_survives_a_loss_of_power_at_any_moment() -> None:
+    """No other disk has the write, so it may not be acknowledged before this one is synced (etcd #14370)."""
+    fs = MemoryFileSystem()
+    format_directory(fs, "/data", Identity(1, 1, ONE))
+    one = One(fs)
+    one.run(2 * SECOND)
+    one.replica.client_opened(1, one.now)
+    one.replica.client_data(1, CONNECT, one.now)
+    one.run(SECOND)
+    assert one.told == []
+    for xid in range(1, WRITES + 1):
+        one.replica.client_data(1, frame(xid, OP_CREATE, Create(f"/{xid}", b"", OPEN_ACL).encode()), one.now)
+        one.now += MILLISECOND
+        for step in (one.turn, one.turn, one.sync, one.turn, one.turn):
+            step()
+            survives(fs, one.told)
+    assert one.told == list(range(1, WRITES + 1))
+
+
+def formatted(configuration: Configuration = ONE) -> MemoryFileSystem:
+    fs = MemoryFileSystem()
+    format_directory(fs, "/data", Identity(1, 1, configuration))
+    return fs
+
+
+def test_a_cell_of_one_falls_back_to_its_older_snapshot_after_a_start_of_the_first_release() -> None:
+    """That release removes the floor from `boot.json`, even if it refuses to start. No snapshot here came from a peer."""
+    one = One(formatted())
+    one.run(2 * SECOND)
+    one.replica.client_opened(1, one.now)
+    one.replica.client_data(1, CONNECT, one.now)
+    slots = []
+    for xid in (1, 2):
+        one.replica.client_data(1, frame(xid, OP_CREATE, Create(f"/{xid}", b"", OPEN_ACL).encode()), one.now)
+        one.run(SECOND)
+        slots.append(one.replica.tree.slot)
+        one.store.snapshot_begin(slots[-1])
+        one.store.snapshot_write(b"state")
+        one.store.snapshot_commit()
+    fs = one.fs.copy()
+    write_boot(fs, "/data", Boot(starts=2, floor=None))
+    fs.rot(f"/data/snapshot-{slots[1]:016x}.snap", 48)
+    recovered = Store.open(fs, "/data", cell_id=ONE.cell_id, replica_id=1).recovered
+    assert (recovered.snapshot_slot, recovered.lost_upto) == (slots[0], 0)
+    assert [entry.slot for entry in recovered.entries] == list(range(slots[0] + 1, slots[1] + 1))
+
+
+def test_an_empty_disk_that_was_alone_first_waits_for_a_call() -> None:
+    """So does one that has begun: the cell may have grown since this copy of its disk was made."""
+    one = One(formatted(), first_wait=2 * SECOND)
+    one.run(SECOND)
+    assert not one.replica.paxos.serving
+    assert "another member calls" in why_not_ready(one.replica)
+    one.run(2 * SECOND)
+    assert one.replica.paxos.serving
+    again = One(one.fs.copy(), first_wait=2 * SECOND)
+    again.run(SECOND)
+    assert not again.replica.paxos.serving
+    again.run(2 * SECOND)
+    assert again.replica.paxos.serving
+
+
+def test_an_emptied_disk_begins_no_cell_beside_the_one_that_has_grown_from_it() -> None:
+    """Its config does not have the later members, but they call."""
+    one = One(formatted(), first_wait=2 * SECOND)
+    one.run(SECOND)
+    other = Hello(1, 1, bytes.fromhex(ONE.cell_id), ONE.digest(), 2, 1, 1, 1, 1, Ballot(7, 2), 100)
+    one.replica.peer_connected(one.replica.check_hello(encode_message(replace(other, changes=2))), one.now)
+    one.run(60 * SECOND)
+    assert not one.replica.paxos.serving
+    assert one.replica.paxos.ballot == Ballot(0, 0)
+    assert "must be replaced" in why_not_ready(one.replica)
+    assert one.replica.next_deadline() > one.now, "it waits, and does not spin"
+
+
+@pytest.mark.parametrize("told", ["the members have changed", "it has lost votes"])
+def test_an_emptied_disk_begins_no_cell_after_a_restart_either(told: str) -> None:
+    """After a power cut it may be back first, and the peers that refused it are still down."""
+    one = One(formatted(), first_wait=2 * SECOND)
+    one.run(SECOND)
+    if told == "it has lost votes":
+        one.replica.forgotten(2, "replica 1 has another disk than it had", one.now)
+    else:
+        later = Hello(1, 1, bytes.fromhex(ONE.cell_id), ONE.digest(), 2, 1, 1, 1, 1, Ballot(7, 2), 100, changes=2)
+        one.replica.check_hello(encode_message(later))
+    one.run(SECOND)
+    for _ in range(2):
+        one.fs.crash(lambda: False, lambda _: 0)
+        one = One(one.fs, first_wait=2 * SECOND)
+        one.run(60 * SECOND)
+        assert not one.replica.paxos.serving
+        assert "must be replaced" in why_not_ready(one.replica)
+
+
+def test_an_only_voter_waits_as_long_beside_a_learner() -> None:
+    """The learner, and others after it, may have been promoted since this copy of the disk was made."""
+    learner = Configuration(ONE.cell_id, (*ONE.members, Member(2, "127.0.0.1:2", role="learner")))
+    begun = One(formatted(learner), configuration=learner)
+    begun.run(2 * SECOND)
+    again = One(begun.fs.copy(), first_wait=2 * SECOND, configuration=learner)
+    again.run(SECOND)
+    assert not again.replica.paxos.serving
+    again.run(2 * SECOND)
+    assert again.replica.paxos.serving
+
+
+def test_an_only_voter_leaves_later_members_a_whole_election_timeout() -> None:
+    """An older copy is safe if the voters reach it within an election timeout, however long that is set."""
+    begun = One(formatted())
+    begun.run(2 * SECOND)
+    again = One(begun.fs.copy(), first_wait=2 * SECOND, paxos=PaxosOptions(election_timeout=8 * SECOND))
+    again.run(7 * SECOND)
+    assert not again.replica.paxos.serving
+    again.run(2 * SECOND)
+    assert again.replica.paxos.serving
+
+
+def test_an_older_copy_that_a_later_member_has_called_once_does_not_lead_at_once() -> None:
+    """That member will connect again, and then refuses the disk or names the others."""
+    begun = One(formatted())
+    begun.run(2 * SECOND)
+    one = One(begun.fs.copy(), first_wait=2 * SECOND)
+    later = Hello(1, 1, bytes.fromhex(ONE.cell_id), ONE.digest(), 2, 1, 1, 1, 1, Ballot(7, 2), 100, changes=2)
+    one.run(3 * SECOND // 2)
+    one.replica.check_hello(encode_message(later))
+    one.run(3 * SECOND // 2)
+    assert not one.replica.paxos.serving
+    one.run(2 * SECOND)
+    assert one.replica.paxos.serving, "the change that the caller knew was never chosen"
+
+
+def test_two_emptied_disks_that_meet_wait_for_later_members_as_well() -> None:
+    """They are all first voters, and the third member has the state that they have lost."""
+    two = Configuration("c" * 32, (Member(1, "127.0.0.1:1"), Member(2, "127.0.0.1:2")))
+    _, replica = new_replica(two, SECOND, ReplicaOptions(first_wait=SECOND))
+    other = Hello(1, 1, bytes.fromhex(two.cell_id), two.digest(), 2, 1, 1, 1, 1, Ballot(0, 0), 0)
+    replica.peer_connected(replica.check_hello(encode_message(other)), SECOND)
+    replica.step(2, encode(Probe(0)), SECOND)
+    now = SECOND
+    while not replica.admitted:
+        assert now <= 2 * SECOND
+        now = replica.next_deadline()
+        replica.tick(now, 0)
+    assert now == 2 * SECOND

@@ -1,0 +1,101 @@
+"""The examples of docs/guide/services.md run when they are pasted."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import subprocess
+import sys
+import urllib.request
+
+import pytest
+from bench.peers import free_ports
+from starlette.testclient import TestClient
+from test_service_readme import ROOT, python_blocks, run
+
+import synod
+from _forks import started
+from synod.framework.service import _problems
+
+GUIDE = ROOT / "docs" / "guide" / "services.md"
+[SHOP] = [block for block in python_blocks(GUIDE) if block.startswith("# shop.py")]
+[BILLING] = [block for block in python_blocks(GUIDE) if "billing = " in block]
+
+
+@pytest.mark.slow
+def test_the_first_example_runs_with_the_command_below_it(tmp_path):
+    """Two instances, and an answer that continues from one request to the next, at each of them."""
+    (tmp_path / "shop.py").write_text(SHOP)
+    (port,) = free_ports(1)
+    command = [sys.executable, "-m", "synod", "run", "shop:app", "--instances", "2", "--port", str(port)]
+    environment = {**os.environ, "PYTHONUNBUFFERED": "1"}
+    with started(command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE) as running:
+        try:
+            assert running.stdout.readline().startswith(b"2 instances at")
+            for stock in (1, 2, 3):
+                asked = urllib.request.Request(f"http://127.0.0.1:{port}/items/sku-17", method="POST")
+                with urllib.request.urlopen(asked, timeout=30) as answer:
+                    assert json.load(answer) == {"sku": "sku-17", "stock": stock}
+            for _ in range(8):  # each is a new connection, which either instance may take
+                with urllib.request.urlopen(f"http://127.0.0.1:{port}/items/sku-17", timeout=30) as answer:
+                    assert json.load(answer) == {"sku": "sku-17", "stock": 3}
+        finally:
+            running.terminate()
+
+
+@pytest.mark.slow
+def test_the_callers_reach_the_service_that_their_section_starts(tmp_path):
+    """Both examples find the instances only in a cell that they share, so the section must name one."""
+    section = GUIDE.read_text().partition("## Calling a service\n")[2].partition("\n## ")[0]
+    assert "export SYNOD_CELL=" in section
+    awaiting, blocking = re.findall(r"```python\n(.*?)```", section, flags=re.DOTALL)
+    (tmp_path / "shop.py").write_text(SHOP)
+    (port,) = free_ports(1)
+    command = [sys.executable, "-m", "synod", "run", "shop:app", "--port", str(port)]
+    with synod.local() as cell:
+        environment = {**os.environ, "PYTHONUNBUFFERED": "1", "SYNOD_CELL": cell.hosts}
+        with started(command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE) as running:
+            try:
+                assert running.stdout.readline().startswith(b"1 instance")
+                done = run(f"exec({awaiting!r}, {{}})\nexec({blocking!r}, {{}})", tmp_path, environment)
+                assert done.returncode == 0, done.stderr
+                with urllib.request.urlopen(f"http://127.0.0.1:{port}/items/sku-17", timeout=30) as answer:
+                    assert json.load(answer)["stock"] == 2
+            finally:
+                running.terminate()
+
+
+@pytest.mark.usefixtures("synod_cell")
+def test_the_marked_route_answers():
+    """The example has its imports and its service."""
+    [example] = [block for block in python_blocks(GUIDE) if block.startswith("# chat.py")]
+    exec(example, names := {})
+    with TestClient(names["app"]) as client:
+        assert client.post("/chats/7/run").text == "Hello, 7"
+
+
+@pytest.mark.usefixtures("synod_cell")
+def test_the_middleware_fits_into_the_first_example(tmp_path, monkeypatch):
+    """It replaces the last line, and needs no other package."""
+    monkeypatch.chdir(tmp_path)
+    [example] = [block for block in python_blocks(GUIDE) if "CORSMiddleware" in block]
+    exec(SHOP.rstrip().rpartition("\n")[0] + "\n" + example, names := {})
+    with TestClient(names["app"]) as client:
+        answer = client.post("/items/sku-17", headers={"Origin": "https://shop.example"})
+    assert answer.json() == {"sku": "sku-17", "stock": 1}
+    assert answer.headers["Access-Control-Allow-Origin"] == "https://shop.example"
+
+
+def test_the_functions_run_when_pasted(tmp_path):
+    """Without a cell, in one process."""
+    done = run(BILLING, tmp_path)
+    assert (done.returncode, done.stdout) == (0, "{'order': 'o-17', 'paid': 500}\n"), done.stderr
+
+
+def test_the_answers_of_the_service_are_listed():
+    """The guide has each status that a caller can get."""
+    inside = {"421", "499"}  # at the internal port; and when there is no caller any more
+    known = set(re.findall(r"^    (\d{3}) ", _problems.__doc__, flags=re.MULTILINE)) - inside
+    table = GUIDE.read_text().split("<!-- table: problems -->\n")[1].split("\n\n")[0]
+    assert set(re.findall(r"^\| (\d{3}) ", table, flags=re.MULTILINE)) == known

@@ -1,0 +1,190 @@
+"""Requests with several blocks: each block is applied once, wherever an attempt fails."""
+
+from __future__ import annotations
+
+import contextlib
+import sqlite3
+from collections.abc import Iterator
+from typing import Any
+
+import pytest
+
+import synod
+from framework.stores.kinds import POSTGRES, SQLITE, Kind, Store, each
+from synod.base import LocalProtocolError
+from synod.framework.shards import Run
+from synod.framework.stores import _log
+
+ONE_OF_EACH = (Kind("sqlite3"), Kind("psycopg"))
+
+
+@pytest.fixture
+def connection(sqlite: str, monkeypatch: pytest.MonkeyPatch) -> Iterator[sqlite3.Connection]:
+    monkeypatch.setattr(_log, "_QUIET_S", 0)
+    with contextlib.closing(sqlite3.connect(sqlite)) as connection:
+        yield connection
+
+
+def attempt(token: int = 5, fingerprint: str = "f") -> Any:
+    return Run("/items/a", token, lambda: 1.0, idempotency_key="1", fingerprint=fingerprint).as_current()
+
+
+def add(connection: sqlite3.Connection, amount: int) -> int:
+    return int(connection.execute("UPDATE items SET stock = stock + ? RETURNING stock", [amount]).fetchall()[0][0])
+
+
+@each(*SQLITE, *POSTGRES, usual=True)
+async def test_each_step_is_applied_once(store: Store) -> None:
+    """Attempts stop after one, two and three blocks. A retried step gives the answer that it stored the first time."""
+    kind, seen = store.kind, []
+    async with store.connect() as connection:
+        for token, blocks in ((5, 1), (5, 2), (6, 3), (6, 1)):
+            with attempt(token):
+                for number in range(blocks):
+                    async with kind.fenced(connection, final=number == 2) as write:
+                        await store.set_stock(connection, await store.stock(connection) + 10**number)
+                        write.answer = await store.stock(connection)
+                    seen.append((write.answer, write.was_applied, write.is_repeat))
+    assert seen == [
+        *[(1, False, False)],
+        *[(1, True, False), (11, False, False)],
+        *[(1, True, False), (11, True, False), (111, False, False)],
+        *[(111, True, True)],
+    ]
+    assert await store.look() == 111
+
+
+@each(*ONE_OF_EACH)
+async def test_a_retried_step_keeps_the_former_owner_out(store: Store) -> None:
+    """Its writes are discarded, but its token is stored: what it has read stays valid until the final block."""
+    async with store.connect() as connection:
+        for token in (5, 6):
+            with attempt(token):
+                async with store.kind.fenced(connection, final=False):
+                    pass
+        with pytest.raises(synod.StaleToken):
+            async with store.kind.fenced(connection, key="/items/a", token=5):
+                pytest.fail("the body ran")
+
+
+@each(*ONE_OF_EACH)
+async def test_steps_under_a_lock_are_applied_once(store: Store) -> None:
+    """Without a service, a new token marks a new attempt."""
+    async with store.connect() as connection:
+        for token, blocks in ((1, 1), (11, 2), (12, 3)):
+            for number in range(blocks):
+                async with store.kind.fenced(connection, key="a", token=token, idempotency_key="1%", final=False):
+                    await store.set_stock(connection, await store.stock(connection) + 10**number)
+    assert await store.look() == 111
+
+
+def test_a_failed_step_keeps_its_number(connection: sqlite3.Connection) -> None:
+    """The first attempt needs two tries for its step, and the second attempt needs one."""
+    for divisors in ((0, 1), (1,)):
+        with attempt():
+            for divisor in divisors:
+                with contextlib.suppress(ZeroDivisionError), synod.fenced(connection, final=False):
+                    add(connection, 1 // divisor)
+    assert add(connection, 0) == 1
+
+
+def test_an_unnamed_step_in_a_loop_is_reported_before_any_retry(connection: sqlite3.Connection, caplog) -> None:
+    """A retry with other items would lose their writes."""
+    with attempt():
+        for item in range(3):
+            with synod.fenced(connection, step=f"item-{item}"):
+                add(connection, 1)
+        assert not caplog.records
+        for _ in range(3):
+            with synod.fenced(connection, final=False):
+                add(connection, 1)
+    [warning] = caplog.messages
+    assert "Name each pass" in warning
+
+
+def test_a_retry_may_skip_a_conditional_step(connection: sqlite3.Connection) -> None:
+    """The step after it must not be taken for the one that the first attempt has committed."""
+    for fails in (True, False):
+        with attempt():
+            if not connection.execute("SELECT stock FROM items").fetchone()[0]:
+                with synod.fenced(connection, final=False):
+                    add(connection, 1)
+            if not fails:
+                with synod.fenced(connection, final=False):
+                    add(connection, 10)
+    assert add(connection, 0) == 11
+
+
+def test_a_step_is_recognized_after_a_release_has_moved_its_line(connection: sqlite3.Connection) -> None:
+    """Deployments cause retries."""
+    for edit in ("", "    print(end='')\n"):
+        names = {"synod": synod, "add": add}
+        exec(f"def pay(db):\n{edit}    with synod.fenced(db, final=False):\n        add(db, 1)", names)
+        with attempt():
+            names["pay"](connection)
+    assert add(connection, 0) == 1
+
+
+def test_named_steps_may_differ_between_attempts(connection: sqlite3.Connection) -> None:
+    """A name is also recognized under the same lock. Using it twice in one attempt would drop a write, and is refused."""
+    for names in (["a"], ["bb", "a"]):
+        with attempt():
+            for name in names:
+                with synod.fenced(connection, step=name):
+                    add(connection, 10 ** len(name))
+            with pytest.raises(LocalProtocolError, match="already passed step='a'"), synod.fenced(connection, step="a"):
+                pytest.fail("the body ran")
+    for _ in range(2):
+        with synod.fenced(connection, key="b", token=1, idempotency_key="1", step="a"):
+            add(connection, 1)
+    assert add(connection, 0) == 111
+
+
+def test_another_request_cannot_continue_the_steps(connection: sqlite3.Connection) -> None:
+    """It has the same idempotency key and another body."""
+
+    def step() -> None:
+        with synod.fenced(connection, final=False):
+            pass
+
+    with attempt():
+        step()
+    with attempt(fingerprint="g"), pytest.raises(synod.IdempotencyKeyReused):
+        step()
+
+
+def test_a_step_is_not_stored_as_the_answer_of_its_request(connection: sqlite3.Connection) -> None:
+    """Version 0.2.0 looks only for the idempotency key, and must not mistake a step for a complete request."""
+    query = "SELECT answer FROM synod_answers WHERE id = '1'"
+    with attempt():
+        with synod.fenced(connection, final=False) as write:
+            write.answer = "step"
+        assert connection.execute(query).fetchall() == []
+        with synod.fenced(connection) as write:
+            write.answer = "done"
+    assert connection.execute(query).fetchall() == [('"done"',)]
+
+
+@each(*ONE_OF_EACH)
+@pytest.mark.parametrize(("final", "remedy"), [(True, "return write.answer"), (False, "write.was_applied")])
+async def test_a_handler_that_ignores_the_earlier_attempt_is_reported(
+    store: Store, final: bool, remedy: str, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """It may use values from writes that were rolled back. Handlers that read the answer, or only read rows, are correct."""
+    monkeypatch.setattr(_log, "_QUIET_S", 0)
+
+    async def warnings(*, writes: bool, reads_answer: bool) -> list[str]:
+        caplog.clear()
+        with attempt():
+            async with store.connect() as connection, store.kind.fenced(connection, final=final) as write:
+                await (store.set_stock(connection, 1) if writes else store.stock(connection))
+        assert not reads_answer or write.answer is None
+        del write
+        return caplog.messages
+
+    assert await warnings(writes=True, reads_answer=False) == []  # the first attempt
+    assert await warnings(writes=True, reads_answer=True) == []
+    assert await warnings(writes=False, reads_answer=False) == []
+    [warning] = await warnings(writes=True, reads_answer=False)
+    assert remedy in warning
+    assert "kinds.py:" in warning

@@ -1,0 +1,43 @@
+"""The files of the page: every sentence has a translation, and nothing that users wrote can become markup."""
+
+from __future__ import annotations
+
+import ast
+import re
+from pathlib import Path
+
+import synod.server.page
+
+ROOM = Path(synod.server.page.__file__).parent
+SCRIPT = (ROOM / "files" / "page.js").read_text()
+
+
+def sentences() -> set[str]:
+    """What the page shows: in the script the arguments of `t` and its relatives, in Python the texts of troubles."""
+    found = set(re.findall(r'\b(?:t|button|search)\("([^"]+)"', SCRIPT)) | set(
+        re.findall(r'^  \w+: \{ name: "(\w+)"', SCRIPT, re.MULTILINE)
+    )
+    found |= {
+        text for choice in re.findall(r"\bt\([^()\"]*\?([^()]*)\)", SCRIPT) for text in re.findall(r'"([^"]+)"', choice)
+    }
+    for names in re.findall(r"columns\(([^()]*)\)", SCRIPT):
+        found |= set(re.findall(r'"([^"]+)"', names)[1:])
+    for node in ast.walk(ast.parse((ROOM / "_verdict.py").read_text())):
+        if isinstance(node, ast.List) and node.elts and isinstance(node.elts[0], ast.Constant):
+            found.add(str(node.elts[0].value))
+    return found
+
+
+def test_every_sentence_has_a_translation():
+    """The English sentence is the key of the table, and placeholders are the same in both languages."""
+    table = dict(re.findall(r'"((?:[^"\\]|\\.)*)": "((?:[^"\\]|\\.)*)"', (ROOM / "files" / "chinese.js").read_text()))
+    assert len(sentences()) > 80
+    assert sorted(sentences() - set(table)) == []
+    for english, chinese in table.items():
+        assert set(re.findall(r"\{\d\}", english)) == set(re.findall(r"\{\d\}", chinese)), english
+
+
+def test_text_stays_text():
+    """No way that parses a text as HTML or code is used."""
+    for way in ("innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval(", "Function(", "srcdoc"):
+        assert way not in SCRIPT, way
