@@ -37,7 +37,7 @@ import synod
 from _cells import wait_for
 from client.client_systems import wait_until
 from synod.framework.service import _member, with_true_end
-from synod.framework.shards import RunCancelled, _ending, run_if_any
+from synod.framework.shards import RunCancelled, _cancellation, run_if_any
 
 Run = Annotated[synod.Run, Depends(synod.current_run)]
 
@@ -86,7 +86,7 @@ async def check_that_threads_keep_their_key(service: synod.Service, threads: Thr
         second = asyncio.create_task(http.post(url))
         await wait_until(lambda: queue._keys[key].waiting, "the second request")
         turn.cancel("the test says so")
-        await asyncio.sleep(4 * _ending.LOOK_S)  # some looks at the thread; no result depends on how many
+        await asyncio.sleep(4 * _cancellation.LOOK_S)  # some looks at the thread; no result depends on how many
         assert not first.done()
         assert threads.most == 1
         threads.gate.set()

@@ -16,7 +16,7 @@ from service_world import local_cell
 import synod
 from _cells import free_ports
 from client.client_systems import wait_until
-from synod.framework.shards import _ending
+from synod.framework.shards import _cancellation
 
 ROOT = Path(__file__).parents[3]
 
@@ -106,7 +106,7 @@ async def test_a_cell_that_goes_away_later_stops_writes_only(unique, caplog):
 
 async def test_a_run_that_ignores_cancelling_is_logged(local_hosts, unique, caplog, monkeypatch):
     """Its key stays taken, so the log names the run."""
-    monkeypatch.setattr(_ending, "OVERDUE_S", 0.1)
+    monkeypatch.setattr(_cancellation, "OVERDUE_S", 0.1)
     app, gate = FastAPI(), asyncio.Event()
 
     @app.post("/items/{sku}")

@@ -16,7 +16,7 @@ from litestar.response import Stream
 
 import synod
 from synod.framework.service._upload import ENDING_LOOKS
-from synod.framework.shards import _ending, run_if_any
+from synod.framework.shards import _cancellation, run_if_any
 
 
 def streaming(kind: str, events: list[tuple[str, object]]) -> Any:
@@ -29,7 +29,7 @@ def streaming(kind: str, events: list[tuple[str, object]]) -> Any:
                 yield "a part"
         finally:
             if kind == "slow end":
-                await asyncio.sleep((ENDING_LOOKS + 2) * _ending.LOOK_S)  # the run's task is cancelled meanwhile
+                await asyncio.sleep((ENDING_LOOKS + 2) * _cancellation.LOOK_S)  # the run's task is cancelled meanwhile
             events.append(("ends", run_if_any()))
 
     def plain_parts() -> Iterator[str]:

@@ -25,14 +25,14 @@ from synod.framework.shards import (
     KeyBusy,
     KeyRules,
     Ownership,
-    Reply,
+    ProbeResult,
     RunCancelled,
     Settings,
     Table,
     _ownership,
-    _planning,
+    _table_writer,
 )
-from synod.framework.shards._watching import Watching
+from synod.framework.shards._prober import Prober
 from synod.recipes import Cache
 from synod.sim import Outcome, Plan, Simulation, run
 
@@ -106,7 +106,7 @@ class Instances:
             await ownership.drain()
             await ownership.close()
 
-    async def ask(self, asking: int, instance: Instance) -> Reply:
+    async def ask(self, asking: int, instance: Instance) -> ProbeResult:
         """Answer the question of one instance to another. What it hears changes every 3 s, and is often wrong."""
         asked = int(instance.name.split("-")[1])
         rng = random.Random(f"{self.world.seed}/{int(asyncio.get_running_loop().time() // 3)}")
@@ -117,8 +117,8 @@ class Instances:
             "by one": asked == lost and asking == (lost + 1) % INSTANCES,
             "suspects all": asking == lost,
         }[kind]
-        reply = rng.choice((Reply.REFUSED, Reply.SILENT)) if is_wrong else Reply.ANSWERED
-        await asyncio.sleep(1.0 if reply is Reply.SILENT else 0.001)
+        reply = rng.choice((ProbeResult.REFUSED, ProbeResult.SILENT)) if is_wrong else ProbeResult.ANSWERED
+        await asyncio.sleep(1.0 if reply is ProbeResult.SILENT else 0.001)
         self.store.seen[f"suspected {kind}"] += is_wrong
         return reply
 
@@ -162,7 +162,7 @@ class Instances:
 
 
 async def plan_at_random(
-    cell: synod.Cell, path: str, settings: Settings, members: Cache, _watching: Watching, **_options: float
+    cell: synod.Cell, path: str, settings: Settings, members: Cache, _watching: Prober, **_options: float
 ) -> None:
     """Write tables that say something else all the time; each instance does."""
     rng = random.Random(cell.draw_name())
@@ -183,7 +183,7 @@ def world_of(seed: int, *, fenced: bool, wrong_table: bool, plan: Plan | None = 
     """Run one seed; return its outcome, and what has happened in it."""
     made: list[Instances] = []
     before = _ownership.plan_for_ever
-    _ownership.plan_for_ever = plan_at_random if wrong_table else _planning.plan_for_ever
+    _ownership.plan_for_ever = plan_at_random if wrong_table else _table_writer.plan_for_ever
     try:
         outcome = run(
             lambda world: made.append(Instances(world, fenced=fenced)),

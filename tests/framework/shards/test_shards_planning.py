@@ -7,14 +7,14 @@ import asyncio
 import pytest
 
 import synod
-from synod.framework.shards import Instance, KeyRules, Ownership, Reply
+from synod.framework.shards import Instance, KeyRules, Ownership, ProbeResult
 from synod.sim import Plan, Simulation, run
 
 SHARDS = 4
 
 
-async def ask(instance: Instance) -> Reply:
-    return Reply.REFUSED if instance.name == "deaf" else Reply.ANSWERED
+async def ask(instance: Instance) -> ProbeResult:
+    return ProbeResult.REFUSED if instance.name == "deaf" else ProbeResult.ANSWERED
 
 
 async def appears(cell: synod.Cell, path: str) -> None:

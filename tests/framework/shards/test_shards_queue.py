@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from synod.framework.shards._queue import WAITING_MAX, Holder, Phase, ShardQueue, Turn
+from synod.framework.shards._queue import WAITING_MAX, Holder, Phase, QueueEntry, ShardQueue
 
 
 class Requests:
@@ -14,12 +14,12 @@ class Requests:
 
     def __init__(self, *, is_open: bool = True) -> None:
         self.queue = ShardQueue()
-        self.cancelled: list[Turn] = []
+        self.cancelled: list[QueueEntry] = []
         if is_open:
             self.queue.open()
 
-    def ask(self, key: str = "a", busy: str = "wait", idempotency_key: str | None = None) -> Turn:
-        turn = Turn(
+    def ask(self, key: str = "a", busy: str = "wait", idempotency_key: str | None = None) -> QueueEntry:
+        turn = QueueEntry(
             key, busy, "a request", 0.0, lambda: None, lambda _why: self.cancelled.append(turn), idempotency_key
         )
         self.queue.join(turn)
@@ -130,8 +130,8 @@ STEPS = st.lists(
 def test_a_key_never_has_two_runs_and_no_request_is_forgotten(steps):
     """Any order of events: at most one exclusive run, and in the end every request was told something."""
     asked = Requests(is_open=False)
-    turns: list[Turn] = []
-    left: set[Turn] = set()
+    turns: list[QueueEntry] = []
+    left: set[QueueEntry] = set()
     blocked: set[tuple[str, str]] = set()
     for name, *arguments in steps:
         if name == "ask":

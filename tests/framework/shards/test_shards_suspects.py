@@ -7,13 +7,13 @@ from collections import Counter
 from hypothesis import given
 from hypothesis import strategies as st
 
-from synod.framework.shards import Instance, Reply
-from synod.framework.shards._suspects import (
+from synod.framework.shards import Instance, ProbeResult
+from synod.framework.shards._failure_detector import (
     SETTLE_S,
     TICK_S,
     WATCHERS,
-    Evidence,
-    Verdict,
+    FailureVerdict,
+    ProbeHistory,
     lost_among,
     ring_of,
     watched_by,
@@ -41,10 +41,10 @@ class Asking:
 
     def __init__(self, *names: str) -> None:
         self.names = names
-        self.evidence = Evidence()
+        self.evidence = ProbeHistory()
         self.now = 1000.0
 
-    def run(self, seconds: float, reply: Reply | None, *, step: float = TICK_S) -> frozenset[str]:
+    def run(self, seconds: float, reply: ProbeResult | None, *, step: float = TICK_S) -> frozenset[str]:
         """Let time pass while each question brings this reply, or none; return the suspects."""
         end = self.now + seconds
         while self.now < end - 1e-6:
@@ -58,15 +58,15 @@ class Asking:
 def test_an_instance_that_refuses_connections_is_soon_a_suspect():
     """0.3 s of refusals are enough, one refusal is not; an answer takes the suspicion back."""
     asking = Asking("b")
-    assert not asking.run(5.0, Reply.ANSWERED)
-    assert not asking.run(0.3, Reply.REFUSED)
-    assert asking.run(0.5, Reply.REFUSED) == {"b"}
-    assert not asking.run(0.5, Reply.ANSWERED)
+    assert not asking.run(5.0, ProbeResult.ANSWERED)
+    assert not asking.run(0.3, ProbeResult.REFUSED)
+    assert asking.run(0.5, ProbeResult.REFUSED) == {"b"}
+    assert not asking.run(0.5, ProbeResult.ANSWERED)
 
 
 def test_an_instance_that_does_not_answer_for_a_second_is_a_suspect():
     asking = Asking("b", "c")
-    assert not asking.run(5.0, Reply.ANSWERED)
+    assert not asking.run(5.0, ProbeResult.ANSWERED)
     assert not asking.run(0.9, None)
     assert asking.run(0.5, None) == {"b", "c"}
 
@@ -74,7 +74,7 @@ def test_an_instance_that_does_not_answer_for_a_second_is_a_suspect():
 def test_an_instance_that_was_late_itself_suspects_none():
     """After a pause, or on a machine where it always runs late, silence shows nothing yet."""
     asking = Asking("b")
-    asking.run(1.0, Reply.ANSWERED)
+    asking.run(1.0, ProbeResult.ANSWERED)
     assert not asking.run(60.0, None, step=60.0)
     assert not asking.run(3.0, None, step=0.5)
 
@@ -82,19 +82,19 @@ def test_an_instance_that_was_late_itself_suspects_none():
 def test_a_failure_on_this_machine_says_nothing():
     """Without free file descriptors, all questions fail; a suspicion that there was stays."""
     asking = Asking("b")
-    assert not asking.run(10.0, Reply.UNRELATED)
-    assert asking.run(1.0, Reply.REFUSED) == {"b"}
-    assert asking.run(10.0, Reply.UNRELATED) == {"b"}
+    assert not asking.run(10.0, ProbeResult.UNRELATED)
+    assert asking.run(1.0, ProbeResult.REFUSED) == {"b"}
+    assert asking.run(10.0, ProbeResult.UNRELATED) == {"b"}
 
 
 def test_an_instance_asks_four_times_a_second_at_most():
     """The cost of a living instance: one question each 0.25 s, however often it ticks."""
-    evidence = Evidence()
+    evidence = ProbeHistory()
     asked = 0
     for tick in range(1000):
         for name in evidence.tick(["b"], tick * 0.01):
             asked += 1
-            evidence.heard(name, Reply.ANSWERED)
+            evidence.heard(name, ProbeResult.ANSWERED)
     assert asked <= 41
 
 
@@ -138,7 +138,7 @@ def test_never_more_than_half_of_the_instances_count_as_lost(machines, data):
 
 
 def test_a_lost_one_of_three_counts_as_lost_at_once():
-    verdict = Verdict()
+    verdict = FailureVerdict()
     verdict.heard(("a", "b", "c"), {"a": {"c"}}, 0.0)
     assert not verdict.lost(100.0)
     verdict.heard(("a", "b", "c"), {"a": {"c"}, "b": {"c"}}, 100.0)
@@ -149,7 +149,7 @@ def test_a_lost_one_of_three_counts_as_lost_at_once():
 
 def test_two_that_suspect_each_other_both_keep_their_shards():
     """One of them says so first; the other one has half a second to say the same."""
-    verdict = Verdict()
+    verdict = FailureVerdict()
     verdict.heard(("a", "b"), {"a": {"b"}}, 0.0)
     assert not verdict.lost(SETTLE_S / 2)
     verdict.heard(("a", "b"), {"a": {"b"}, "b": {"a"}}, SETTLE_S / 2)
@@ -158,7 +158,7 @@ def test_two_that_suspect_each_other_both_keep_their_shards():
 
 def test_the_last_one_takes_over_from_a_dead_one():
     """Of two, one is enough to say it, if the other one says nothing."""
-    verdict = Verdict()
+    verdict = FailureVerdict()
     verdict.heard(("a", "b"), {"a": {"b"}}, 0.0)
     verdict.heard(("a", "b"), {"a": {"b"}, "b": frozenset()}, SETTLE_S / 2)
     assert verdict.lost(SETTLE_S) == {"b"}

@@ -8,13 +8,13 @@ import logging
 import pytest
 
 import synod
-from synod.framework.shards import Instance, KeyRules, Ownership, Reply
+from synod.framework.shards import Instance, KeyRules, Ownership, ProbeResult
 from synod.sim import Plan, Simulation, run
 
 BLOCKED_S = 20.0
 
 
-def messages_about(reply: Reply, caplog, *, is_alive: bool) -> list[str]:
+def messages_about(reply: ProbeResult, caplog, *, is_alive: bool) -> list[str]:
     """Return what an instance logs about 10.0.0.2, which gives this reply for `BLOCKED_S` and then responds."""
     caplog.set_level(logging.INFO, "synod.shards._watching")
 
@@ -32,8 +32,8 @@ def messages_about(reply: Reply, caplog, *, is_alive: bool) -> list[str]:
             loop = asyncio.get_running_loop()
             opens_at = loop.time() + BLOCKED_S
 
-            async def ask(_instance: Instance) -> Reply:
-                return reply if loop.time() < opens_at else Reply.ANSWERED
+            async def ask(_instance: Instance) -> ProbeResult:
+                return reply if loop.time() < opens_at else ProbeResult.ANSWERED
 
             async with synod.connect(hosts, session_timeout_ms=4_000) as cell:
                 ownership = Ownership(cell, "shop", KeyRules(["/items/{item}"]), "watcher", count=4)
@@ -49,7 +49,7 @@ def messages_about(reply: Reply, caplog, *, is_alive: bool) -> list[str]:
     return [message for message in caplog.messages if "10.0.0.2:7200" in message]
 
 
-@pytest.mark.parametrize("reply", [Reply.SILENT, Reply.REFUSED])
+@pytest.mark.parametrize("reply", [ProbeResult.SILENT, ProbeResult.REFUSED])
 def test_a_blocked_port_is_logged_once_with_its_cure(caplog, reply):
     """A firewall may drop packets or reject them."""
     blocked, opened = messages_about(reply, caplog, is_alive=True)
@@ -84,4 +84,4 @@ def test_an_instance_leaves_within_seconds_when_its_cell_is_gone():
 
 
 def test_a_dead_instance_is_not_blamed_on_the_firewall(caplog):
-    assert messages_about(Reply.REFUSED, caplog, is_alive=False) == []
+    assert messages_about(ProbeResult.REFUSED, caplog, is_alive=False) == []

@@ -9,7 +9,7 @@ from collections.abc import Awaitable
 
 from synod.base import LockLost
 from synod.client.recipes import StaleToken
-from synod.framework.shards import Hold, Run, RunCancelled, run_if_any
+from synod.framework.shards import KeyTurn, Run, RunCancelled, run_if_any
 from synod.framework.stores import IdempotencyKeyReused
 
 from ._asgi import Send
@@ -33,7 +33,7 @@ class Answer:
 
     __slots__ = ("_held", "_hold", "_is_stream", "_send", "is_begun", "is_over", "status")
 
-    def __init__(self, send: Send, hold: Hold) -> None:
+    def __init__(self, send: Send, hold: KeyTurn) -> None:
         self._send = send
         self._hold = hold
         self._is_stream = False
@@ -99,7 +99,7 @@ def with_farewell(send: Send) -> Send:
     return send_last
 
 
-def problem_of(error: Exception, hold: Hold, run: Run | None, *, is_fenced: bool) -> Problem | None:
+def problem_of(error: Exception, hold: KeyTurn, run: Run | None, *, is_fenced: bool) -> Problem | None:
     """Return the answer to a request whose run was told to stop, or None for an error of the application.
 
     Callers repeat a write that was not applied. An error of `synod.fenced` says so for its own block only. For the request it

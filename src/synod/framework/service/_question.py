@@ -1,4 +1,4 @@
-"""Asks another instance at its internal port whether it answers, for `synod.framework.shards`: see `shards/_suspects`.
+"""Asks another instance at its internal port whether it answers, for `synod.framework.shards`: see `shards/_failure_detector`.
 
 Any answer will do. What counts is why there is none: a refused connection shows that the process has ended, silence only
 that it is slow or far away, and a shortage of this machine nothing about the other one.
@@ -10,7 +10,7 @@ import asyncio
 import ssl
 from typing import Final
 
-from synod.framework.shards import SILENT_S, Instance, Reply
+from synod.framework.shards import SILENT_S, Instance, ProbeResult
 
 from ._connection import Broken, NotSent
 from ._exchange import Exchange, Peer
@@ -36,7 +36,7 @@ def unreachable(owner: Instance, failure: Exception | None) -> str:
     )
 
 
-async def ask(exchange: Exchange, instance: Instance) -> Reply:
+async def ask(exchange: Exchange, instance: Instance) -> ProbeResult:
     """Ask an instance; return after `SILENT_S` at the latest."""
     try:
         async with asyncio.timeout(SILENT_S):
@@ -46,18 +46,18 @@ async def ask(exchange: Exchange, instance: Instance) -> Reply:
             async with answer:
                 await answer.read()
     except TimeoutError:
-        return Reply.SILENT
+        return ProbeResult.SILENT
     except Broken:
-        return Reply.REFUSED
+        return ProbeResult.REFUSED
     except NotSent as failure:
         return _meaning_of(failure.__cause__)
-    return Reply.ANSWERED
+    return ProbeResult.ANSWERED
 
 
-def _meaning_of(cause: BaseException | None) -> Reply:
+def _meaning_of(cause: BaseException | None) -> ProbeResult:
     """Return what it means that a question was not sent."""
     if cause is None or isinstance(cause, ConnectionError | ssl.SSLError):
-        return Reply.REFUSED  # also by another process, which has got the same port
+        return ProbeResult.REFUSED  # also by another process, which has got the same port
     if isinstance(cause, OSError) and cause.errno not in OWN_SHORTAGE:
-        return Reply.SILENT  # such as "no route to host"
-    return Reply.UNRELATED
+        return ProbeResult.SILENT  # such as "no route to host"
+    return ProbeResult.UNRELATED

@@ -18,9 +18,9 @@ from synod.framework.shards import (
     KEY_BYTES_MAX,
     CallerLeft,
     Elsewhere,
-    Hold,
     Instance,
     KeyBusy,
+    KeyTurn,
     Run,
     RunCancelled,
     RunElsewhere,
@@ -263,13 +263,13 @@ class Write:
         elif not run.blocks and self._member.ownership.settings.fenced and self._has_written(answer, hold):
             warn_unfenced(self._member, scope, self._key)
 
-    def _has_written(self, answer: Answer, hold: Hold) -> bool:
+    def _has_written(self, answer: Answer, hold: KeyTurn) -> bool:
         """Whether this request, which has ended, must be assumed to have written to the database."""
         is_success = answer.is_over and answer.status < 400 and answer.status not in _REPEAT_ELSEWHERE
         is_exempt = self._keyed.read_only or not writes_by_method(self._scope)
         return is_success and not is_exempt and hold.cancelled is None
 
-    def _end_cancelled(self, cancelled: RunCancelled, hold: Hold, answer: Answer) -> None:
+    def _end_cancelled(self, cancelled: RunCancelled, hold: KeyTurn, answer: Answer) -> None:
         """End a run that was cancelled after its response had begun. The caller gets no status, so the log tells why.
 
         Raises:
@@ -282,7 +282,7 @@ class Write:
             End.of(self._scope).is_broken_off = True
             raise expected(cancelled)
 
-    def _problem_of(self, error: Exception, hold: Hold, run: Run | None) -> Problem | None:
+    def _problem_of(self, error: Exception, hold: KeyTurn, run: Run | None) -> Problem | None:
         return problem_of(error, hold, run, is_fenced=self._member.ownership.settings.fenced)
 
     async def _forward(self, owner: Instance) -> Exception | None:

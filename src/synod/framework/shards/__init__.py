@@ -10,14 +10,25 @@ from __future__ import annotations
 from ._creation import CREATION_KEY, creation_key, is_creation_key
 from ._directory import ROOT, Directory, Settings
 from ._drain import DRAINS, Drain
-from ._hold import NO_IDS, RUN_S, WAIT_S, CallerLeft, Elsewhere, Hold, KeyBusy, RunCancelled, RunElsewhere, RunIds
+from ._failure_detector import SILENT_S, ProbeResult
 from ._instances import Instance
+from ._key_turn import (
+    NO_IDS,
+    RUN_S,
+    WAIT_S,
+    CallerLeft,
+    Elsewhere,
+    KeyBusy,
+    KeyTurn,
+    RunCancelled,
+    RunElsewhere,
+    RunIds,
+)
 from ._ownership import Ownership
 from ._planner import Planner, plan
 from ._queue import Busy, Holder
 from ._run import Run, current_run, run_if_any, without_run
 from ._stalls import Stalls
-from ._suspects import SILENT_S, Reply
 from ._table import Table, UnreadableTable, count_for, shard_of
 from ._templates import KEY_BYTES_MAX, TYPES, KeyRules, KeyTooLong
 
@@ -36,15 +47,15 @@ __all__ = [
     "Directory",
     "Drain",
     "Elsewhere",
-    "Hold",
     "Holder",
     "Instance",
     "KeyBusy",
     "KeyRules",
     "KeyTooLong",
+    "KeyTurn",
     "Ownership",
     "Planner",
-    "Reply",
+    "ProbeResult",
     "Run",
     "RunCancelled",
     "RunElsewhere",

@@ -31,17 +31,17 @@ from synod.client import waiting
 from ._deadlines import Deadlines
 from ._directory import Directory, Settings
 from ._drain import Drain
-from ._hold import NO_IDS, RUN_S, WAIT_S, Hold, RunIds
+from ._failure_detector import ProbeResult
 from ._instances import Instance, Presence
+from ._key_turn import NO_IDS, RUN_S, WAIT_S, KeyTurn, RunIds
 from ._planner import GATHER_S
-from ._planning import plan_for_ever
-from ._queue import Busy, Turn
+from ._prober import Ask, Prober
+from ._queue import Busy, QueueEntry
 from ._shard import Shard
-from ._suspects import Reply
 from ._table import shard_of
+from ._table_writer import plan_for_ever
 from ._templates import KeyRules
 from ._threads import observe
-from ._watching import Ask, Watching
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -58,8 +58,8 @@ DISCONNECTED_DRAIN_S: Final = 2.0
 """The same wait if the cell is already unreachable: enough for a failover. The end of the session then frees the shards."""
 
 
-async def _trust(_instance: Instance) -> Reply:
-    return Reply.ANSWERED
+async def _trust(_instance: Instance) -> ProbeResult:
+    return ProbeResult.ANSWERED
 
 
 class Ownership:
@@ -87,7 +87,7 @@ class Ownership:
         self._drain: Drain | None = None
         self._instance = Instance(name)
         self._is_leaving = False
-        self._watching: Watching | None = None
+        self._watching: Prober | None = None
         self._has_left = False
         self._opened = asyncio.Event()
         self._has_been_ready = False
@@ -167,7 +167,7 @@ class Ownership:
 
         Args:
             instance: the entry of this instance, as others see it.
-            ask: finds out whether another instance answers; see `_watching`. By default this one suspects none.
+            ask: finds out whether another instance answers; see `_prober`. By default this one suspects none.
             expects_others: whether other instances may be starting now. The first table then waits a second for them, so
                 that their shards need not move again. This affects only the balance, never safety.
         """
@@ -183,7 +183,7 @@ class Ownership:
         self._drain = Drain(self._cell, self.directory.service, instance.name, self._show)
         await self._presence.written()
         await self.agree()  # once more: see `_replace`
-        self._watching = Watching(self._cell, self.directory, self.name, ask)
+        self._watching = Prober(self._cell, self.directory, self.name, ask)
         await self._watching.start()
         gather_s = GATHER_S if expects_others else 0.0
         self._cell.run_in_background(
@@ -337,7 +337,7 @@ class Ownership:
         follows_run: bool = False,
         when_abandoned: Callable[[Callable[[], None] | None], None] | None = None,
         ask_to_end: Callable[[], bool] | None = None,
-    ) -> Hold:
+    ) -> KeyTurn:
         """Return a context manager that runs its body when it is this request's turn at the key.
 
         Args:
@@ -353,8 +353,8 @@ class Ownership:
                 moment for it. It is called again after that.
         """
         shard = self._shards[shard_of(key, self.settings.shards)]
-        hold = Hold(self, shard, key, wait_s, run_s)
-        hold.turn = Turn(key, busy, what, time.time(), hold.wake, hold.cancel, ids.idempotency_key)
+        hold = KeyTurn(self, shard, key, wait_s, run_s)
+        hold.turn = QueueEntry(key, busy, what, time.time(), hold.wake, hold.cancel, ids.idempotency_key)
         hold.ids = ids
         hold.follows_run = follows_run
         hold.when_abandoned = when_abandoned

@@ -63,7 +63,7 @@ class Cancel(Protocol):
     def __call__(self, why: str, /, *, is_lost: bool = False) -> object: ...
 
 
-class Turn:
+class QueueEntry:
     """One request's place in the queue of its key.
 
     Args:
@@ -109,9 +109,9 @@ class _Key:
     __slots__ = ("elsewhere", "run", "shared", "waiting")
 
     def __init__(self) -> None:
-        self.run: Turn | None = None
-        self.shared: set[Turn] = set()
-        self.waiting: deque[Turn] = deque()
+        self.run: QueueEntry | None = None
+        self.shared: set[QueueEntry] = set()
+        self.waiting: deque[QueueEntry] = deque()
         self.elsewhere: dict[str, tuple[Holder, Callable[[], object]]] = {}
         """Runs that other instances have kept, by the name of their entry in the cell, and how to cancel each."""
 
@@ -122,7 +122,7 @@ class _Key:
             return Holder(self.run.what, self.run.since, self.run.idempotency_key)
         return next((holder for holder, _ in self.elsewhere.values()), None)
 
-    def has_attempt_of(self, turn: Turn) -> bool:
+    def has_attempt_of(self, turn: QueueEntry) -> bool:
         """Whether another attempt of the same request runs or waits, here or in another instance."""
         if turn.idempotency_key is None:
             return False
@@ -141,7 +141,7 @@ class ShardQueue:
         self.is_open = False
         self._keys: dict[str, _Key] = {}
 
-    def join(self, turn: Turn) -> None:
+    def join(self, turn: QueueEntry) -> None:
         """Add a request. Its phase tells at once what becomes of it; `changed` is called only later."""
         key = self._keys.get(turn.key)
         if key is None:
@@ -168,12 +168,12 @@ class ShardQueue:
             if self.is_open:
                 self._start_next(key)
 
-    def _wait_for_first_attempt(self, key: _Key, turn: Turn) -> None:
+    def _wait_for_first_attempt(self, key: _Key, turn: QueueEntry) -> None:
         """Let a repeat replace nothing: a caller that repeats too early would otherwise never get an answer."""
         if turn.busy == "replace" and key.has_attempt_of(turn):
             turn.busy = "wait"
 
-    def _meet(self, key: _Key, turn: Turn) -> None:
+    def _meet(self, key: _Key, turn: QueueEntry) -> None:
         """Decide what a new request does about the runs and requests that it finds."""
         if turn.busy == "share":
             key.shared.add(turn)
@@ -186,7 +186,7 @@ class ShardQueue:
             for _, cancel in list(key.elsewhere.values()):
                 cancel()
 
-    def leave(self, turn: Turn) -> None:
+    def leave(self, turn: QueueEntry) -> None:
         """Remove a request: its run has ended, or it does not wait any longer. The next one starts."""
         key = self._keys.get(turn.key)
         if key is None:
@@ -237,7 +237,7 @@ class ShardQueue:
                 turn.settle(Phase.MOVED)
             self._forget(name, key)
 
-    def runs(self) -> Iterator[Turn]:
+    def runs(self) -> Iterator[QueueEntry]:
         """Return the runs under way that hold their key."""
         return iter([key.run for key in self._keys.values() if key.run is not None])
 
@@ -256,7 +256,7 @@ class ShardQueue:
         for turn in self._running():
             turn.cancel(why, is_lost=True)
 
-    def _running(self) -> list[Turn]:
+    def _running(self) -> list[QueueEntry]:
         return [turn for key in self._keys.values() for turn in (*key.shared, key.run) if turn is not None]
 
     def block(self, name: str, entry: str, holder: Holder, cancel: Callable[[], object]) -> None:
@@ -277,7 +277,7 @@ class ShardQueue:
             self._start_next(key)
             self._forget(name, key)
 
-    def join_run(self, turn: Turn) -> bool:
+    def join_run(self, turn: QueueEntry) -> bool:
         """Let a request share its key with a run that goes on here, also in a closed queue; return whether there is one."""
         key = self._keys.get(turn.key)
         if key is None or key.run is None:

@@ -31,8 +31,8 @@ from typing import TYPE_CHECKING, Any, Final
 from synod.base import SECOND, LockLost, SynodError
 from synod.client import Lock, waiting
 
-from ._kept import KeptElsewhere, KeptRun, find_kept
-from ._queue import ShardQueue, Turn
+from ._kept_runs import KeptElsewhere, KeptRun, find_kept
+from ._queue import QueueEntry, ShardQueue
 from ._stalls import is_debugged, why_lease_ended
 
 if TYPE_CHECKING:
@@ -89,7 +89,7 @@ class Shard:
         self._wanted = False
         self._changed = asyncio.Event()
         self._ended = asyncio.Event()  # a run has ended
-        self._kept: dict[Turn, KeptRun] = {}
+        self._kept: dict[QueueEntry, KeptRun] = {}
         self._task: asyncio.Task[None] | None = None
 
     # -- for requests ---------------------------------------------------------------------------------
@@ -104,7 +104,7 @@ class Shard:
         """Whether a run may start now. Compared for every request, so that a process that wakes from a pause refuses."""
         return self._fenced or (self._lock is not None and self._lock.is_valid)
 
-    def join_kept(self, turn: Turn) -> bool:
+    def join_kept(self, turn: QueueEntry) -> bool:
         """Let a request share its key with a run that goes on here after the shard has moved; return whether it does."""
         return (self._fenced or self.lease_left(self._session_id) > 0) and self.queue.join_run(turn)
 
@@ -130,7 +130,7 @@ class Shard:
         """Return whether this is a development instance that a debugger has probably stopped during the last `seconds`."""
         return is_debugged(self._cell, seconds)
 
-    def leave(self, turn: Turn) -> None:
+    def leave(self, turn: QueueEntry) -> None:
         """Remove a request: its run has ended, or it does not wait any longer."""
         self.queue.leave(turn)
         kept = self._kept.pop(turn, None)
@@ -319,11 +319,11 @@ class Shard:
                 await self._wait_after(error)
         return True
 
-    def _unkept(self) -> list[Turn]:
+    def _unkept(self) -> list[QueueEntry]:
         """Return the runs under way that have no entry."""
         return [turn for turn in self.queue.runs() if turn not in self._kept]
 
-    async def _keep_runs(self, turns: list[Turn]) -> None:
+    async def _keep_runs(self, turns: list[QueueEntry]) -> None:
         """Write an entry for each of these runs."""
         new = {
             turn: KeptRun(self._cell, self._kept_path, self.number, turn, instance=self._instance, fenced=self._fenced)

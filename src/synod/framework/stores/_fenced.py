@@ -18,7 +18,7 @@ from synod.client.recipes import StaleToken, token_of
 from synod.framework.shards import Run, current_run, run_if_any
 
 from ._answers import adapter_of
-from ._claim import Claim
+from ._block import Block
 from ._driver import Driver, at_once
 from ._drivers import driver_of
 from ._log import warn_of_early_response
@@ -135,7 +135,7 @@ def fenced(
     elif key is None or token is None:
         raise UserError(f"{_BOTH_WAYS}; only one of them was given, and nothing was written")
     caller = sys._getframe(1)  # noqa: SLF001 -- a documented function
-    claim = Claim(
+    claim = Block(
         key=_checked("key", key),
         token=token_of(token, key),
         id=None if idempotency_key is None else _checked("idempotency key", idempotency_key),
@@ -196,7 +196,7 @@ def _checked(what: str, text: str, bytes_max: int = KEY_BYTES_MAX) -> str:
 class Fenced(Generic[Answer]):
     """The block of `synod.fenced`: for `with` or `async with`, as the connection is."""
 
-    def __init__(self, driver: Driver, claim: Claim) -> None:
+    def __init__(self, driver: Driver, claim: Block) -> None:
         self._driver = driver
         self._claim = claim
         self._transaction: Transaction | None = None

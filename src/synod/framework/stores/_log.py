@@ -6,7 +6,7 @@ import logging
 import time
 from typing import Final
 
-from ._claim import Claim
+from ._block import Block
 
 logger = logging.getLogger("synod.stores")
 
@@ -67,7 +67,7 @@ def warn_of_early_response(site: str) -> None:
         )
 
 
-def report_other_cell(claim: Claim, highest: int) -> None:
+def report_other_cell(claim: Block, highest: int) -> None:
     """Report a higher token than the key's current owner has: this cell cannot have issued it."""
     assert claim.run is not None
     prefix = f"{claim.run.service}/"

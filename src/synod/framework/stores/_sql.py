@@ -6,7 +6,7 @@ Two tables stand in the application's own database, beside the data that they pr
     synod_answers   the answer to each request with an idempotency key, for 24 hours
 
 A step, which is a block with `final=False`, also has a row in `synod_answers`. Its id is the idempotency key with a suffix
-(`Claim.step_id`), and its answer is `[token, answer]`. Versions that do not record steps never look these rows up, and
+(`Block.step_id`), and its answer is `[token, answer]`. Versions that do not record steps never look these rows up, and
 delete them when they expire.
 
 UNIQUE is there for its index, which finds the oldest answers. CREATE INDEX would wait for all writers to the table, even

@@ -22,7 +22,7 @@ from synod.base import LocalProtocolError, NotApplied, OutcomeUnknown, UserError
 from synod.client.recipes import StaleToken
 
 from ._answers import decode, encode
-from ._claim import Claim
+from ._block import Block
 from ._driver import COMMIT_REFUSED, Commit, Driver, Found
 from ._failures import Failure, failure_of, is_refusal, is_unanswered
 from ._log import report_other_cell, warn_of_lost_connection, warn_of_unnamed_loop
@@ -49,7 +49,7 @@ class IdempotencyKeyReused(NotApplied):
 class Transaction:
     """One transaction on one connection. Call `open`, run the body, call `close`."""
 
-    def __init__(self, driver: Driver, claim: Claim) -> None:
+    def __init__(self, driver: Driver, claim: Block) -> None:
         self._driver = driver
         self._claim = claim
         self._values: dict[str, object] = {

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Any, Generic
 
-from ._claim import Claim
+from ._block import Block
 from ._log import warn_of_discarded_writes
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ class Write(Generic[Answer]):
 
     __slots__ = ("_outcome", "idempotency_key", "key", "token")
 
-    def __init__(self, claim: Claim, outcome: Outcome) -> None:
+    def __init__(self, claim: Block, outcome: Outcome) -> None:
         self.key = claim.key
         self.token = claim.token
         self.idempotency_key = claim.id
@@ -76,7 +76,7 @@ class Outcome:
 
     __slots__ = ("_site", "answer", "has_discarded", "is_noticed", "is_repeat", "was_applied")
 
-    def __init__(self, claim: Claim, *, is_repeat: bool, was_applied: bool, answer: object) -> None:
+    def __init__(self, claim: Block, *, is_repeat: bool, was_applied: bool, answer: object) -> None:
         self._site = claim.site
         self.is_repeat = is_repeat
         self.was_applied = was_applied

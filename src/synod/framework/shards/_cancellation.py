@@ -9,7 +9,7 @@ Threads cannot be cancelled, so how a body is cancelled depends on whether its r
     lost           an expired lease, a broken lock  immediately, and again if it is already cleaning up. The results of
                                                     its threads are discarded, because the next owner may have written
 
-Read `Ending._interrupt`, then `Ending.abort`.
+Read `Cancellation._interrupt`, then `Cancellation.abort`.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ OVERDUE_AGAIN_S: Final = 60.0
 _log = logging.getLogger("synod.shards._ending")
 
 
-class Ending:
+class Cancellation:
     """Ends a body, and logs a run that goes on.
 
     Args:

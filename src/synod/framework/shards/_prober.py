@@ -1,14 +1,14 @@
 """Watches some of the other instances, and tells all what it sees.
 
 Each instance has an entry below `/shards/NAME/suspects` while it suspects others: a JSON list of their names. All read
-these entries, and decide alike which instances count as lost (`_suspects`). The planner then gives their shards away.
+these entries, and decide alike which instances count as lost (`_failure_detector`). The planner then gives their shards away.
 
 If the planner itself is lost, those that suspect it end its election. That is harmless if it lives: two planners cost time,
 not data.
 
 A suspect that keeps its session is alive, so the network must be at fault. That is logged with its address.
 
-Read `Watching._look`.
+Read `Prober._look`.
 """
 
 from __future__ import annotations
@@ -25,15 +25,15 @@ from synod.client import waiting
 from synod.client.recipes import Cache
 
 from ._directory import Directory
+from ._failure_detector import TICK_S, FailureVerdict, ProbeHistory, ProbeResult, ring_of, watched_by
 from ._instances import Instance, Presence
-from ._suspects import TICK_S, Evidence, Reply, Verdict, ring_of, watched_by
 
 if TYPE_CHECKING:
     from synod.client import Cell
 
 _log = logging.getLogger("synod.shards._watching")
 
-Ask = Callable[[Instance], Awaitable[Reply]]
+Ask = Callable[[Instance], Awaitable[ProbeResult]]
 """Asks another instance whether it answers, for at most a second."""
 
 _LOCKS_AT_ONCE: Final = 256
@@ -43,7 +43,7 @@ EXPIRY_MARGIN_S: Final = 2.0
 """How long after its timeout a dead instance's session may still exist: ZooKeeper expires sessions once per tick of 2 s."""
 
 
-class Watching:
+class Prober:
     """What this instance and the others know about lost ones.
 
     Args:
@@ -60,8 +60,8 @@ class Watching:
         self._directory = directory
         self._name = name
         self._ask = ask
-        self._evidence = Evidence()
-        self._verdict = Verdict()
+        self._evidence = ProbeHistory()
+        self._verdict = FailureVerdict()
         self._suspicions = Cache(cell, f"{directory.path}/suspects")
         self._seen: tuple[object, object] = (None, None)
         self._ring: tuple[str, ...] = ()
@@ -145,7 +145,7 @@ class Watching:
                 )
 
     async def _question(self, instance: Instance) -> None:
-        reply = Reply.UNRELATED
+        reply = ProbeResult.UNRELATED
         try:
             reply = await self._ask(instance)
         finally:

@@ -1,6 +1,6 @@
 """One request's turn at its key: wait for it, run, and end in time.
 
-Read `Hold._take`.
+Read `KeyTurn._take`.
 """
 
 from __future__ import annotations
@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 
 from synod.base import NotApplied, SynodError
 
+from ._cancellation import Cancellation
 from ._deadlines import Deadlines
-from ._ending import Ending
 from ._instances import Instance
-from ._queue import REPLACED, WAITING_MAX, Holder, Phase, Turn
+from ._queue import REPLACED, WAITING_MAX, Holder, Phase, QueueEntry
 from ._run import Run
 from ._shard import Shard
 from ._threads import call_after
@@ -89,7 +89,7 @@ class RunIds(NamedTuple):
 NO_IDS: Final = RunIds()
 
 
-class Hold:
+class KeyTurn:
     """One request's turn at its key: `async with ownership.hold(key) as run:`.
 
     The body is cancelled when it takes too long, when another instance could get the key, or when a newer request
@@ -124,7 +124,7 @@ class Hold:
     )
 
     _deadlines: Deadlines
-    turn: Turn
+    turn: QueueEntry
     ids: RunIds
     follows_run: bool
     when_abandoned: Callable[[Callable[[], None] | None], None] | None
@@ -142,7 +142,7 @@ class Hold:
         self._run: Run | None = None
         self._why = ""
         self._is_over = False
-        self._ending: Ending | None = None
+        self._ending: Cancellation | None = None
 
     @property
     def cancelled(self) -> RunCancelled | None:
@@ -177,7 +177,7 @@ class Hold:
         if is_new_loss:
             run.lose(why)
         if self._ending is None:
-            self._ending = Ending(run, self.turn.what, why, task=self._task, ask_to_end=self.ask_to_end)
+            self._ending = Cancellation(run, self.turn.what, why, task=self._task, ask_to_end=self.ask_to_end)
         if is_new_loss:
             self._ending.abort()
 
@@ -295,7 +295,7 @@ class Hold:
             ending.stop()
         self._run.lose()  # what the request has started, such as a thread, may go on
         if self._run.works:
-            self._ending = Ending(self._run, self.turn.what, self._run.loss)
+            self._ending = Cancellation(self._run, self.turn.what, self._run.loss)
         self._leave()
         if ending is not None and ending.interruptions:
             for _ in range(ending.interruptions):

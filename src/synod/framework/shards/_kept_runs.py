@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 from synod.base import NoNode, SynodError
 from synod.client import Contender, Lease, waiting
 
-from ._queue import REPLACED, Holder, Turn
+from ._queue import REPLACED, Holder, QueueEntry
 from ._stalls import why_lease_ended
 
 if TYPE_CHECKING:
@@ -40,7 +40,9 @@ class KeptRun:
         fenced: whether the store checks the token of every write; if not, the run ends with the lease.
     """
 
-    def __init__(self, cell: Cell, directory: str, shard: int, turn: Turn, *, instance: str, fenced: bool) -> None:
+    def __init__(
+        self, cell: Cell, directory: str, shard: int, turn: QueueEntry, *, instance: str, fenced: bool
+    ) -> None:
         entry = {"key": turn.key, "what": turn.what, "since": turn.since, "idempotency_key": turn.idempotency_key}
         self._cell = cell
         self._turn = turn

@@ -15,7 +15,7 @@ _SEPARATOR: Final = "\x1f"
 
 
 @dataclass(frozen=True, slots=True)
-class Claim:
+class Block:
     """The writer, and the request that it writes for."""
 
     key: str

@@ -16,7 +16,7 @@ An instance counts as lost when more than half of those that watch it suspect it
 instances, none of them does: then the network is cut, or the machines are overloaded. The result is a guess: an instance
 that counts as lost may live, and believe that it owns its keys.
 
-Read `Evidence`, one instance's opinion, then `lost_among`, the decision, and `Verdict`, its time.
+Read `ProbeHistory`, one instance's opinion, then `lost_among`, the decision, and `FailureVerdict`, its time.
 Ref: `balance/_health` has the same two kinds of failures, and the same limit for the doubtful one.
 """
 
@@ -34,7 +34,7 @@ WATCHERS: Final = 3
 """Number of instances that watch each one: the least of which one may be wrong and one lost with the same machine."""
 
 TICK_S: Final = 0.1
-"""Time between two calls of `Evidence.tick`."""
+"""Time between two calls of `ProbeHistory.tick`."""
 
 ASK_S: Final = 0.25
 """Time from an answer to the next question."""
@@ -54,7 +54,7 @@ _LATE_S: Final = TICK_S / 2
 """Time by which a tick may be late and still count in full."""
 
 
-class Reply(Enum):
+class ProbeResult(Enum):
     """What a question to another instance has brought."""
 
     ANSWERED = "answered"
@@ -64,8 +64,8 @@ class Reply(Enum):
     """It failed for a reason on this machine."""
 
 
-class _Watched:
-    """What one instance knows about another one. Times are those of `Evidence`."""
+class _Probed:
+    """What one instance knows about another one. Times are those of `ProbeHistory`."""
 
     __slots__ = ("ask_at", "is_asked", "is_suspect", "refused_since", "silent_since")
 
@@ -77,16 +77,16 @@ class _Watched:
         self.refused_since: float | None = None
 
 
-class Evidence:
+class ProbeHistory:
     """What one instance knows about those that it watches.
 
-    Call `tick` every `TICK_S`, ask the instances that it returns, and report each `Reply`.
+    Call `tick` every `TICK_S`, ask the instances that it returns, and report each `ProbeResult`.
     """
 
     __slots__ = ("_now", "_ticked_at", "_watched")
 
     def __init__(self) -> None:
-        self._watched: dict[str, _Watched] = {}
+        self._watched: dict[str, _Probed] = {}
         self._ticked_at = 0.0
         self._now = 0.0  # seconds in which this process was on time
 
@@ -104,7 +104,7 @@ class Evidence:
         """
         self._now += min(now - self._ticked_at, TICK_S + _LATE_S)
         self._ticked_at = now
-        self._watched = {name: self._watched.get(name) or _Watched() for name in names}
+        self._watched = {name: self._watched.get(name) or _Probed() for name in names}
         due = []
         for name, watched in self._watched.items():
             if watched.silent_since is not None and self._now - watched.silent_since >= SILENT_S:
@@ -116,24 +116,24 @@ class Evidence:
                 due.append(name)
         return due
 
-    def heard(self, name: str, reply: Reply) -> None:
+    def heard(self, name: str, reply: ProbeResult) -> None:
         """Take note of what the last question to an instance has brought."""
         watched = self._watched.get(name)
         if watched is None:
             return
         watched.is_asked = False
         watched.ask_at = self._now
-        if reply is Reply.REFUSED:
+        if reply is ProbeResult.REFUSED:
             if watched.refused_since is None:
                 watched.refused_since = self._now
             elif self._now - watched.refused_since >= REFUSED_S:
                 watched.is_suspect = True
         else:
             watched.refused_since = None
-        if reply in (Reply.ANSWERED, Reply.UNRELATED):
+        if reply in (ProbeResult.ANSWERED, ProbeResult.UNRELATED):
             watched.silent_since = None
             watched.ask_at += ASK_S
-        if reply is Reply.ANSWERED:
+        if reply is ProbeResult.ANSWERED:
             watched.is_suspect = False
 
 
@@ -175,7 +175,7 @@ def lost_among(ring: Sequence[str], suspicions: Mapping[str, AbstractSet[str]]) 
     return lost if 2 * len(lost) <= len(ring) else frozenset()
 
 
-class Verdict:
+class FailureVerdict:
     """Says when an instance counts as lost.
 
     Two instances that do not reach each other suspect each other, and neither counts as lost. But one of them says so

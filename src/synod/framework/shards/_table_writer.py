@@ -19,8 +19,8 @@ from synod.client.recipes import Cache, Election
 from ._directory import Settings
 from ._instances import Instance
 from ._planner import Planner
+from ._prober import Prober
 from ._table import Table
-from ._watching import Watching
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -35,7 +35,7 @@ HAND_OVER_S: Final = 0.25
 
 
 async def plan_for_ever(
-    cell: Cell, path: str, settings: Settings, members: Cache, watching: Watching, *, gather_s: float
+    cell: Cell, path: str, settings: Settings, members: Cache, watching: Prober, *, gather_s: float
 ) -> None:
     """Stand for election, and plan while elected, until the client is closed.
 
@@ -60,7 +60,7 @@ async def plan_for_ever(
                 await asyncio.sleep(REFUSED_S)
 
 
-async def _plan(cell: Cell, path: str, settings: Settings, members: Cache, watching: Watching, gather_s: float) -> None:
+async def _plan(cell: Cell, path: str, settings: Settings, members: Cache, watching: Prober, gather_s: float) -> None:
     """Write a new table whenever the instances call for one."""
     loop = asyncio.get_running_loop()
     try:
@@ -97,7 +97,7 @@ async def _plan(cell: Cell, path: str, settings: Settings, members: Cache, watch
         await _next_change(planner.wake_at, members, view, watching, lost)
 
 
-async def _free(path: str, count: int, name: str, watching: Watching) -> None:
+async def _free(path: str, count: int, name: str, watching: Prober) -> None:
     """Break the locks of a lost instance. Only for a fenced service: if that instance lives, the store refuses its writes."""
     _, places = await asyncio.gather(
         asyncio.sleep(HAND_OVER_S), watching.places_of(name, [f"{path}/owners/{number:03x}" for number in range(count)])
@@ -107,7 +107,7 @@ async def _free(path: str, count: int, name: str, watching: Watching) -> None:
 
 
 async def _next_change(
-    until: float | None, members: Cache, view: object, watching: Watching, lost: frozenset[str]
+    until: float | None, members: Cache, view: object, watching: Prober, lost: frozenset[str]
 ) -> None:
     """Wait until this time, or until the instances or the lost ones have changed."""
     loop = asyncio.get_running_loop()
