@@ -5,6 +5,7 @@ This room knows nothing of the others and does no I/O. Read `_types` first, then
 
 from __future__ import annotations
 
+from ._address import Address, host_of, is_host, is_ip_address, is_loopback, parse_address, split_address
 from ._change import is_change
 from ._configuration import BY_CLOCK, CELL_ID_DIGITS, MOVE_LEVEL, Change, Configuration, Member, Role
 from ._core import is_compiled
@@ -50,12 +51,22 @@ from ._errors import (
     error_for_code,
     refuse_without_checks,
 )
-from ._host import is_host
 from ._invariant import invariant
-from ._loopback import is_loopback
 from ._mutex import call_locked
+from ._paths import (
+    CALLERS_PATH,
+    DRAINS_PATH,
+    JOBS_PATH,
+    LEASE_MARK,
+    LOCK_MARK,
+    READ_LOCK_MARK,
+    SERVICES_PATH,
+    SETTINGS_PATH,
+    SHARDS_PATH,
+)
 from ._telemetry import Attributes, Hook, Sink, Span, find_telemetry, hook, measure, span
 from ._text import counted, printable, read_json, text_of
+from ._toml import Commented, InlineTable, format_toml
 from ._types import (
     BALLOT_ZERO,
     MILLISECOND,
@@ -74,12 +85,22 @@ from ._types import (
 __all__ = [
     "BALLOT_ZERO",
     "BY_CLOCK",
+    "CALLERS_PATH",
     "CELL_ID_DIGITS",
+    "DRAINS_PATH",
+    "JOBS_PATH",
+    "LEASE_MARK",
+    "LOCK_MARK",
     "MILLISECOND",
     "MOVE_LEVEL",
+    "READ_LOCK_MARK",
     "REPLICA_ID_MAX",
     "SECOND",
+    "SERVICES_PATH",
+    "SETTINGS_PATH",
+    "SHARDS_PATH",
     "ZXIDS_PER_MILLISECOND",
+    "Address",
     "Attributes",
     "AuthFailed",
     "BadArguments",
@@ -87,6 +108,7 @@ __all__ = [
     "Ballot",
     "Change",
     "Clock",
+    "Commented",
     "ConfigError",
     "Configuration",
     "ConnectionLoss",
@@ -94,6 +116,7 @@ __all__ = [
     "DataDirError",
     "Entry",
     "Hook",
+    "InlineTable",
     "InvalidACL",
     "InvariantViolation",
     "LocalProtocolError",
@@ -137,16 +160,21 @@ __all__ = [
     "counted",
     "error_for_code",
     "find_telemetry",
+    "format_toml",
     "hook",
+    "host_of",
     "invariant",
     "is_change",
     "is_compiled",
     "is_host",
+    "is_ip_address",
     "is_loopback",
     "measure",
+    "parse_address",
     "printable",
     "read_json",
     "refuse_without_checks",
     "span",
+    "split_address",
     "text_of",
 ]

@@ -26,7 +26,19 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final, Self
 
-from synod.base import BY_CLOCK, CELL_ID_DIGITS, REPLICA_ID_MAX, UserError, is_loopback, text_of
+from synod.base import (
+    BY_CLOCK,
+    CELL_ID_DIGITS,
+    REPLICA_ID_MAX,
+    Address,
+    Commented,
+    UserError,
+    format_toml,
+    host_of,
+    is_loopback,
+    split_address,
+    text_of,
+)
 
 from ._files import Pem, add_authorities, add_certificate, certificates_in
 from ._greet import CertError
@@ -625,48 +637,28 @@ class Bundle:
     def config_of(self, machine: Machine) -> str:
         """Make the config of one of the first members, as TOML."""
         here = _listening(machine.host)
-        listens = {
-            "client": address(here, self.client_port),
-            "peer": address(here, PEER_PORT),
-            "http": address(here, HTTP_PORT),
+        ports = {"client": self.client_port, "peer": PEER_PORT, "http": HTTP_PORT}
+        document = {
+            "id": machine.id,
+            "cell_id": self.cell_id,
+            "data_dir": DATA_DIR,
+            "listen": {name: address(here, port) for name, port in ports.items()},
+            "tls": Commented({"ca": AUTHORITIES, "cert": CERTIFICATE, "key": KEY}, "files beside this one"),
+            "auth": Commented({"operators": [f"CN={ADMIN},O={self.name}"]}, "these users have all permissions"),
+            "began_with": self._began_with(),
+            "peers": [
+                {"id": peer.id, "address": address(peer.first_host or peer.host, PEER_PORT)}
+                for peer in sorted((*self.machines, *self.removed), key=lambda machine: machine.id)
+                if peer.is_first
+            ],
         }
-        return "\n".join(
-            [
-                f"# Replica {machine.id} of the cell {self.name}. `synod serve --keys` prints what else can be set.",
-                f"id = {machine.id}",
-                f"cell_id = {_quoted(self.cell_id)}",
-                f"data_dir = {_quoted(DATA_DIR)}",
-                "",
-                "[listen]",
-                *(f"{name} = {_quoted(at)}" for name, at in listens.items()),
-                "",
-                "[tls]  # files beside this one",
-                f"ca = {_quoted(AUTHORITIES)}",
-                f"cert = {_quoted(CERTIFICATE)}",
-                f"key = {_quoted(KEY)}",
-                "",
-                "[auth]  # these users have all permissions",
-                f"operators = [{_quoted(f'CN={ADMIN},O={self.name}')}]",
-                *self._began_with(),
-                *(
-                    f"\n[[peers]]\nid = {peer.id}\naddress = {_quoted(address(peer.first_host or peer.host, PEER_PORT))}"
-                    for peer in sorted((*self.machines, *self.removed), key=lambda machine: machine.id)
-                    if peer.is_first
-                ),
-                "",
-            ]
-        )
+        heading = f"# Replica {machine.id} of the cell {self.name}. `synod serve --keys` prints what else can be set."
+        return f"{heading}\n{format_toml(document)}"
 
-    def _began_with(self) -> list[str]:
-        if not self.backup:
-            return []
+    def _began_with(self) -> object:
         if self.backup == BY_CLOCK:
-            return [
-                "",
-                "[began_with]  # so that fencing tokens are higher than those of any cell before",
-                "clock = true",
-            ]
-        return ["", "[began_with]", f"backup = {_quoted(self.backup)}", f"slot = {self.begins_at}"]
+            return Commented({"clock": True}, "so that fencing tokens are higher than those of any cell before")
+        return {"backup": self.backup, "slot": self.begins_at} if self.backup else None
 
 
 def _machine(id_: int, host: str) -> Machine:
@@ -712,7 +704,7 @@ def unpacked(path: Path) -> Mapping[str, str]:
 
 def address(host: str, port: int) -> str:
     """Join host and port, with an IPv6 address in brackets."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+    return str(Address(host, port))
 
 
 def _belong(cert: str, key: str) -> bool:
@@ -786,12 +778,12 @@ def _listening_everywhere(config: str) -> str:
     and its own programs use the loopback address.
     """
     document = tomllib.loads(config)
-    hosts = {key: at.rpartition(":")[0].strip("[]") for key, at in document.get("listen", {}).items()}
+    hosts = {key: host_of(at) for key, at in document.get("listen", {}).items()}
     told = [f"{key} = {_quoted(document['listen'][key])}" for key in ("client", "http") if key in hosts]
     if "advertise" in document or not told or any(_listening(host) == host for host in hosts.values()):
         return config  # for a host name, or for this machine alone
     listen = "".join(
-        f"{key} = {_quoted(address(_listening(host), int(document['listen'][key].rpartition(':')[2])))}\n"
+        f"{key} = {_quoted(address(_listening(host), int(split_address(document['listen'][key])[1])))}\n"
         for key, host in hosts.items()
     )
     everywhere = f"advertise = {{ {', '.join(told)} }}\n\n[listen]\n{listen}"

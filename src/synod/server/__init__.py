@@ -5,9 +5,9 @@ May import replica, storage, wire, base; third-party packages lazily. Read `_hos
 
 from __future__ import annotations
 
-from synod.base import is_compiled  # programs that were written for 0.1.0 import it from here
+from synod.base import Address, is_compiled  # programs that were written for 0.1.0 import them from here
 
-from ._config import Address, Config, Limits, apply_override, config_keys, load_config, parse_config
+from ._config import Config, Limits, apply_override, config_keys, load_config, parse_config
 from ._host import Host
 from ._logging import log_to_stderr
 from ._ports import free_ports

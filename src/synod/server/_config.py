@@ -6,11 +6,10 @@ Errors name the unknown or missing key; nothing is guessed.
 from __future__ import annotations
 
 import itertools
-import json
 import re
 import socket
 import tomllib
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, fields
 from pathlib import Path
 from typing import Any, Final, Literal, get_args
@@ -20,18 +19,24 @@ from synod.base import (
     MILLISECOND,
     REPLICA_ID_MAX,
     SECOND,
+    Address,
+    Commented,
     ConfigError,
     Configuration,
+    InlineTable,
     Member,
-    is_host,
+    format_toml,
+    host_of,
+    is_ip_address,
     is_loopback,
+    parse_address,
+    split_address,
     text_of,
 )
 from synod.certs import Files
 from synod.core.replica import PaxosOptions, ReplicaOptions
 
 from ._logging import LogFormat
-from ._names import is_number
 
 ReadMode = Literal["linearizable", "sequential"]
 PlainKind = Literal["peers", "clients"]
@@ -44,17 +49,6 @@ _SUPER_USER: Final = re.compile(r"digest:super:[A-Za-z0-9+/]{27}=")
 PATH_WORDS: Final = frozenset({"dump", "wchc", "wchp"})
 """Four-letter words that show paths, sessions and watches to every caller."""
 _SAFE_WAYS: Final = "create certificates with `synod init`, or set insecure = true"
-
-
-@dataclass(frozen=True, slots=True)
-class Address:
-    """Host and port of a socket."""
-
-    host: str
-    port: int
-
-    def __str__(self) -> str:
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
 @dataclass(frozen=True, slots=True)
@@ -443,7 +437,7 @@ def _listening(listen: Mapping[str, Any], key: str, path: str, *, is_safe: bool)
     address = _address(listen, key, path, "listen.")
     if not is_safe and not is_loopback(address.host):
         raise ConfigError(f"{path}: listen.{key} = {address} is reachable from other machines: {_SAFE_WAYS}")
-    if address.host != "localhost" and not is_number(address.host):
+    if address.host != "localhost" and not is_ip_address(address.host):
         raise ConfigError(
             f"{path}: listen.{key} = {address} is a name; listen on an IP address of this machine, or on 0.0.0.0 for all"
         )
@@ -470,7 +464,7 @@ def _advertised(document: Mapping[str, Any], key: str, listening: Address, own: 
             f"{path}: listen.{key} = {listening} does not say where other machines reach it: "
             f'set advertise = {{ {key} = "HOST:{listening.port}" }}'
         )
-    return Address(own.rpartition(":")[0].strip("[]"), listening.port)
+    return Address(host_of(own), listening.port)
 
 
 def _members(document: Mapping[str, Any], path: str, key: str, *, is_safe: bool) -> tuple[Member, ...]:
@@ -531,14 +525,6 @@ def _numbers(
     return {key: _integer(table, key, path, *known[key], f"{section}.") for key in table}
 
 
-def began_with(backup: str, slot: int) -> list[str]:
-    """The config section that says how the cell began; empty for a cell that began without data."""
-    if not backup:
-        return []
-    how = "clock = true\n" if backup == BY_CLOCK else f'backup = "{backup}"\nslot = {slot}\n'
-    return [f"[began_with]\n{how}"]
-
-
 def joining_config(
     member: Member,
     first: Configuration,
@@ -563,60 +549,56 @@ def joining_config(
         http: the replica's address for HTTP.
         is_new: whether the replica starts with an empty disk.
     """
+    advertise = InlineTable()
 
-    def tables(key: str, members: Sequence[Member]) -> list[str]:
-        return [f'[[{key}]]\nid = {m.id}\naddress = "{m.address}"\n' for m in members]
+    def listen_on(key: str, address: str | None) -> object:
+        if address is None:
+            placeholder = member.address.removesuffix(split_address(member.address)[1]) + "PORT"
+            return Commented(placeholder, f"fill in: the cell does not know it, and --{key} did not say it")
+        host, port = split_address(address)
+        if host == "localhost" or is_ip_address(host):
+            return address
+        if key != "peer":
+            advertise[key] = address
+        return f"[::]:{port}"  # a socket cannot listen on a host name
 
-    def section(name: str, **values: int) -> list[str]:
-        return [f"[{name}]\n" + "".join(f"{key} = {value}\n" for key, value in values.items())]
+    def tables(members: Iterable[Member]) -> list[dict[str, object]] | None:
+        return [{"id": each.id, "address": each.address} for each in members] or None
 
-    def listens(key: str, address: str | None) -> str:
-        if address is not None:
-            host, _, port = address.rpartition(":")
-            if host != "localhost" and not is_number(host.strip("[]")):
-                advertised.append(f'{key} = "{address}"')
-                host = "[::]"  # a host name cannot be listened on
-            return f'{key} = "{host}:{port}"\n'
-        host = member.address.rpartition(":")[0]
-        return f'{key} = "{host}:PORT"  # fill in: the cell does not know it, and --{key} did not say it\n'
-
-    advertised: list[str] = []
-    listen = f"[listen]\n{listens('client', client)}{listens('peer', member.address)}{listens('http', http)}"
-    others = [other for other in known.members if other.id != member.id]
-    advertise = ", ".join(entry for entry in advertised if not entry.startswith("peer"))
+    listen = {key: listen_on(key, at) for key, at in (("client", client), ("peer", member.address), ("http", http))}
     limits = {key: value for key in _LIMITS if (value := getattr(config.limits, key)) != getattr(Limits(), key)}
     which = "any that does not exist yet will do" if is_new else "name the directory that has its data"
-    if is_loopback(member.address.rpartition(":")[0].strip("[]")):
-        data_dir = f'"replica-{member.id}"  # beside this file; {which}'
+    if is_loopback(host_of(member.address)):
+        data_dir = Commented(f"replica-{member.id}", f"beside this file; {which}")
     else:
-        data_dir = f'"{config.data_dir}"  # as the leader has it on its machine; {which}'
-    head = (
-        f'id = {member.id}\ncell_id = "{known.cell_id}"\ndata_dir = {data_dir}\n'
-        f'incarnation = {member.incarnation}\nreads = "{config.reads}"\n'
-        + ("insecure = true\n" if config.insecure else "")
-        + (f'log = "{config.log}"\n' if config.log != "text" else "")
-        + (f"advertise = {{ {advertise} }}\n" if advertise else "")
-        + ('tls = { ca = "ca.pem", cert = "replica.pem", key = "replica.key" }\n' if config.tls is not None else "")
-    )
-    return "\n".join(
-        [
-            head,
-            listen,
-            *(
-                [
-                    f"[auth]\nrequired = {str(config.login_required).lower()}\noperators = {json.dumps(config.operators)}\n"
-                    + ("open_metrics = true\n" if config.open_metrics else "")
-                ]
-                if config.tls is not None or config.operators
-                else []
-            ),
-            *section("session", timeout_ms_min=config.timeout_ms_min, timeout_ms_max=config.timeout_ms_max),
-            *section("timing", heartbeat_ms=config.heartbeat_ms, election_timeout_ms=config.election_timeout_ms),
-            *(section("limits", **limits) if limits else []),
-            *began_with(first.backup, first.begins_at),
-            *tables("peers", first.members),
-            *tables("contacts", others),
-        ]
+        data_dir = Commented(config.data_dir, f"as the leader has it on its machine; {which}")
+    has_tls = config.tls is not None
+    auth = {
+        "required": config.login_required,
+        "operators": config.operators,
+        "open_metrics": config.open_metrics or None,
+    }
+    began_with = {"clock": True} if first.backup == BY_CLOCK else {"backup": first.backup, "slot": first.begins_at}
+    return format_toml(
+        {
+            "id": member.id,
+            "cell_id": known.cell_id,
+            "data_dir": data_dir,
+            "incarnation": member.incarnation,
+            "reads": config.reads,
+            "insecure": config.insecure or None,
+            "log": None if config.log == "text" else config.log,
+            "advertise": advertise or None,
+            "tls": InlineTable(ca="ca.pem", cert="replica.pem", key="replica.key") if has_tls else None,
+            "listen": listen,
+            "auth": auth if has_tls or config.operators else None,
+            "session": {"timeout_ms_min": config.timeout_ms_min, "timeout_ms_max": config.timeout_ms_max},
+            "timing": {"heartbeat_ms": config.heartbeat_ms, "election_timeout_ms": config.election_timeout_ms},
+            "limits": limits or None,
+            "began_with": began_with if first.backup else None,
+            "peers": tables(first.members),
+            "contacts": tables(other for other in known.members if other.id != member.id),
+        }
     )
 
 
@@ -642,8 +624,7 @@ def _calling(table: Mapping[str, Any], key: str, path: str, prefix: str, *, is_s
 
 def _address(table: Mapping[str, Any], key: str, path: str, prefix: str) -> Address:
     text = _string(table, key, path, prefix)
-    host, colon, port = text.rpartition(":")
-    host = host.strip("[]")
-    if not colon or not port.isdecimal() or not 0 < int(port) < 65536 or not is_host(host):
-        raise ConfigError(f"{path}: {prefix}{key} is HOST:PORT, not {text!r}")
-    return Address(host, int(port))
+    try:
+        return parse_address(text)
+    except ValueError:
+        raise ConfigError(f"{path}: {prefix}{key} is HOST:PORT, not {text!r}") from None

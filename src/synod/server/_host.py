@@ -28,6 +28,7 @@ from synod.base import (
     ReplicaId,
     Slot,
     StorageError,
+    host_of,
     is_compiled,
 )
 from synod.core.replica import JUMP_MS, LogRead, Ready, SnapshotRead, proved
@@ -761,12 +762,12 @@ class Host:
     def dangers(self) -> list[str]:
         """Warnings about risks to a cell that works at the moment."""
         known = self.addresses()
-        hosts = {address.rpartition(":")[0] for address in known.values()}
+        hosts = {host_of(address) for address in known.values()}
         nameless = {name: why for name, why in self.names.unknown.items() if name in hosts}
         unreached = {
             known[peer]: why
             for peer, why in self.unreached.reasons().items()
-            if peer in known and peer not in self._mains and known[peer].rpartition(":")[0] not in nameless
+            if peer in known and peer not in self._mains and host_of(known[peer]) not in nameless
         }
         now, had_directory = datetime.now(UTC), self._had_directory
         risks = dangers(

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ipaddress
 import socket
 import threading
 from collections.abc import Callable
 from typing import Final, TypeVar
+
+from synod.base import is_ip_address
 
 LOOK_UP_S: Final = 1.0
 """Timeout after which the last known address is used, if there is one. The look-up goes on, for the next call."""
@@ -57,7 +58,7 @@ class Names:
         Raises:
             OSError: the name was never resolved; includes timeouts.
         """
-        if is_number(name):
+        if is_ip_address(name):
             return [name]
         if name not in self._asking:
             self._asking[name] = asyncio.get_running_loop().create_task(self._ask(name))
@@ -84,12 +85,3 @@ class Names:
             self.unknown.pop(name, None)
             self._known[name] = list(dict.fromkeys(str(to[0]) for _, _, _, _, to in found))
         return None
-
-
-def is_number(host: str) -> bool:
-    """Whether a host is an IP address, not a name."""
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True

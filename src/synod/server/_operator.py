@@ -29,13 +29,13 @@ from synod.base import (
     OutcomeUnknown,
     SynodError,
     UserError,
+    is_ip_address,
     is_loopback,
 )
 from synod.core.replica import Lagging
 
 from ._backup import backup
 from ._config import checked_address, joining_config
-from ._names import is_number
 from ._page_actions import Edit, PageActions, Refused, because
 from ._status import peer_status
 
@@ -348,7 +348,7 @@ def _answered(name: str, answer: Callable[[Request], Awaitable[Response]]) -> Ro
 def names_this_replica(host: Host, request: Request) -> bool:
     """Whether a request names this replica by its address: else a web page may have tricked the browser into sending it."""
     name = request.url.hostname or ""
-    return name == "localhost" or is_number(name) or name in _own_names(host)
+    return name == "localhost" or is_ip_address(name) or name in _own_names(host)
 
 
 async def _document(host: Host, request: Request) -> Document:

@@ -18,11 +18,10 @@ from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, Final, cast
 
 from synod._platform import detect_dead_peer
-from synod.base import RemoteProtocolError
+from synod.base import Address, RemoteProtocolError, split_address
 from synod.base import printable as without_controls
 from synod.core.replica import KIND_FIRST, CallAgain, Departed, Hello, RolledBackDisk, decode_message
 
-from ._config import Address
 from ._tls import HANDSHAKE
 
 if TYPE_CHECKING:
@@ -397,8 +396,8 @@ async def _call(host: Host, peer: int, *, bulk: bool = False, look: bool = False
     address = host.addresses().get(peer)
     if address is None:
         raise OSError(f"replica {peer} is no longer a member")
-    name, _, port = address.rpartition(":")
-    at, line = await _reach(await host.names.addresses(name.strip("[]")), int(port))
+    name, port = split_address(address)
+    at, line = await _reach(await host.names.addresses(name), int(port))
     connection = await _call_over(host, peer, line, at, int(port), bulk=bulk, look=look)
     host.unreached.forget(peer)
     return connection

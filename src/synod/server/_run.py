@@ -16,12 +16,12 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from synod._platform import raise_open_files_limit
-from synod.base import DataDirError, SynodError, UserError, refuse_without_checks
+from synod.base import Address, DataDirError, SynodError, UserError, refuse_without_checks
 from synod.certs import CertError
 from synod.core.storage import FileSystem, StoreOptions
 
 from ._clients import ClientConnection
-from ._config import Address, Config
+from ._config import Config
 from ._dangers import has_directory, remind
 from ._host import Host
 from ._peers import PeerConnection, despite_bugs, dial, dial_if_away, request_disk_check

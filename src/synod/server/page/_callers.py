@@ -11,9 +11,11 @@ import time
 from collections.abc import Awaitable, Callable, Iterable
 from typing import Final, NamedTuple
 
+from synod.base import CALLERS_PATH
+
 from ._sight import Document, Sight
 
-CALLERS: Final = b"/callers"
+CALLERS: Final = CALLERS_PATH.encode()
 
 AGAIN_S: Final = 45.0
 """Pause between two questions: callers report for 60 s after each."""

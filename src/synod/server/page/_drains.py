@@ -8,14 +8,16 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
+from synod.base import DRAINS_PATH, SERVICES_PATH, SHARDS_PATH
+
 from ._sight import Document, Sight
 
 if TYPE_CHECKING:
     from synod.core.tree import Tree, Znode
 
-DRAINS: Final = b"/drains"
+DRAINS: Final = DRAINS_PATH.encode()
 
-DIRECTORIES: Final = (b"/services/%b", b"/shards/%b/instances")
+DIRECTORIES: Final = (SERVICES_PATH.encode() + b"/%b", SHARDS_PATH.encode() + b"/%b/instances")
 """Where a service has the entries of its instances: those that callers balance over, and those that own keys."""
 
 

@@ -7,7 +7,7 @@ import json
 from collections import Counter
 from typing import Any, Final
 
-from synod.base import read_json
+from synod.base import JOBS_PATH, SERVICES_PATH, SETTINGS_PATH, SHARDS_PATH, read_json
 
 from ._callers import Reported, reported
 from ._drains import address_of, wishes
@@ -20,6 +20,11 @@ TEXT_CHARS_MAX: Final = 500
 NUMBER_MAX: Final = 1 << 53
 """Maximum number in a list: a browser cannot hold larger ones exactly."""
 
+SERVICES: Final = SERVICES_PATH.encode()
+SHARDS: Final = SHARDS_PATH.encode()
+JOBS: Final = JOBS_PATH.encode()
+SETTINGS: Final = SETTINGS_PATH.encode()
+
 BELOW_SETTINGS: Final = (b"history", b"instances", b"trials")
 """The children that settings have for their own use."""
 
@@ -30,8 +35,8 @@ HISTORY_MAX: Final = 20
 async def services(sight: Sight, steps: Steps) -> list[Document]:
     """Return each service with its instances, and how the keys are divided."""
     found: dict[str, Document] = {}
-    for name in sight.names(b"/services"):
-        entries, drained = sight.documents(b"/services/" + name), wishes(sight, name)
+    for name in sight.names(SERVICES):
+        entries, drained = sight.documents(SERVICES + b"/" + name), wishes(sight, name)
         reports = reported(sight, name)
         instances = []
         for entry, one in entries:
@@ -40,7 +45,7 @@ async def services(sight: Sight, steps: Steps) -> list[Document]:
             instances.append(instance)
         found[text(name)] = _service(name, reports, instances)
         await steps.done()
-    for name in sight.names(b"/shards"):
+    for name in sight.names(SHARDS):
         reports = reported(sight, name)
         _add_shards(sight, name, found.setdefault(text(name), _service(name, reports, [])), reports)
         await steps.done()
@@ -73,7 +78,7 @@ def _service(name: bytes, reports: Reported, instances: list[Document]) -> Docum
 
 
 def _add_shards(sight: Sight, name_of_service: bytes, service: Document, reports: Reported) -> None:
-    path, drained = b"/shards/" + name_of_service, wishes(sight, name_of_service)
+    path, drained = SHARDS + b"/" + name_of_service, wishes(sight, name_of_service)
     table = sight.document(path + b"/table") or {}
     names, owners = (found if isinstance(found := table.get(key), list) else [] for key in ("instances", "owners"))
     counted = Counter(str(names[owner]) for owner in owners if isinstance(owner, int) and 0 <= owner < len(names))
@@ -107,9 +112,9 @@ def _suspected(sight: Sight, directory: bytes) -> Counter[str]:
 async def jobs(sight: Sight, steps: Steps) -> list[Document]:
     """Return what is known of each job; times are in milliseconds."""
     found = []
-    for app in sight.names(b"/jobs"):
-        for name, record in sight.documents(b"/jobs/" + app):
-            path = b"/jobs/" + app + b"/" + name.encode()
+    for app in sight.names(JOBS):
+        for name, record in sight.documents(JOBS + b"/" + app):
+            path = JOBS + b"/" + app + b"/" + name.encode()
             state = _text(record, "state") or "new"
             if state == "running" and path + b"/run" not in sight.tree.nodes:
                 state = "interrupted"
@@ -136,7 +141,7 @@ async def settings(sight: Sight, steps: Steps) -> list[Document]:
 
     Each value is a text of JSON: a browser would round large numbers.
     """
-    found, left = [], [b"/settings"]
+    found, left = [], [SETTINGS]
     while left:
         await steps.done()
         path = left.pop()

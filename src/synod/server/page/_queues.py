@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 from itertools import chain
 from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 
+from synod.base import JOBS_PATH, LEASE_MARK, LOCK_MARK, READ_LOCK_MARK, SHARDS_PATH
 from synod.core.tree import permits_read
 
 from ._sight import Document, Sight, text
@@ -25,16 +26,19 @@ if TYPE_CHECKING:
     from ._losses import Losses
 
 _CONTENDER: Final = re.compile(
-    rb"(?P<id>.*?)(?P<mark>__r?lock__|__lease__|-lock-|-latch-)(?P<number>-?\d{1,12})$", re.DOTALL
+    rf"(?P<id>.*?)(?P<mark>{LOCK_MARK}|{READ_LOCK_MARK}|{LEASE_MARK}|-lock-|-latch-)(?P<number>-?\d{{1,12}})$".encode(),
+    re.DOTALL,
 )
 _TELLING: Final = re.compile(
     r"(?P<what>.+)\.(?P<host>[^.]+)\.(?P<pid>\d{1,10})\.(?P<task>\d{1,20})-[0-9a-f]{16}$", re.DOTALL
 )
 
-_OWN_ELECTION: Final = re.compile(rb".*(?:/shards/[^/]+/planner|/jobs/[^/]+/(?:[^/]+/leader|\.beat))")
+_OWN_ELECTION: Final = re.compile(
+    rf".*(?:{SHARDS_PATH}/[^/]+/planner|{JOBS_PATH}/[^/]+/(?:[^/]+/leader|\.beat))".encode()
+)
 """Paths of synod's own elections, below any chroot. Their candidates stand by for as long as the leader lives, which is no wait."""
 
-SHARED: Final = (b"__rlock__", b"__lease__")
+SHARED: Final = (READ_LOCK_MARK.encode(), LEASE_MARK.encode())
 """Marks of contenders that do not exclude each other."""
 
 LONG_MS: Final = 60_000

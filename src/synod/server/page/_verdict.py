@@ -10,10 +10,12 @@ from collections.abc import Iterator
 from itertools import islice
 from typing import Any, Final
 
+from synod.base import SHARDS_PATH
+
 from ._queues import LONG_MS, Contender, View, directory_of
 from ._sight import Document, Sight, text
 
-SHARDS: Final = b"/shards/"
+SHARDS: Final = SHARDS_PATH.encode() + b"/"
 """Where the locks of shards are. A new owner waits there until the runs of the old one have ended, which is no trouble."""
 
 WAITS_MAX: Final = 5

@@ -1,0 +1,28 @@
+"""The znode paths and name markers that clients write and that the dashboard and the command line read.
+
+They are stored in the cell, so they must never change. All paths are relative to the client's chroot.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+SERVICES_PATH: Final = "/services"
+"""`/services/SERVICE/INSTANCE`: the instances that callers balance requests over."""
+SHARDS_PATH: Final = "/shards"
+"""`/shards/SERVICE`: the instances that own keys, their shard table, and the election of the planner."""
+DRAINS_PATH: Final = "/drains"
+"""`/drains/SERVICE/INSTANCE`: an operator's request that an instance take no new requests."""
+CALLERS_PATH: Final = "/callers"
+"""`/callers/SERVICE`: what callers report about the instances of a service."""
+JOBS_PATH: Final = "/jobs"
+"""`/jobs/APPLICATION/JOB`: the record of a job's last run."""
+SETTINGS_PATH: Final = "/settings"
+"""The root of dynamic configuration."""
+
+LOCK_MARK: Final = "__lock__"
+"""In the name of a znode that holds or waits for an exclusive lock, before the sequence number. kazoo uses the same markers."""
+READ_LOCK_MARK: Final = "__rlock__"
+"""The marker of a shared (read) lock."""
+LEASE_MARK: Final = "__lease__"
+"""The marker of a semaphore's lease."""
