@@ -1,11 +1,11 @@
-"""Choose the endpoint for each request: views, policies and health, without I/O and with time and chance as arguments.
+"""Load balancing: choosing an endpoint for each request. The code does no I/O, and takes time and randomness as arguments.
 
-This room knows nothing of sockets, HTTP or the cell, so a transport, a proxy and the simulator use the same objects.
-Read `Balancer.pick` in `_balancer` first, then one rule in `_rules`, then the health table in `_health`.
+This package knows nothing about sockets, HTTP or the cell, so a transport, a proxy and the simulator use the same objects.
+Start with `Balancer.pick` in `_balancer`. `_rules` and `_measured` have the algorithms, and `_health` the passive health checks.
 
-Possible extensions fit into this structure. Prequal needs its own probes, so it would be another `Policy`. Maglev and
-subsetting would be rules, because `update` gives a rule the whole view. Zones are part of `Endpoint`, but no rule uses
-them. Retries and hedging belong to the caller, which holds the picks.
+Extensions would fit as follows. Prequal needs its own probes, so it would be another `Policy`. Maglev and subsetting would be
+rules, because `update` gives a rule the whole view. Zones are part of `Endpoint`, but no rule uses them. Retries and hedging belong
+to the caller, which holds the picks.
 """
 
 from __future__ import annotations

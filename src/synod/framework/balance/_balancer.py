@@ -1,6 +1,6 @@
-"""The balancer: it decides by health and load which endpoints may be picked, and a rule picks one of them.
+"""The balancer: it filters the endpoints by health and load, and lets a rule pick one of the rest.
 
-Read `Balancer.pick` first. Not thread-safe: threads that share a balancer need a lock around each call.
+Start with `Balancer.pick`. A balancer is not thread-safe: threads that share one need a lock around each call.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ SLOW_START_PERCENT_MIN = 10  # Envoy SlowStartConfig.min_weight_percent
 
 
 class NoEndpoint(NotApplied):
-    """There is no endpoint, or none that was not tried; this pick sent nothing."""
+    """No endpoint exists, or all of them have been tried. This attempt sent nothing."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +37,7 @@ class BalancerOptions:
         health: when endpoints are ejected.
         slow_start: time in which the share of a new or restored endpoint rises from a tenth to its full weight, for
             rules that use weights; 0 turns this off [Envoy and HAProxy have the same default].
-        in_flight_max: most requests in flight at one endpoint while another one has room, so that an endpoint that
+        in_flight_max: most requests in flight at one endpoint while another one has capacity, so that an endpoint that
             hangs cannot take all requests [HAProxy maxconn, Envoy max_requests]; None for no limit.
     """
 

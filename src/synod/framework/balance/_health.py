@@ -1,14 +1,14 @@
-"""When an endpoint is ejected, and how it comes back: a state machine per endpoint, without clock or randomness inside.
+"""Passive health checks: when an endpoint is ejected, and how it returns. One state machine for each endpoint, without a clock.
 
     state       event                            next
     ----------  -------------------------------  ----------------------------------------------------------
     HEALTHY     success                          HEALTHY, failures forgotten
-    HEALTHY     refused, broken                  EJECTED at once   (unless it is the last: stays HEALTHY)
-    HEALTHY     timeout                          EJECTED at once   (unless too many are: stays HEALTHY)
+    HEALTHY     refused, broken                  EJECTED           (unless it is the last: stays HEALTHY)
+    HEALTHY     timeout                          EJECTED           (unless too many are: stays HEALTHY)
     HEALTHY     error or given up, the fifth     EJECTED           (unless too many are: stays HEALTHY)
                 failure in a row
     HEALTHY     timeout or given up, and for     EJECTED, however many are (unless it is the last)
-                10 s five of these, no answer
+                10 s five of these in a row
     EJECTED     its time is over                 ON_TRIAL          one request at a time may try it
     EJECTED     success (of a panic pick)        HEALTHY
     EJECTED     any failure (of a panic pick)    EJECTED, unchanged: a panic must not lengthen the backoff
@@ -16,7 +16,7 @@
     ON_TRIAL    any failure                      EJECTED, for twice as long
     HEALTHY     32 s without an ejection         HEALTHY, backoff forgotten: an instance of which every second
                                                  request hangs passes a trial now and then
-    ON_TRIAL    no answer for 5 s                ON_TRIAL          one more request may try it
+    ON_TRIAL    no response for 5 s              ON_TRIAL          one more request may try it
     any         cancelled early, unrelated       unchanged: it says nothing
     any         anything from before the last    unchanged: when an instance dies under 32 requests, their
                 change of state                  32 failures are one piece of evidence, not 32

@@ -27,7 +27,7 @@ FACTOR_SCALE = 1_000  # the rotation uses integers; a thousandth is finer than a
 class PeakEwma(Rule):
     """Chooses the cheaper of two random endpoints: decayed peak latency, times requests in flight.
 
-    An endpoint without a measurement gets one request, and no other until that is answered.
+    An endpoint without a measurement gets one request, and no other until that has a response.
 
     Args:
         decay: time after which the weight of an old latency has fallen to 1/e.
@@ -102,7 +102,7 @@ class Weighted(WeightedRoundRobin):
 
     The factor f is an endpoint's speed per registered weight, relative to the median. The speed comes from load reports
     if at least two endpoints send them, else from measured latency if it is known for two, else f is 1. It is limited
-    to the range from 0.1 to 10, and is 1 for an endpoint without a measurement. Requests in flight count at once.
+    to the range from 0.1 to 10, and is 1 for an endpoint without a measurement. Requests in flight count immediately.
 
     Ref: gRPC A58 (requests per second over utilization plus the error penalty; periods above); Envoy's weight / (active
     + 1) with bias 1. Differs: A58 replaces the registered weights. Here they are multiplied, so that the operator's

@@ -51,7 +51,7 @@ class Random(Rule):
 class RoundRobin(Rule):
     """Rotates in the order of names, also while endpoints join, leave or are ejected.
 
-    The rotation stores the last *name*, not a position: with a position, the neighbour of a missing endpoint would get
+    The rotation stores the last *name*, not a position: with a position, the neighbor of a missing endpoint would get
     a double share. It starts at a random endpoint, so that many clients that start together do not all begin with the
     same one.
     """

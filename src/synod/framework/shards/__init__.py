@@ -1,8 +1,21 @@
-"""Ownership of keys: which instance of a service may run the writes to a key, without asking the cell for each write.
+"""Key ownership: which instance of a service runs the writes to a key, without a round trip to the cell for each write.
 
-Keys are grouped into *shards*. The lock of a shard, in the cell, says which instance owns it; a table, written by one
-elected instance, says which should. Start with `_run`, the view that a request has of its key. `_templates` finds the key
-of a request, `_table` the shard of a key and its owner, and `_planner` changes the table when instances come and go.
+The owner of a key is found in three steps:
+
+    1. key -> shard        a hash of the key, modulo the number of shards                  `_table.shard_of`
+    2. shard -> instance   a table in the cell, which one elected instance writes          `_planner.plan`
+    3. instance -> owner   that instance acquires the shard's lock, and then serves it     `_shard`
+
+Only the lock provides safety. The table merely says who should acquire it, so a stale table delays requests but loses no data.
+
+    to see                                             read
+    -------------------------------------------------  -------------------------------------------
+    what an instance stores in the cell, and its API   `_ownership`, `_directory`, `_instances`
+    how a request waits for its key and holds it       `_key_turn`, `_queue`, `_run`
+    how a request is cancelled                         `_cancellation`, `_deadlines`, `_threads`
+    how a long request survives the move of its shard  `_kept_runs`
+    how a failed instance is detected early            `_failure_detector`, `_prober`
+    which key a path has                               `_templates`, `_creation`
 """
 
 from __future__ import annotations

@@ -1,15 +1,15 @@
-"""The end of a run that does not end by itself: it was cancelled, or its request is over and a thread of it goes on.
+"""Stopping a run that was cancelled, or whose request has ended while one of its threads is still working.
 
-Threads cannot be cancelled, so how a body is cancelled depends on whether its run still holds the key:
+Threads cannot be cancelled, so the moment at which a handler is cancelled depends on whether its run still holds the key:
 
-    the key is     because of                       the body is cancelled
+    the key is     because of                       the handler is cancelled
     -------------  -------------------------------  ---------------------------------------------------------------------
     still held     a timeout, a newer request,      when none of its threads is working. Its cleanup, such as closing a
                    a shutdown                       connection, would otherwise collide with the thread
     lost           an expired lease, a broken lock  immediately, and again if it is already cleaning up. The results of
                                                     its threads are discarded, because the next owner may have written
 
-Read `Cancellation._interrupt`, then `Cancellation.abort`.
+`Cancellation._interrupt` implements the first row, and `Cancellation.abort` the second.
 """
 
 from __future__ import annotations
@@ -43,13 +43,12 @@ _log = logging.getLogger("synod.shards._ending")
 
 
 class Cancellation:
-    """Ends a body, and logs a run that goes on.
+    """Cancels a handler, and logs a run that keeps working afterward.
 
     Args:
-        run: the run.
-        what: describes its request.
-        why: the run should have ended; for the log.
-        task: of the body; None if only threads go on.
+        what: describes the request, for the log.
+        why: the reason for the cancellation, for the log.
+        task: the handler's task; None if only threads remain.
         ask_to_end: see `Ownership.hold`.
     """
 

@@ -1,6 +1,6 @@
-"""The time limits of all runs of an instance, with one timer for those that have the same limit.
+"""Time limits for runs, with one shared timer for all runs that have the same limit.
 
-A timer of the event loop for each run would be the largest cost of a small write, and nearly none of them fires.
+One event loop timer for each run would be the largest cost of a small write, and almost none of them would ever fire.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ Late = Callable[[], object]
 
 
 class Deadlines:
-    """The runs under way that may take the same time. They are late in the order in which they began.
+    """The active runs that have one time limit. They expire in the order in which they started, so one timer is enough.
 
     Args:
         seconds: maximum time of a run.

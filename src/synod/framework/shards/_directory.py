@@ -1,6 +1,6 @@
-"""What the cell says about a service: its settings, its instances, and the table of the shards.
+"""A live view of a service in the cell: its settings, its instances, and the table that assigns shards to them.
 
-Instances and callers follow it alike. Read `Directory`.
+Instances and callers use the same view. `Directory.owner_of` looks up the instance that should own a key.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ ROOT: Final = "/shards"
 
 
 class Settings(NamedTuple):
-    """What all instances and callers of a service must agree on.
+    """The configuration that all instances and callers of a service must agree on.
 
     Args:
         shards: their number, which never changes.
@@ -62,7 +62,7 @@ class Settings(NamedTuple):
 
 
 class Directory:
-    """Follows one service. While the cell cannot be reached, the last state remains in use.
+    """Watches one service. While the cell is unreachable, the last known state remains in use.
 
     Args:
         cell: a started client.

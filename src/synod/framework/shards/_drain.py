@@ -1,7 +1,7 @@
-"""An operator's wish that an instance takes no new requests: the znode `/drains/SERVICE/INSTANCE`, for as long as it exists.
+"""Draining: an operator asks an instance to take no new requests by creating the znode `/drains/SERVICE/INSTANCE`.
 
-The instance itself follows the wish, and gives its entry the weight 0: it is the only writer of that entry. So every caller
-that knows weights respects the wish. Read `Drain._follow`.
+The instance watches that znode, and sets the weight in its own entry to 0 while the znode exists. The instance thus remains the
+only writer of its entry, and every caller that honors weights also honors the drain.
 """
 
 from __future__ import annotations
@@ -24,13 +24,11 @@ HIDDEN_S: Final = 60.0
 
 
 class Drain:
-    """Follows the wish for one instance, until it is stopped or the client is closed.
+    """Watches the drain request for one instance, until it is stopped or the client is closed.
 
     Args:
-        cell: a started client.
-        service: the name of the service.
         instance: the name of the instance's entry.
-        on_change: called on the event loop when the wish comes or goes.
+        on_change: called on the event loop when the request is created or deleted.
     """
 
     def __init__(self, cell: Cell, service: str, instance: str, on_change: Callable[[], object]) -> None:

@@ -1,23 +1,23 @@
-"""Which instances count as lost before their session is over. Pure: the time is an argument.
+"""The failure detector: which instances count as failed before their session expires. The code is pure; time is an argument.
 
-Each instance asks three others, its neighbours in a ring, at their internal port whether they answer. So the cost for each
-instance stays the same, however many there are.
+Each instance probes the internal ports of three others, its neighbors in a ring. The cost for each instance is therefore constant,
+however many instances there are.
 
-    what it hears                           then the other instance is
+    result of the probes                    the other instance is
     --------------------------------------  ---------------------------------------------------------------
-    an answer                               no suspect
-    connections are refused for 0.3 s       a suspect
-    no answer for 1 s                       a suspect
-    a failure on this machine               what it was: this says nothing about the other one
+    a response                              not suspected
+    connections refused for 0.3 s           suspected
+    no response for 1 s                     suspected
+    an error on this machine                unchanged: the error says nothing about the other instance
 
-Time in which this process was late itself does not count: on a busy machine all instances are late, and none is lost.
+Time in which this process was itself delayed is not counted: on an overloaded machine all instances are slow, and none has failed.
 
-An instance counts as lost when more than half of those that watch it suspect it. But if that were more than half of all
-instances, none of them does: then the network is cut, or the machines are overloaded. The result is a guess: an instance
-that counts as lost may live, and believe that it owns its keys.
+An instance counts as failed ("lost") when more than half of its probers suspect it. If that applies to more than half of all
+instances, none counts as failed: the cause is then a network partition or overload. The result is only a guess. An instance that
+counts as failed may be alive, and may believe that it still owns its keys.
 
-Read `ProbeHistory`, one instance's opinion, then `lost_among`, the decision, and `FailureVerdict`, its time.
-Ref: `balance/_health` has the same two kinds of failures, and the same limit for the doubtful one.
+`ProbeHistory` is one instance's opinion, `lost_among` combines the opinions, and `FailureVerdict` decides when to act on them.
+Ref: `balance/_health` distinguishes the same two kinds of failure, and limits the uncertain kind in the same way.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ _LATE_S: Final = TICK_S / 2
 
 
 class ProbeResult(Enum):
-    """What a question to another instance has brought."""
+    """The result of one probe of another instance."""
 
     ANSWERED = "answered"
     REFUSED = "refused"
@@ -65,7 +65,7 @@ class ProbeResult(Enum):
 
 
 class _Probed:
-    """What one instance knows about another one. Times are those of `ProbeHistory`."""
+    """The recent probes of one instance. Times are on the clock of `ProbeHistory`."""
 
     __slots__ = ("ask_at", "is_asked", "is_suspect", "refused_since", "silent_since")
 
@@ -78,9 +78,9 @@ class _Probed:
 
 
 class ProbeHistory:
-    """What one instance knows about those that it watches.
+    """What one instance has observed about the instances that it probes.
 
-    Call `tick` every `TICK_S`, ask the instances that it returns, and report each `ProbeResult`.
+    Call `tick` every `TICK_S`, probe the instances that it returns, and report each `ProbeResult`.
     """
 
     __slots__ = ("_now", "_ticked_at", "_watched")
@@ -176,10 +176,10 @@ def lost_among(ring: Sequence[str], suspicions: Mapping[str, AbstractSet[str]]) 
 
 
 class FailureVerdict:
-    """Says when an instance counts as lost.
+    """Decides when a suspected instance counts as failed.
 
-    Two instances that do not reach each other suspect each other, and neither counts as lost. But one of them says so
-    first. So if the suspects could still change the decision by what they say, it waits for them.
+    Two instances that cannot reach each other suspect each other, and then neither counts as failed. But one of them publishes its
+    suspicion first. So the verdict is delayed while the suspects' own reports could still change it.
     """
 
     __slots__ = ("_due",)

@@ -1,7 +1,7 @@
-"""The instances of a service, and the entry of this one, as the cell stores them.
+"""The instances of a service as the cell stores them, and the entry that registers this process.
 
-The entry is an ephemeral znode with a name that no other process uses. So it can be created again for every new session
-without asking whose it is. Read `Presence._keep`.
+An entry is an ephemeral znode whose name no other process uses. It can therefore be recreated in every new session without
+checking who owns it.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ REFUSED_S: Final = 1.0
 
 
 class Instance(NamedTuple):
-    """One running copy of a service.
+    """One running process of a service.
 
     Args:
         name: unique for each process.

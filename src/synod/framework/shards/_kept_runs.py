@@ -1,10 +1,10 @@
 """Runs that keep their key after their shard has moved to another instance.
 
-A long run does not hold up the move of a shard. Its instance writes an entry for it into the cell before it gives the
-shard back, so that the new owner finds it, and deletes the entry when the run has ended. The entry belongs to the
-instance's session: if that is over, the run was cancelled before.
+A long run must not delay the move of its whole shard. So the old owner writes an entry for the run to the cell before it releases
+the shard, and deletes the entry when the run ends. The new owner finds the entry, and blocks only that key. The entry is
+ephemeral: by the time its session expires, the run has been cancelled.
 
-Read `KeptRun`, the side of the old owner, then `find_kept`, the side of the new one.
+`KeptRun` is the old owner's side, and `find_kept` the new owner's.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ def _mark(shard: int) -> str:
 
 
 class KeptRun:
-    """The entry of one run that goes on at the old owner of its shard.
+    """The entry of a run that continues on the previous owner of its shard.
 
     Args:
         cell: a started client.
@@ -92,13 +92,7 @@ class KeptRun:
 
 
 class KeptElsewhere:
-    """A run that another instance has kept.
-
-    Args:
-        cell: a started client.
-        path: of its entry.
-        data: of its entry.
-    """
+    """A run that continues on another instance, as the new owner of its shard sees it."""
 
     def __init__(self, cell: Cell, path: str, data: bytes) -> None:
         entry = json.loads(data)

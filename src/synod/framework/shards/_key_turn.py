@@ -1,6 +1,6 @@
-"""One request's turn at its key: wait for it, run, and end in time.
+"""One request's exclusive turn at its key: waiting for the key, running the handler, and enforcing the time limit.
 
-Read `KeyTurn._take`.
+`KeyTurn._take` decides whether the request runs here, waits in the key's queue, or belongs to another instance.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ RUN_S: Final = 60.0
 
 
 class Elsewhere(NotApplied):
-    """Another instance owns the key; nothing was done here.
+    """Another instance owns the key. The request was not run here.
 
     Args:
         instance: the one that should own the key.
@@ -44,11 +44,11 @@ class Elsewhere(NotApplied):
 
 
 class RunElsewhere(Elsewhere):
-    """This instance owns the key, but the request shall run beside a run that the former owner has kept."""
+    """This instance owns the key, but a `busy="share"` request must join a run that is still active on the previous owner."""
 
 
 class KeyBusy(NotApplied):
-    """The key was not free in time, or the request did not want to wait; nothing was done.
+    """The key did not become free in time, or the request does not wait. The request was not run.
 
     Args:
         holder: the run that keeps the key busy, or None when the key had no owner in time.
@@ -62,12 +62,7 @@ class KeyBusy(NotApplied):
 
 
 class RunCancelled(SynodError):
-    """A run was cancelled; its work may be done in part.
-
-    Args:
-        key: of the run.
-        reason: why.
-    """
+    """A run was cancelled, so its work may be partly done."""
 
     def __init__(self, key: str, reason: str) -> None:
         super().__init__(f"the request to {key} was cancelled: {reason}; its work may be done in part")
@@ -75,11 +70,11 @@ class RunCancelled(SynodError):
 
 
 class CallerLeft(Exception):
-    """The caller has disconnected while its request waited for the key; nothing was done."""
+    """The caller disconnected while its request was waiting for the key. The request was not run."""
 
 
 class RunIds(NamedTuple):
-    """What identifies a request: see `Run`."""
+    """The identity of a request. `Run` describes the fields."""
 
     idempotency_key: str | None = None
     fingerprint: str | None = None
@@ -92,10 +87,10 @@ NO_IDS: Final = RunIds()
 class KeyTurn:
     """One request's turn at its key: `async with ownership.hold(key) as run:`.
 
-    The body is cancelled when it takes too long, when another instance could get the key, or when a newer request
-    replaces it. Then `async with` raises RunCancelled.
+    The block is cancelled when it exceeds its time limit, when another instance could acquire the key, or when a newer request
+    replaces it. `async with` then raises RunCancelled.
 
-    However the body ends, the key stays taken until the threads have ended that the body has started.
+    However the block ends, the key remains held until all threads that the block started have finished.
 
     Raises:
         Elsewhere: another instance owns the key, or has the run with which the request shares it.

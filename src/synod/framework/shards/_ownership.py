@@ -1,19 +1,18 @@
-"""The shards that one instance of a service owns, as the table says.
+"""The shards that one instance of a service owns. This is the interface that `Service` uses.
 
-The cell stores below `/shards/NAME`:
+A service stores these znodes below `/shards/NAME`:
 
     /shards/NAME/settings     how many shards there are, and which requests write to which key
     /shards/NAME/.environment the value of SYNOD_ENV that the service belongs to
     /shards/NAME/table        which instance should own which shard
     /shards/NAME/instances/   an entry for each instance
     /shards/NAME/owners/0f3/  the lock of shard 0f3: its holder owns the shard
-    /shards/NAME/kept/        the runs that go on at the old owner of their shard
+    /shards/NAME/kept/        the runs that continue on the previous owner of their shard
     /shards/NAME/planner/     the election of the instance that writes the table
-    /shards/NAME/suspects/    for some instances, the ones that do not answer them
+    /shards/NAME/suspects/    for each instance that has any, the instances that fail its probes
 
-The lock makes it safe. The table only says who should hold it: a wrong table costs time, not data.
-
-Read `Ownership.hold`, then `_shard`.
+The instance watches the table, and acquires the lock of each shard that the table assigns to it (`_shard`). Only the lock provides
+safety: a wrong table delays requests, but loses no data. A request enters through `Ownership.hold`.
 """
 
 from __future__ import annotations
@@ -104,7 +103,7 @@ class Ownership:
         return await self._repeat(self._agree)
 
     async def _repeat(self, step: Callable[[], Awaitable[T]]) -> T:
-        """Do a step that may be done twice, again and again while its connection to the cell breaks.
+        """Run an idempotent step, and retry it whenever the connection to the cell breaks.
 
         The cell changes its leader in milliseconds, and an instance that starts at that moment must not give up.
         """
@@ -159,7 +158,7 @@ class Ownership:
         except NotEmpty:
             return False
         except (BadVersion, NoNode, NodeExists):
-            pass  # another instance has done something at the same time: look again
+            pass  # another instance has done something at the same time: read again
         return True
 
     async def start(self, instance: Instance, ask: Ask = _trust, *, expects_others: bool = True) -> None:
@@ -191,7 +190,7 @@ class Ownership:
         )
 
     def _show(self) -> None:
-        """Show others the weight of this instance: 0 while it leaves, or while an operator wants it to take no requests."""
+        """Publish the weight of this instance: 0 while it leaves, or while an operator wants it to take no requests."""
         if self._presence is not None:
             takes_none = self._is_leaving or (self._drain is not None and self._drain.is_wished)
             self._presence.change((self._instance._replace(weight=0.0) if takes_none else self._instance).encode())
@@ -214,7 +213,7 @@ class Ownership:
         await self._presence.joined()
 
     async def drain(self, *, wait_s: float = DRAIN_S) -> None:
-        """Give every shard to the other instances. Runs under way go on, and keep their key.
+        """Give every shard to the other instances. Active runs continue, and keep their key.
 
         Args:
             wait_s: maximum seconds to wait for the planner. After that, or without other instances, this one gives back
@@ -232,7 +231,7 @@ class Ownership:
                     await self.directory.changed()
         self._has_left = True
         self._follow_table()
-        with contextlib.suppress(TimeoutError):  # without the cell: the end of the session gives them back
+        with contextlib.suppress(TimeoutError):  # without the cell: the end of the session releases them
             async with asyncio.timeout(wait_s):
                 await asyncio.gather(*(shard.given_back() for shard in self._shards))
 
@@ -251,7 +250,7 @@ class Ownership:
 
     @property
     def has_runs(self) -> bool:
-        """Whether any run is under way in this instance."""
+        """Whether any run is active in this instance."""
         return any(shard.queue.has_runs for shard in self._shards)
 
     async def _idle(self) -> None:

@@ -1,16 +1,17 @@
-"""Which instance should own which shard, and when that may change. Pure: the time is an argument, and chance has no part.
+"""Assigning shards to instances, and deciding when the assignment changes. The code is pure and deterministic.
 
-`plan` computes a table with exact shares and the fewest moves. `Planner` decides when a table is due:
+`plan` computes a table in which each instance has exactly its weighted share, with as few moves as possible. `Planner` decides
+when a new table is due:
 
-    shards                                        move
+    shards                                        are moved
     --------------------------------------------  ------------------------------------------------------------------
-    whose owner has gone, or has weight 0         at once, to the instances that are furthest below their share
-    the same, when no shard has another owner     1 s after the first instance has come, so that instances that start
-                                                  together get equal shares
-    of an instance that has more than its share   when no instance has come, gone or changed its weight
-                                                  for 5 s; after 5 minutes in any case
+    whose owner is gone, or has weight 0          immediately, to the instances that are furthest below their share
+    the same, when no shard has another owner     1 s after the first instance has joined, so that instances that
+                                                  start together get equal shares
+    of an instance that has more than its share   when no instance has joined, left or changed its weight for 5 s,
+                                                  and after 5 minutes at the latest
 
-So in a rolling deploy the shards of each old instance go straight to new ones, and each shard moves once.
+In a rolling deploy, the shards of each old instance therefore go directly to new instances, and each shard moves only once.
 """
 
 from __future__ import annotations
@@ -110,11 +111,11 @@ def _shares(owned: Mapping[str, int], weights: Mapping[str, float], count: int) 
 class Planner:
     """Decides when the table of a service changes, and to what.
 
-    Report which instances live (`heard`) and which table the cell has (`stored`). When `wake_at` has come, write the table
-    that `next` returns. `next` returns it again until it is reported as stored, so a failed write is simply repeated.
+    Report the live instances with `heard`, and the table in the cell with `stored`. At the time `wake_at`, write the table that
+    `next` returns. `next` returns the same table until it is reported as stored, so a failed write is simply retried.
 
-    An instance may be reported with weight 0 for any reason: it loses its shards at once, if another one can have them.
-    All times are seconds of one monotonic clock.
+    An instance with weight 0 loses its shards immediately, provided that another instance can take them. All times are seconds on
+    one monotonic clock.
 
     Args:
         table: what the cell has, or `Table.empty(count)`.

@@ -1,14 +1,12 @@
-"""Watches some of the other instances, and tells all what it sees.
+"""Probes neighboring instances, and shares the results through the cell.
 
-Each instance has an entry below `/shards/NAME/suspects` while it suspects others: a JSON list of their names. All read
-these entries, and decide alike which instances count as lost (`_failure_detector`). The planner then gives their shards away.
+While an instance suspects others, it has an entry below `/shards/NAME/suspects` with a JSON list of their names. All instances read
+these entries, and reach the same verdict (`_failure_detector`). The planner then reassigns the shards of the failed instances.
 
-If the planner itself is lost, those that suspect it end its election. That is harmless if it lives: two planners cost time,
-not data.
+If the planner's own instance has failed, the instances that suspect it end its leadership. That is harmless if it is alive: two
+planners can delay requests, but lose no data.
 
 A suspect that keeps its session is alive, so the network must be at fault. That is logged with its address.
-
-Read `Prober._look`.
 """
 
 from __future__ import annotations
@@ -44,13 +42,12 @@ EXPIRY_MARGIN_S: Final = 2.0
 
 
 class Prober:
-    """What this instance and the others know about lost ones.
+    """Runs this instance's probes, and follows the suspicions of all instances.
 
     Args:
-        cell: a started client.
-        directory: of the service, started.
-        name: of this instance.
-        ask: finds out whether another instance answers.
+        directory: the started view of the service.
+        name: the name of this instance.
+        ask: probes one instance.
     """
 
     def __init__(self, cell: Cell, directory: Directory, name: str, ask: Ask) -> None:

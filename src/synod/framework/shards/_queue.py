@@ -1,23 +1,23 @@
-"""The queues of one shard: at most one run of a key at a time, first come, first served.
+"""The queues of one shard: each key has at most one run at a time, in order of arrival.
 
-A *turn* is one request's place in the queue of its key. It changes from one phase to the next as this table says:
+A `QueueEntry` is one request's place in the queue of its key. It moves through these phases:
 
-    phase      leaves it for   when
+    phase      next phase      when
     ---------  --------------  -------------------------------------------------------------------------------
-    WAITING    RUNNING         the shard is open, and no other run of the key is under way
-               REFUSED         the key is busy, and the request does not wait; or too many wait already
-               REPLACED        a newer request of the kind "replace" has come
-               MOVED           the shard is given to another instance: the request should go there
-    RUNNING    over            the request has ended, whatever became of it: `leave`
+    WAITING    RUNNING         the shard is open, and the key has no other run
+               REFUSED         the key is busy and the request does not wait, or the queue is full
+               REPLACED        a newer request with busy="replace" has arrived
+               MOVED           the shard is moving to another instance, so the request must be forwarded
+    RUNNING    (removed)       the request has ended, with any outcome: `leave`
 
-What a request does when its key is busy is its `busy`:
+The option `busy` says what a request does when its key already has a run:
 
     "wait"     waits
-    "refuse"   is refused
-    "replace"  has the present run cancelled, and waits until it has ended; a repeat waits for its first attempt instead
-    "share"    runs at once, beside others, and delays no request
+    "refuse"   is rejected
+    "replace"  cancels that run, and waits for it to end. A retry waits for its own first attempt instead
+    "share"    runs immediately and concurrently, and delays no other request
 
-A run of another instance may still hold a key, after the shard has moved here: see `block`.
+After a shard has moved here, a run on the previous owner may still hold one of its keys: see `ShardQueue.block`.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ WAITING_MAX: Final = 100
 
 
 class Phase(Enum):
-    """What became of a turn."""
+    """The state of a queue entry."""
 
     WAITING = "waiting"
     RUNNING = "running"
@@ -47,7 +47,7 @@ class Phase(Enum):
 
 
 class Holder(NamedTuple):
-    """The run that keeps a key busy, for the message to a request that is refused."""
+    """The run that holds a key, as reported to a request that is rejected."""
 
     what: str
     since: float
@@ -58,7 +58,7 @@ class Holder(NamedTuple):
 
 
 class Cancel(Protocol):
-    """Cancels a run. `is_lost` says that another instance may own the key, so that the run must not write any more."""
+    """Cancels a run. `is_lost` means that another instance may own the key, so the run must stop writing."""
 
     def __call__(self, why: str, /, *, is_lost: bool = False) -> object: ...
 
@@ -104,7 +104,7 @@ class QueueEntry:
 
 
 class _Key:
-    """A key that has a run or a request that waits."""
+    """The state of a key that has a run or a waiting request."""
 
     __slots__ = ("elsewhere", "run", "shared", "waiting")
 
@@ -135,7 +135,7 @@ class _Key:
 
 
 class ShardQueue:
-    """The keys of one shard that have a run, or a request that waits. Starts closed: requests wait until `open`."""
+    """The keys of one shard that have a run or a waiting request. The queue starts closed: requests wait until `open`."""
 
     def __init__(self) -> None:
         self.is_open = False

@@ -1,7 +1,7 @@
-"""A run: one request that writes to a key, from its start to the end of its answer.
+"""A run: the execution of one keyed write, from the start of its handler to the end of its response.
 
-At most one run of a key is under way in the whole cluster, while clocks drift by less than a lease's margin. What a
-clock or a pause breaks, the store must refuse: it compares `Run.token`.
+A key has at most one run in the whole cluster, provided that clocks drift by less than the lease's safety margin. A clock jump or
+a paused process can break that. The database then has to reject the stale writer, by comparing `Run.token`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _run: Final[ContextVar[Run | None]] = ContextVar("synod_run", default=None)
 
 
 class Run:
-    """The present request's hold on its key. `synod.current_run()` returns it.
+    """The current request's hold on its key. `synod.current_run()` returns it.
 
     Args:
         key: such as `/items/sku-17`.
@@ -172,7 +172,7 @@ class Run:
 
 
 class _Current:
-    """See `Run.as_current`. Each write passes here, and a generator would take three times as long."""
+    """The context manager of `Run.as_current`. Every write uses it, and a generator would take three times as long."""
 
     __slots__ = ("_before", "_run")
 

@@ -1,22 +1,22 @@
-"""One shard, as one instance sees it: take it, serve it, give it back.
+"""The life cycle of one shard on one instance: acquire its lock, serve its keys, and hand it over.
 
-    step        what happens                                         requests to the shard
-    ----------  ---------------------------------------------------  -------------------------------------------
-    take        wait for the shard's lock                            wait
-    look        find the runs that other instances have kept, and    wait
-                wait until the settings were compared
-    serve       until the table gives the shard to another instance  run, one at a time for each key
-    give back   wait a moment for the runs under way, write an       go to the new owner
-                entry for each of the others, release the lock
+    step        what happens                                             requests to the shard
+    ----------  -------------------------------------------------------  ------------------------------------
+    acquire     wait for the shard's lock                                wait
+    prepare     find the runs that continue on earlier owners, and wait  wait
+                until the service's settings have been compared
+    serve       until the table assigns the shard to another instance    run, one at a time for each key
+    hand over   wait briefly for active runs, write an entry for each    are forwarded to the new owner
+                remaining one (`_kept_runs`), and release the lock
 
-The lock makes it safe, whatever the table says: a run starts only while the lock is held and its lease has time left,
-and the lock is released only when each run has ended or has its entry. When the lease ends, every run is cancelled,
-before another instance could get the lock.
+Safety comes from the lock, whatever the table says. A run starts only while the lock is held and its lease has time left. The lock
+is released only when every run has ended or has an entry. When the lease expires, all runs are cancelled, before another instance
+can acquire the lock.
 
-With a *fenced* service every write passes the store's check of the token. So its runs may go on while the cell cannot be
-reached: if another instance gets the shard in that time, the store refuses the writes of this one.
+In a service with `fenced=True`, the database checks the fencing token of every write. Runs may therefore continue while the cell is
+unreachable: if another instance acquires the shard in that time, the database rejects this instance's writes.
 
-Read `Shard._keep`.
+`Shard._keep` is the loop over these steps.
 """
 
 from __future__ import annotations
@@ -44,11 +44,11 @@ GRACE_S: Final = 0.1
 """How long the old owner waits for runs to end before it writes an entry for them: most take a few milliseconds."""
 
 REFUSED_S: Final = 1.0
-"""Pause in seconds before the next attempt after the cell has refused, such as for an ACL."""
+"""Backoff in seconds after the cell has rejected a request, for example because of an ACL."""
 
 
 class Shard:
-    """One shard of a service.
+    """One shard of a service, as one instance sees it.
 
     Args:
         cell: a started client.
@@ -101,11 +101,11 @@ class Shard:
 
     @property
     def may_start(self) -> bool:
-        """Whether a run may start now. Compared for every request, so that a process that wakes from a pause refuses."""
+        """Whether a run may start now. Checked for every request, so a process that wakes from a pause starts none."""
         return self._fenced or (self._lock is not None and self._lock.is_valid)
 
     def join_kept(self, turn: QueueEntry) -> bool:
-        """Let a request share its key with a run that goes on here after the shard has moved; return whether it does."""
+        """Let a request share its key with a run that continues here after the shard has moved; return whether it does."""
         return (self._fenced or self.lease_left(self._session_id) > 0) and self.queue.join_run(turn)
 
     def has_lapsed(self) -> None:
@@ -116,7 +116,7 @@ class Shard:
                 self._lock.check()
 
     def lease_left(self, session_id: int) -> float:
-        """Return the seconds for which the runs that began in this session are safe if the cell does not answer."""
+        """Return the seconds for which the runs that started in this session remain safe without contact with the cell."""
         if self._cell.session_id != session_id or self._cell.state in ("expired", "closed"):
             return 0.0
         return (self._cell.lease_deadline - self._cell.now()) / SECOND
@@ -141,7 +141,7 @@ class Shard:
     # -- for the instance -----------------------------------------------------------------------------
 
     def want(self, *, wanted: bool) -> None:
-        """Take the shard, or give it back."""
+        """Start to acquire the shard, or to hand it over."""
         if wanted == self._wanted:
             return
         self._wanted = wanted
@@ -150,18 +150,18 @@ class Shard:
             self._task = self._cell.run_in_background(self._keep())
 
     async def given_back(self) -> None:
-        """Wait until the shard is given back, after `want(wanted=False)`."""
+        """Wait until the shard is handed over, after `want(wanted=False)`."""
         if self._task is not None:
             await asyncio.wait({self._task})
 
     async def idle(self) -> None:
-        """Wait until no run is under way."""
+        """Wait until no run is active."""
         while self.queue.has_runs:
             self._ended.clear()
             await self._ended.wait()
 
     def stop(self) -> None:
-        """End at once; the end of the session releases the lock."""
+        """Stop immediately. The end of the session releases the lock."""
         if self._task is not None:
             self._task.cancel()
         for kept in self._kept.values():
@@ -170,7 +170,7 @@ class Shard:
     # -- the life of a shard --------------------------------------------------------------------------
 
     async def _keep(self) -> None:
-        """Take the shard, serve it and give it back, for as long as the table says so."""
+        """Acquire, serve and hand over the shard, for as long as the table assigns it to this instance."""
         said = ""
         while self._wanted and self._cell.state != "closed":
             lock = Lock(self._cell, self._lock_path, identifier=self._instance)
@@ -241,7 +241,7 @@ class Shard:
             self.queue.unblock(kept.key, kept.path)
 
     def _hold(self, lock: Lock) -> None:
-        """Note that the lock is held, and have the runs cancelled as soon as its lease ends."""
+        """Note that the lock is held, and have the runs cancelled as soon as its lease expires."""
         self._lock, self.token, self._session_id = lock, lock.fencing_token, self._cell.session_id
         self._lease = self._cell.lease(f"the lock {self._lock_path}", session_id=self._session_id)
         self._lease.on_lost(self._lost)
@@ -264,7 +264,7 @@ class Shard:
             if loss.done():
                 self._lost()  # also if an operator has deleted the lock's znode
                 if self._fenced:
-                    await self._wait_for(self._cell.wait_connected())  # until then the runs go on
+                    await self._wait_for(self._cell.wait_connected())  # until then, the runs continue
         finally:
             loss.cancel()
 
@@ -279,7 +279,7 @@ class Shard:
             await asyncio.wait({waiting_for})
 
     async def _give_back(self, lock: Lock) -> None:
-        """Release the lock, once each run under way has ended or has its entry."""
+        """Release the lock, once each active run has ended or has its entry."""
         if self._wanted:
             self.queue.pause()
         else:
@@ -320,7 +320,7 @@ class Shard:
         return True
 
     def _unkept(self) -> list[QueueEntry]:
-        """Return the runs under way that have no entry."""
+        """Return the active runs that have no entry."""
         return [turn for turn in self.queue.runs() if turn not in self._kept]
 
     async def _keep_runs(self, turns: list[QueueEntry]) -> None:

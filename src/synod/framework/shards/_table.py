@@ -1,10 +1,11 @@
-"""The table of a service: which instance should own each shard. One instance writes it to the cell, all others read it.
+"""The table that assigns each shard to an instance, and the hash that assigns each key to a shard.
 
-A table is advice. Only the lock of a shard says which instance owns it, so an old or wrong table costs time, not data.
+One elected instance writes the table to the cell, and all instances and callers read it. The table is only advice. The lock of a
+shard decides who owns it, so a stale or wrong table delays requests but loses no data.
 
 In the cell, a table is JSON: 1 KB for 256 shards, 14 KB for 4,096 shards and 100 instances.
 
-    {"instances": ["a", "b"], "owners": [0, 1, 1, null, ...]}      one index for each shard; null: it has no owner
+    {"instances": ["a", "b"], "owners": [0, 1, 1, null, ...]}      one index for each shard; null means no owner
 """
 
 from __future__ import annotations
@@ -26,7 +27,7 @@ _SHARDS: Final = ((100, 4096), (30, 1024), (0, 256))
 
 
 class UnreadableTable(SynodError):
-    """A table in the cell has another format; the reader keeps the table that it has."""
+    """The table in the cell has an unknown format. The reader keeps its previous table."""
 
 
 def count_for(instances: int) -> int:

@@ -1,7 +1,7 @@
-"""The planner: one elected instance writes the table that says which instance should own which shard.
+"""The elected instance that runs the planner, and writes its tables to the cell.
 
-A planner that was paused, and writes when another one has been elected, fails by the version of the table. Should it
-not, the table is wrong for a moment, which costs time and no data.
+If that instance was paused and another one has been elected, its write fails on the table's version. Even if the write succeeded,
+the table would only be wrong for a moment, which delays requests but loses no data.
 """
 
 from __future__ import annotations

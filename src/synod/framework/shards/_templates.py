@@ -1,4 +1,4 @@
-"""Which key a request writes to, found by templates of paths. Pure, so that callers compute the same as instances.
+"""Path templates, which map a request to its key. The code is pure, so callers compute the same key as instances.
 
     template                                      covers                                 key of POST /items/5/reserve
     --------------------------------------------  -------------------------------------  ----------------------------
@@ -6,12 +6,12 @@
     POST /items/{sku}/reserve                     this path with this method             /items/5
     POST /items/{sku}/reserve key=/stock/{sku}    the same; the key is named             /stock/5
 
-Without `key=`, a key is the beginning of the path, up to the template's last parameter. A parameter stands for one
-segment, and may have a type, as in Starlette's routes; `{name:path}` stands for the rest of the path.
+Without `key=`, a key is the beginning of the path, up to the template's last parameter. A parameter matches one
+segment, and may have a type, as in Starlette's routes; `{name:path}` matches the rest of the path.
 
-If several templates cover a request, one with a method goes first. Then the first segment in which they differ decides:
-a literal segment goes before a parameter with a type, that before one without, and the rest of the path is last; a longer
-template goes before a shorter one. So the order in which templates are given has no influence.
+If several templates cover a request, one with a method wins. Then the first segment in which they differ decides, in this
+order: a literal, a typed parameter, an untyped parameter, the rest of the path. A longer template wins over a shorter one. The
+order in which templates are declared does not matter.
 
 A key is text here: `/items/5` and `/items/05` are two keys. Instances give typed parameters one spelling afterwards
 (`synod.framework.service._key_table`). Callers of every version parse these templates, so their syntax must not grow.
@@ -216,7 +216,7 @@ class _Template(NamedTuple):
 
 
 class _Node:
-    """The templates that have the same beginning: a tree with one level for each segment of a path."""
+    """A node in the tree of templates, which has one level for each path segment."""
 
     __slots__ = ("below", "here", "literals", "parameters")
 

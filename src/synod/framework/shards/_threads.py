@@ -1,20 +1,19 @@
-"""The work that a run has started in threads and in other processes. Its key stays taken until all of that has ended.
+"""Tracking the work that a run starts in threads and subprocesses. The run's key remains held until all of it has finished.
 
-Such work cannot be cancelled: it goes on when the request is cut off, when it has answered already, and when a timeout
-of the application has given the work up. If the next run of the key began then, it would work beside it.
+Such work cannot be cancelled. It continues when the request is cancelled, when the response has been sent, and when the
+application's own timeout abandons it. If the key's next run started then, the two would overlap.
 
-How a coroutine waits for a thread does not tell whether one is at work. Where work is started does: that happens in the
-context of the run, and a future says for certain when the work has ended.
+The way a coroutine waits does not reveal whether a thread is working for it. The place where the work is submitted does: that code
+runs in the context of the run, and returns a future that completes exactly when the work has finished.
 
-    runner of the work                                                  where it is started
+    what runs the work                                                  where it is submitted
     ------------------------------------------------------------------  ------------------------------------------------
-    an executor: `asyncio.to_thread`, Litestar, Django's plain views    `submit` of the standard library's executors
-    anyio: plain functions of Starlette and FastAPI                     `AsyncIOBackend.run_sync_in_worker_thread`
+    an executor: `asyncio.to_thread`, Litestar, Django's sync views     `submit` of the standard library's executors
+    anyio: `def` handlers of Starlette and FastAPI                      `AsyncIOBackend.run_sync_in_worker_thread`
 
-So these two are replaced, once in a process, by functions that also note the future. A `threading.Thread` does not count:
-most of them serve the whole process, such as that of a connection.
-
-Read `observe`, then `discard_results`.
+`observe` patches these two functions, once and for the whole process, so that they also record the future. A `threading.Thread` is
+not tracked, because most such threads serve the whole process, like that of a connection. `discard_results` is used when the key
+is lost.
 """
 
 from __future__ import annotations

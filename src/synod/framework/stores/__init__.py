@@ -1,6 +1,6 @@
-"""Checked transactions on a database: `synod.fenced` refuses writes of an instance that has lost its key.
+"""Fenced database transactions: `synod.fenced` rejects the writes of an instance that has lost its key.
 
-Also applies a repeated write only once, and gives every repeat the answer of the first. Start with `_fenced`.
+It also applies a retried write only once, and returns the first attempt's result to every retry. Start with `_fenced`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The checked arguments of one `synod.fenced` block."""
+"""The validated arguments of one `synod.fenced` block."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _SEPARATOR: Final = "\x1f"
 
 @dataclass(frozen=True, slots=True)
 class Block:
-    """The writer, and the request that it writes for."""
+    """Identifies a block: its key and fencing token, and the request that it belongs to."""
 
     key: str
     token: int

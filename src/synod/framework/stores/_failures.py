@@ -1,7 +1,7 @@
-"""What an error of a database means for a checked transaction, whichever driver has raised it.
+"""Classifies database errors for a fenced transaction, whichever driver raised them.
 
-PostgreSQL gives each error a code, the SQLSTATE, which each driver exposes in its own way. SQLite gives a name or only a text. The
-libraries above the drivers wrap their errors: SQLAlchemy keeps the original one as `orig`, Django as `__cause__`.
+PostgreSQL gives each error a code, the SQLSTATE, which each driver exposes in its own way. SQLite gives a name or only a text.
+Libraries on top of the drivers wrap their errors: SQLAlchemy keeps the original as `orig`, and Django as `__cause__`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""`synod.fenced`: a block whose writes are checked, and applied once. Start here.
+"""`synod.fenced`: a transaction that checks a fencing token, and is applied only once. Start here.
 
-This module checks the arguments. `_transaction` has the order of the steps, `_sql` the tables and statements, `_driver`
-the interface to a database library, `_failures` the meaning of its errors, and `_answers` the encoding of answers.
+This module validates the arguments. `_transaction` has the sequence of statements, `_sql` the tables, `_driver` the interface to a
+database library, `_failures` the classification of its errors, and `_answers` the encoding of stored results.
 """
 
 from __future__ import annotations
@@ -194,7 +194,7 @@ def _checked(what: str, text: str, bytes_max: int = KEY_BYTES_MAX) -> str:
 
 
 class Fenced(Generic[Answer]):
-    """The block of `synod.fenced`: for `with` or `async with`, as the connection is."""
+    """The context manager that `synod.fenced` returns. Use `with` or `async with`, to match the connection."""
 
     def __init__(self, driver: Driver, claim: Block) -> None:
         self._driver = driver

@@ -1,6 +1,6 @@
 """The tables and statements of `synod.fenced`, for each database.
 
-Two tables stand in the application's own database, beside the data that they protect:
+Two tables live in the application's own database, next to the data that they protect:
 
     synod_fences    the highest fencing token that has written to a key: one row for each key
     synod_answers   the answer to each request with an idempotency key, for 24 hours
@@ -14,7 +14,7 @@ if the index exists.
 
 A transaction runs the statements in the order of the fields of `Sql`. `take` comes first: it locks the key's row, and
 every other writer to that key waits there until this transaction ends. Whatever is read after it is therefore the latest
-state. `look` has to be a statement of its own: PostgreSQL gives each statement the state at the moment at which it began,
+state. `look` must be a separate statement: PostgreSQL gives each statement a snapshot from the moment it started,
 and `take` may have begun long before it got the lock.
 
 `:name` stands for a value; each driver translates it to its own form.

@@ -1,14 +1,14 @@
-"""The order of a checked transaction: check the token, look for an earlier answer, run the body, store its answer, commit.
+"""The sequence of a fenced transaction: check the token, look up an earlier answer, run the block, store its answer, commit.
 
 Data that was read before the check may be out of date, and a write that is computed from it would undo the update of
 another owner. In an experiment with two owners at once, checking only at the write lost updates in 37 of 40
-runs, and this order in none. The answer is stored in the same transaction as the write, so that both are there or neither.
+runs, and this order in none. The answer is stored in the same transaction as the write, so both are stored or neither is.
 
 If an earlier attempt has applied the block, the body runs in a savepoint that is rolled back. The transaction is still
 committed, because its token must keep earlier owners out while the request continues with its next block.
 
-Until the body begins, every error means that nothing was written. After it, there is one moment of doubt: the connection
-breaks while the database commits. Only then is the error an `OutcomeUnknown`.
+Until the body begins, every error means that nothing was written. After that, the outcome is unknown in one case only:
+the connection breaks during the commit. That raises `OutcomeUnknown`.
 """
 
 from __future__ import annotations
@@ -43,7 +43,7 @@ _unsettled: Final[dict[int, asyncio.Future[object]]] = {}
 
 
 class IdempotencyKeyReused(NotApplied):
-    """The same idempotency key came with another request within 24 hours. Nothing was written; answer with status 422."""
+    """The same idempotency key was used for a different request within 24 hours. Nothing was written; respond with 422."""
 
 
 class Transaction:
