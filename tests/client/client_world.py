@@ -6,7 +6,7 @@ import random
 
 from synod import wire
 from synod.base import MILLISECOND, SECOND
-from synod.client import Address, Answer, Changed, Fired, Lapsed, Session, SessionOptions
+from synod.client import Address, Answer, Changed, LeaseExpired, Session, SessionOptions, WatchFired
 
 TIMEOUT = 8 * SECOND
 LEASE = TIMEOUT - TIMEOUT // 16
@@ -110,10 +110,10 @@ class World:
         return {event.sink: event.error or event.value for event in self.drain() if isinstance(event, Answer)}
 
     def lapses(self):
-        return [event for event in self.drain() if isinstance(event, Lapsed)]
+        return [event for event in self.drain() if isinstance(event, LeaseExpired)]
 
     def fired(self):
-        return [event.event for event in self.drain() if isinstance(event, Fired)]
+        return [event.event for event in self.drain() if isinstance(event, WatchFired)]
 
     # -- requests
 

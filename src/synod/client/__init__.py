@@ -50,7 +50,7 @@ from ._credentials import Credentials, credentials_file, credentials_in, find_cr
 from ._driver import Connect, not_connected
 from ._environment import WrongEnvironment, check_environment, current_environment
 from ._errors import Unavailable
-from ._given import GivenCell
+from ._fork import ForkGuard
 from ._hosts import PORT_DEFAULT, Address, Hosts, is_local, parse_hosts, split_chroot
 from ._in_process import hosted_here
 from ._job_path import job_path
@@ -58,7 +58,8 @@ from ._lease import Lease
 from ._leftover import Leftover
 from ._limit import BlockingLimit, Limit
 from ._lock import Election, Lock
-from ._pending import Answer, Changed, Event, Fired, Lapsed, Pending, State
+from ._open import CellHandle, open_cell
+from ._pending import Answer, Changed, Event, LeaseExpired, Pending, State, WatchFired
 from ._process import close_process_cell, forget_in_process_cell, process_cell
 from ._record import DEATHS_MAX, JobRecord
 from ._session import Session, SessionOptions
@@ -66,6 +67,11 @@ from ._transaction import Transaction
 from ._watch import Change
 from ._watches import Watcher
 from ._with_block import Block, Exit, WithBlock
+
+# Released names of classes that were renamed.
+Fired = WatchFired
+GivenCell = CellHandle
+Lapsed = LeaseExpired
 
 __all__ = [
     "ACL",
@@ -95,6 +101,7 @@ __all__ = [
     "BlockingLimit",
     "BlockingLock",
     "Cell",
+    "CellHandle",
     "Change",
     "Changed",
     "Check",
@@ -108,6 +115,7 @@ __all__ = [
     "Event",
     "Exit",
     "Fired",
+    "ForkGuard",
     "GivenCell",
     "Hosts",
     "Id",
@@ -115,6 +123,7 @@ __all__ = [
     "JobRecord",
     "Lapsed",
     "Lease",
+    "LeaseExpired",
     "Leftover",
     "Limit",
     "Listener",
@@ -129,6 +138,7 @@ __all__ = [
     "SystemClock",
     "Transaction",
     "Unavailable",
+    "WatchFired",
     "Watcher",
     "WatcherEvent",
     "WithBlock",
@@ -155,6 +165,7 @@ __all__ = [
     "is_simulated",
     "job_path",
     "not_connected",
+    "open_cell",
     "parse_hosts",
     "process_cell",
     "rng_here",

@@ -50,7 +50,7 @@ from ._lease import Lease
 from ._limit import Limit, WithoutCell, limit_of
 from ._lock import Election, Lock
 from ._operations import Operations
-from ._pending import Changed, Event, Fired, Lapsed, State
+from ._pending import Changed, Event, LeaseExpired, State, WatchFired
 from ._session import DEFAULT_SESSION_TIMEOUT_MS, DEFAULT_TIMEOUT_S, Session, SessionOptions
 
 Listener = Callable[[State], object]
@@ -198,7 +198,7 @@ class Cell(Operations):
             SessionExpired: the session to resume has expired.
             ConfigError: the chroot znode is missing, and this client cannot create it.
         """
-        if (self._ending is not None or self.is_closed) and not self._is_foreign:
+        if (self._ending is not None or self.is_closed) and not self._is_forked_child:
             raise self._closed()
         if self._driver is not None:
             self.check_owner()
@@ -310,7 +310,7 @@ class Cell(Operations):
         May be called again. If the caller is cancelled, closing goes on in the background. In a child process of the
         one that started the client, this does nothing.
         """
-        if self._is_foreign:
+        if self._is_forked_child:
             return
         if self._driver is None or self._loop is None or self._loop.is_closed():
             self._session.abandon()
@@ -380,7 +380,7 @@ class Cell(Operations):
 
     def left_to_parent(self) -> None:
         """Disable this copy of the client in a child process: the connection and the session belong to the parent."""
-        self._is_foreign = True
+        self._is_forked_child = True
         self._leave_leases("it was acquired before a fork, and belongs to the parent process")
         self._session.left_to_parent()
         if self._driver is not None:
@@ -591,10 +591,10 @@ class Cell(Operations):
     # -- events ---------------------------------------------------------------------------------------
 
     def _heard(self, event: Event) -> None:
-        if isinstance(event, Fired):
+        if isinstance(event, WatchFired):
             for watcher in event.watchers:
                 self._callbacks.call(watcher, event.event)
-        elif isinstance(event, Changed | Lapsed):
+        elif isinstance(event, Changed | LeaseExpired):
             # Leases first: the work that depends on them must stop before another client begins its own.
             for lease in tuple(self._leases):
                 lease.heard(event)

@@ -1,10 +1,11 @@
-"""Clients that were started before a fork belong to the parent process.
+"""Fork safety: an object that was started before a fork belongs to the parent process.
 
-The child has copies of the connections and timers. If it used them, it would disturb the parent's session. So the
-copies are disabled in the child at once, and calls there are refused. A client that was not started before the fork can
-be started in the child.
+A forked child inherits the parent's sockets and timers, but not its threads. If the child used them, it would disturb
+the parent's session. An object that was not started before the fork can be started in the child.
 
-Read `leave_to_parent`, which runs in the child right after the fork.
+Most objects only need to notice the fork, and use a `ForkGuard`. A client must also act on it, because an event loop
+that continues in the child would read from the parent's connection. So a client registers with `started`, and
+`leave_to_parent` disables it in the child right after the fork.
 """
 
 from __future__ import annotations
@@ -15,6 +16,34 @@ import weakref
 from typing import Final, Protocol
 
 from synod._platform import after_fork_in_child
+from synod.base import UserError
+
+
+class ForkGuard:
+    """Remembers the process that started an object, so that the object can detect a call from a forked child.
+
+    Args:
+        what: names the object in the error message, such as "this system".
+    """
+
+    __slots__ = ("_pid", "_what")
+
+    def __init__(self, what: str = "this object") -> None:
+        self._pid = os.getpid()
+        self._what = what
+
+    @property
+    def is_forked_child(self) -> bool:
+        """Whether the current process is not the process that created this guard."""
+        return self._pid != os.getpid()
+
+    def check(self) -> None:
+        """Raise `UserError` in a forked child."""
+        if self._pid != os.getpid():
+            raise UserError(
+                f"{self._what} was started before a fork and belongs to the parent process; nothing was done: "
+                f"make a new one in the child"
+            )
 
 
 class Owned(Protocol):

@@ -84,7 +84,7 @@ class Answer(NamedTuple):
     error: SynodError | None
 
 
-class Fired(NamedTuple):
+class WatchFired(NamedTuple):
     """An event for these watchers. It comes before every answer that shows the change."""
 
     watchers: list[Watcher]
@@ -98,10 +98,14 @@ class Changed(NamedTuple):
     reason: str
 
 
-class Lapsed(NamedTuple):
+class LeaseExpired(NamedTuple):
     """The lease is over: from now on another client may hold the locks of this session."""
 
     session_id: int
 
 
-Event = Answer | Fired | Changed | Lapsed
+Event = Answer | WatchFired | Changed | LeaseExpired
+
+from ._pending import LeaseExpired as Lapsed  # noqa: E402  # TEMPORARY
+
+__all__ = ["Lapsed"]  # TEMPORARY

@@ -86,7 +86,7 @@ class Requests:
         self._untold: dict[asyncio.Task[Any] | None, list[Doubt]] = {}  # see `Operations._for_thread`
         self._cleaning: dict[asyncio.Task[None], Sequence[str]] = {}  # see `clean_up`
         self._leaving = False  # `detach` waits until locks and other znodes are given back
-        self._is_foreign = False  # this process is a child of the one that started the client
+        self._is_forked_child = False  # this process is a child of the one that started the client
 
     @property
     def state(self) -> State:
@@ -173,9 +173,11 @@ class Requests:
         return self._driver, self._loop
 
     @property
-    def is_foreign(self) -> bool:
-        """Whether this process is a child of the one that started the client: then calls are refused."""
-        return self._is_foreign
+    def is_forked_child(self) -> bool:
+        """Whether the client was started in a parent of this process. If so, the client rejects all calls."""
+        return self._is_forked_child
+
+    is_foreign = is_forked_child  # the released name
 
     def check_open(self, what: str) -> None:
         """Check that the client may still hand out something that depends on its session, such as "the item a".
@@ -194,7 +196,7 @@ class Requests:
         Raises:
             UserError: the call comes from another one; nothing was sent.
         """
-        if self._is_foreign:
+        if self._is_forked_child:
             raise UserError(_fork.REFUSAL)
         if self._loop is not None and _loop_here() is not self._loop:
             raise UserError(
@@ -270,7 +272,7 @@ class Requests:
 
     def call_soon(self, function: Callable[[], object]) -> None:
         """Call this on the client's event loop, from any thread; do nothing if that has ended or is the parent's."""
-        if self._loop is not None and not self._is_foreign:
+        if self._loop is not None and not self._is_forked_child:
             with contextlib.suppress(RuntimeError):  # the loop is closed
                 self._loop.call_soon_threadsafe(function)
 

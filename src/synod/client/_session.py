@@ -91,7 +91,7 @@ from ._errors import Unavailable
 from ._event_zxids import EventZxids
 from ._explain import describe, refused, too_large, too_old
 from ._hosts import Address, Hosts
-from ._pending import Answer, Changed, Event, Fired, Lapsed, Pending, State, makes_ephemerals
+from ._pending import Answer, Changed, Event, LeaseExpired, Pending, State, WatchFired, makes_ephemerals
 from ._replies import Replies, TooLong
 from ._watches import DATA, EXIST, SET_AGAIN_BYTES, SummedUp, Watcher, Watches, type_of
 
@@ -669,7 +669,7 @@ class Session:
                 event = SummedUp(*event)
             watchers = self.watches.fire(event)
             if watchers:
-                self._events.append(Fired(watchers, event))
+                self._events.append(WatchFired(watchers, event))
         elif header.xid == XID_PING:
             if self._is_local and self._alive.pings and reader.left:
                 age_ms = reader.take_long()
@@ -890,12 +890,12 @@ class Session:
 
     def _end_watches(self, state: int) -> None:
         for path, watcher in self.watches.clear():
-            self._events.append(Fired([watcher], WatcherEvent(EVENT_NONE, state, path)))
+            self._events.append(WatchFired([watcher], WatcherEvent(EVENT_NONE, state, path)))
 
     def _lapse_now(self) -> None:
         if self._alive.holds:
             self._alive.holds = False
-            self._events.append(Lapsed(self.session_id))
+            self._events.append(LeaseExpired(self.session_id))
 
     def _check_lease(self, now: Micros) -> None:
         if now >= self._alive.lease_deadline:

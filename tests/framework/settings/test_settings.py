@@ -18,7 +18,7 @@ from typing_extensions import TypeAliasType
 import synod
 from _cells import synod as synod_command
 from synod.base import LocalProtocolError, NoAuth, NotApplied, UserError
-from synod.client import ACL, PERM_ALL, PERM_READ, GivenCell
+from synod.client import ACL, PERM_ALL, PERM_READ, CellHandle
 from synod.core.replica import digest_identity
 from synod.framework.settings._model import Model
 from synod.settings import Editor, Settings, SettingsChanged, Version, try_elsewhere
@@ -446,13 +446,13 @@ async def test_the_first_values_from_the_cell_are_reported_as_a_change(cell, tmp
     kept, told = tmp_path / "shop.json", []
     kept.write_text('{"version": 1, "values": {"discount": 10}}')
     await put_new(cell, {"discount": 20})
-    start, away = GivenCell.start, asyncio.Event()
+    start, away = CellHandle.start, asyncio.Event()
 
     async def late(self):
         await away.wait()
         return await start(self)
 
-    monkeypatch.setattr(GivenCell, "start", late)
+    monkeypatch.setattr(CellHandle, "start", late)
     async with Settings(Shop, PATH, cell=cell, keep=kept, timeout=0.05, on_change=told.append) as shop:
         assert shop.now.discount == 10
         away.set()
@@ -464,13 +464,13 @@ async def test_a_cell_that_has_lost_its_data_sets_nothing_back(cell, tmp_path, m
     """A program that started from its file keeps those values, as one does that was running."""
     kept = tmp_path / "shop.json"
     kept.write_text('{"version": 18, "values": {"discount": 10}}')
-    start, away = GivenCell.start, asyncio.Event()
+    start, away = CellHandle.start, asyncio.Event()
 
     async def late(self):
         await away.wait()
         return await start(self)
 
-    monkeypatch.setattr(GivenCell, "start", late)
+    monkeypatch.setattr(CellHandle, "start", late)
     async with Settings(Shop, PATH, cell=cell, keep=kept, timeout=0.05) as shop:
         away.set()
         await until(lambda: "they were deleted" in caplog.text)

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, Final, Self
 
 from synod._platform import add_signal_handler, remove_signal_handler
 from synod.base import LocalProtocolError, UserError
-from synod.client import Cell, GivenCell, arguments, claims, current_environment, threads
+from synod.client import Cell, ForkGuard, arguments, claims, current_environment, open_cell, threads
 
 from ._leader import lead
 from ._marks import Job, jobs_of
@@ -75,7 +75,7 @@ class Jobs:
         environment: str | None = None,
     ) -> None:
         claims.check_name(app, "an application's name")
-        GivenCell(cell)  # refuses what is no cell at once
+        open_cell(cell)  # rejects an invalid argument early
         self._grace = arguments.seconds(grace, "grace")
         self._jobs = jobs_of(jobs)
         if not self._jobs:
@@ -116,7 +116,7 @@ class Jobs:
             JobFailed: the work of `once` failed in another process.
             Exception: it failed in this one.
         """
-        if self._started is not None and self._started.pid == os.getpid():
+        if self._started is not None and not self._started.guard.is_forked_child:
             raise LocalProtocolError("these jobs run already in this process; nothing was started: use one block")
         started = self._started = _Started(self._hosts)
         environment = current_environment({**os.environ, **self._variables})
@@ -147,7 +147,7 @@ class Jobs:
     ) -> None:
         """Claim nothing more, let other processes take over, and wait for the runs that are under way."""
         started, self._started = self._started, None
-        if started is not None and started.pid == os.getpid():
+        if started is not None and not started.guard.is_forked_child:
             await started.close(self._grace)
 
     # -- without asyncio -------------------------------------------------------------------------------
@@ -161,7 +161,7 @@ class Jobs:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         runner, self._runner = self._runner, None
-        if runner is not None and self._started is not None and self._started.pid == os.getpid():
+        if runner is not None and self._started is not None and not self._started.guard.is_forked_child:
             threads.leave_block(runner, self, STOP_S)
 
     def run(self) -> None:
@@ -203,16 +203,16 @@ class _Started:
     """What runs between the begin and the end of a block.
 
     Attributes:
-        pid: the process to which it belongs.
+        guard: detects a forked child, where nothing of this runs.
         by: names this process for others.
     """
 
     def __init__(self, cell: str | Cell | LocalCell | None) -> None:
-        self.pid = os.getpid()
+        self.guard = ForkGuard()
         self.by = claims.process_name()
         self.caller = Caller()
         self.scheduler: Scheduler | None = None
-        self.cell = GivenCell(cell)
+        self.cell = open_cell(cell)
         self._leaders: set[asyncio.Task[None]] = set()
 
     def lead(self, work: Coroutine[Any, Any, None]) -> None:

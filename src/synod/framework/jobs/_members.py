@@ -4,7 +4,7 @@ A member's name tells what the others need to know, so that one listing is enoug
 A *build* is a hash of the jobs and their schedules. Members of one build share the jobs among themselves, so that during
 a rollout new jobs run at once and old ones go on.
 
-Read `Members.keep`, then `Members.follow`.
+Read `Members.reconcile`, then `Members.follow`.
 """
 
 from __future__ import annotations
@@ -17,12 +17,13 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 
 from synod.base import SynodError
 from synod.client import Contender, waiting
+from synod.framework._ephemeral_node import EphemeralNode
 
 from ._clock import MOVED_S, WallClock, is_near
 from ._patience import pause_after
 
 if TYPE_CHECKING:
-    from synod.client import Cell
+    from synod.client import Cell, Lease
 
 DIRECTORY: Final = ".members"
 """Name of their directory; no job's name begins with a dot."""
@@ -45,7 +46,7 @@ def member_of(name: str) -> Member | None:
     return None if found is None else Member(name, found["build"], float(found["offset"]))
 
 
-class Members:
+class Members(EphemeralNode):
     """The members of one application, and this process among them.
 
     Args:
@@ -60,6 +61,7 @@ class Members:
     def __init__(
         self, cell: Cell, path: str, build: str, by: str, clock: WallClock, changed: Callable[[], None]
     ) -> None:
+        super().__init__()
         self.me = ""
         self._cell = cell
         self._directory = f"{path}/{DIRECTORY}"
@@ -69,7 +71,7 @@ class Members:
         self._changed = changed
         self._all: list[Member] = []
         self._contender: Contender | None = None
-        self._moved = asyncio.Event()
+        self._watching: tuple[asyncio.Task[None], Lease] | None = None
         self._offset = 0.0
 
     @property
@@ -86,31 +88,45 @@ class Members:
     def clock_has_moved(self) -> None:
         """Tell the others the present offset of this process's clock, if it differs from the one that they know."""
         if abs(self._clock.offset - self._offset) > MOVED_S:
-            self._moved.set()
+            self.invalidate()
 
     async def keep(self) -> None:
-        """Be a member until this is cancelled, with a new znode after each lost session."""
-        while True:
-            self._moved.clear()
-            self._offset = round(self._clock.offset)
-            mark = f".{self._build}.{self._offset:.0f}.{self._by}-"
-            contender = self._contender = Contender(self._cell, self._directory, mark, self._by.encode())
-            try:
-                await contender.join()
-                lease = self._cell.lease("the membership", session_id=contender.session_id)
-                watching = asyncio.ensure_future(waiting.watch_over(self._cell, contender.path, contender.czxid, lease))
-                lease.on_lost(self._moved.set)
-                self.me = contender.name
-                self._changed()
-                try:
-                    await self._moved.wait()
-                finally:
-                    watching.cancel()
-                    lease.let_go()
-                    self.me = ""
-                await contender.leave()
-            except SynodError as error:
-                await pause_after(self._cell, error, self._directory)
+        """Stay a member until this is cancelled."""
+        try:
+            await super().keep()
+        finally:
+            self._stop_watching()
+
+    async def reconcile(self) -> bool:
+        """Join with a new znode: the previous znode was lost, or its name has an outdated clock offset."""
+        self._offset = round(self._clock.offset)
+        if self._stop_watching():
+            assert self._contender is not None
+            await self._contender.leave()
+        mark = f".{self._build}.{self._offset:.0f}.{self._by}-"
+        contender = self._contender = Contender(self._cell, self._directory, mark, self._by.encode())
+        await contender.join()
+        lease = self._cell.lease("the membership", session_id=contender.session_id)
+        watching = asyncio.ensure_future(waiting.watch_over(self._cell, contender.path, contender.czxid, lease))
+        self._watching = (watching, lease)
+        lease.on_lost(self.invalidate)
+        self.me = contender.name
+        self._changed()
+        return False
+
+    async def recover(self, error: SynodError) -> None:
+        """Wait before the next attempt; a member never gives up."""
+        await pause_after(self._cell, error, self._directory)
+
+    def _stop_watching(self) -> bool:
+        """Stop watching this process's znode and release its lease. Return False if there was no znode."""
+        if self._watching is None:
+            return False
+        (task, lease), self._watching = self._watching, None
+        task.cancel()
+        lease.let_go()
+        self.me = ""
+        return True
 
     async def follow(self) -> None:
         """Follow the list of members until this is cancelled."""

@@ -24,7 +24,7 @@ from types import TracebackType
 from typing import Final, Protocol
 
 from synod.base import LockLost, SynodError
-from synod.client import Claim, claims
+from synod.client import Claim, ForkGuard, claims
 
 from ._marks import Job
 
@@ -227,12 +227,12 @@ class _Function:
     """
 
     def __enter__(self) -> None:
-        self._process = os.getpid()
+        self._guard = ForkGuard()
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if os.getpid() == self._process or kind is GeneratorExit:  # another child collects its copy of a coroutine
+        if not self._guard.is_forked_child or kind is GeneratorExit:  # another child collects its copy of a coroutine
             return
         code = 0 if error is None else 1
         if isinstance(error, SystemExit) and isinstance(error.code, int | None):

@@ -15,7 +15,7 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Final, Generic, Self, TypeVar
 
 from synod.base import AuthFailed, LocalProtocolError, NoAuth, SynodError, UserError
-from synod.client import Cell, GivenCell, Unavailable, arguments, threads, validate_path, waiting
+from synod.client import Cell, CellHandle, ForkGuard, Unavailable, arguments, open_cell, threads, validate_path, waiting
 
 from . import _paths as paths
 from ._document import Version
@@ -87,7 +87,7 @@ class Settings(Generic[T]):
             raise UserError("on_change is a plain function, which may start a task; this one would never be awaited")
         self._model = Model(model)
         self._path = path
-        self._given = cell
+        self._cell_argument = cell
         self._environment = environment
         self._keep = keep
         self._kept = Kept(keep)
@@ -99,11 +99,11 @@ class Settings(Generic[T]):
         self._refused = ""
         self._latest = Version()  # published, whether it can be used or not
         self._first = asyncio.Event()
-        self._client: GivenCell | None = None
+        self._client: CellHandle | None = None
         self._tasks: list[asyncio.Task[None]] = []
         self._runner: threads.LoopThread | None = None
-        self._pid = 0  # of the process that follows them
-        self._told = 0  # of a forked one that has been told that it does not
+        self._guard = ForkGuard()  # of the process that watches the settings
+        self._warned = self._guard  # of the last forked child that was warned that its values are frozen
 
     # -- the values ------------------------------------------------------------------------------------
 
@@ -165,8 +165,8 @@ class Settings(Generic[T]):
                 f"the settings of {self._path} were not started: use `lifespan`, `async with` or `with`. In a unit test, "
                 "use `with settings.override():`"
             )
-        if os.getpid() not in (self._pid, self._told):
-            self._told = os.getpid()
+        if self._guard.is_forked_child and self._warned.is_forked_child:
+            self._warned = ForkGuard()
             _log.warning(
                 "settings: %s: this process was forked, and keeps the values of that moment: write `with settings:` in it",
                 self._path,
@@ -252,7 +252,7 @@ class Settings(Generic[T]):
             Unavailable: the cell cannot be reached, and there is no file to start from.
             UserError: the class refuses the published values, and those of all versions before.
         """
-        if self._tasks and self._pid == os.getpid():
+        if self._tasks and not self._guard.is_forked_child:
             raise LocalProtocolError(f"the settings of {self._path} are started already: use one block")
         for ignored, group in ignored_variables(self._model, self._path, os.environ):
             _log.warning(
@@ -261,7 +261,7 @@ class Settings(Generic[T]):
                 ignored,
                 variable(self._path, group),
             )
-        self._pid = os.getpid()
+        self._guard = ForkGuard()
         self._first = asyncio.Event()
         # This may be another cell, as in the next test, so nothing from an earlier start applies.
         self._previous, self._merged = self._merged or self._previous, None
@@ -313,7 +313,7 @@ class Settings(Generic[T]):
     async def _follow(self) -> None:
         """Connect, and take each version, until this is cancelled."""
         while True:
-            client = self._client = GivenCell(self._given)
+            client = self._client = open_cell(self._cell_argument)
             try:
                 await self._follow_with(await client.start())
             except Exception as failure:

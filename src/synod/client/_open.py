@@ -1,4 +1,4 @@
-"""The cell that a user's program names, in one of several ways: for objects that connect by themselves."""
+"""`open_cell`: turns the `cell=` argument of `Jobs` and `Settings` into a client, and tracks who must close it."""
 
 from __future__ import annotations
 
@@ -10,16 +10,12 @@ from synod.base import BadArguments, SynodError
 from ._cell import Cell, connect, connect_or_local, is_cell_named
 
 
-class GivenCell:
-    """A client of the cell that was named. It is closed at the end, unless the program had started it.
+class CellHandle:
+    """The client for a `cell=` argument. `close` closes the client unless the application had already started it.
 
     Args:
-        given: the cell's addresses, a client, the result of `synod.local()`, "local", or None for the cell that `SYNOD_CELL` or
-            the user's `client.toml` names.
+        given: see `open_cell`.
         local: ignored; all clients of a process share one in-process cell.
-
-    Raises:
-        BadArguments: nothing of this was given.
     """
 
     def __init__(self, given: object, local: Callable[[], object] | None = None) -> None:  # noqa: ARG002 -- as released
@@ -29,23 +25,36 @@ class GivenCell:
                 raise BadArguments(f"cell is a cell's address or a client for asyncio, not {given!r}; nothing was done")
             given = hosts
         self._given = given
-        self._is_own = True
+        self._is_owned = True
         self.cell: Cell | None = None
 
     async def start(self) -> Cell:
         """Return a started client."""
         given = self._given
         if isinstance(given, Cell):
-            self._is_own = given.session_id == 0 or given.state == "closed"  # its `start` raises then
+            self._is_owned = given.session_id == 0 or given.state == "closed"  # `start` raises for a closed client
             self.cell = given
-        else:  # `connect` refuses if no cell is named
+        else:  # `connect` raises if no cell is named
             self.cell = connect_or_local(given) if is_cell_named(given) else connect()
-        if self._is_own:
+        if self._is_owned:
             await self.cell.start()
         return self.cell
 
     async def close(self) -> None:
-        """Close what was opened here."""
-        if self.cell is not None and self._is_own:
+        """Close the client if this handle started it."""
+        if self.cell is not None and self._is_owned:
             with contextlib.suppress(SynodError):
                 await self.cell.close()
+
+
+def open_cell(cell: object) -> CellHandle:
+    """Validate a `cell=` argument and return its handle. Like `connect`, this does no I/O: call `start` to connect.
+
+    Args:
+        cell: the cell's addresses, a client, the result of `synod.local()`, "local", or None for the cell that
+            `SYNOD_CELL` or the user's `client.toml` specifies.
+
+    Raises:
+        BadArguments: the argument is none of these.
+    """
+    return CellHandle(cell)
