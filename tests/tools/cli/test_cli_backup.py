@@ -112,7 +112,7 @@ def test_a_route_that_is_lost_during_a_backup_is_not_blamed_on_the_disk(good, tm
     read = Mock(side_effect=[good[:10], OSError(errno.EHOSTUNREACH, "No route to host")])
     answer = Mock(status=200, headers={"Content-Length": len(good)}, read=read)
     monkeypatch.setattr("synod.tools.cli._backup.find_replicas", lambda *_: [Mock(id=1)])
-    monkeypatch.setattr("synod.tools.cli._backup.connected", lambda *_: Mock(getresponse=lambda: answer))
+    monkeypatch.setattr("synod.tools.cli._backup.connected", lambda *_: Mock(stream=lambda *_: answer))
     with pytest.raises(OutcomeUnknown, match=r"broke off .*No route to host"):
         make_backup("", str(tmp_path / "b"), force=False, timeout=1, as_json=False)
 
@@ -121,7 +121,7 @@ def test_a_disk_that_is_too_full_for_a_backup_is_not_reported_as_damage(good, tm
     """The last write to a full disk is short and does not fail. The message must name this disk, and not the replica."""
     answer = Mock(status=200, headers={"Content-Length": len(good)}, read=io.BytesIO(good).read)
     monkeypatch.setattr("synod.tools.cli._backup.find_replicas", lambda *_: [Mock(id=1)])
-    monkeypatch.setattr("synod.tools.cli._backup.connected", lambda *_: Mock(getresponse=lambda: answer))
+    monkeypatch.setattr("synod.tools.cli._backup.connected", lambda *_: Mock(stream=lambda *_: answer))
 
     def write(fd, data):
         room = len(good) - 1 - os.fstat(fd).st_size

@@ -45,6 +45,7 @@ from synod.server import Config, Limits, apply_override, parse_config
 from synod.tools.cli import main
 from synod.tools.cli._app import app
 from synod.tools.cli._up import Up
+from synod.tools.processes import ChildProcess, stop_all
 
 VALUE_BYTES_MAX = 1_047_552
 STAT = [
@@ -233,6 +234,7 @@ def test_a_command_for_a_cell_loads_only_what_a_client_needs(hosts, words):
     needed = {"base", "client", "tools", "tools.cli", "wire"} | (
         {"client.recipes"} if words.startswith("lock") else set()
     )
+    packages.discard("synod.tools.processes")  # the admin client of the operator commands
     assert packages == {f"synod.{name}" for name in needed}
     assert {name.partition(".")[0] for name in loaded} - sys.stdlib_module_names == {"synod", "click"}
     assert "sqlite3" not in loaded
@@ -709,20 +711,18 @@ def test_up_reports_dead_replicas_before_it_gives_up(tmp_path, monkeypatch, caps
     up = Up(replicas=3, client_port=1, data_dir=tmp_path, restart=False, settings=[], as_json=True)
     for i in (1, 2, 3):
         (tmp_path / f"replica-{i}").mkdir()
-        (tmp_path / f"replica-{i}" / "log").write_text("")
-        up._processes[i] = subprocess.Popen(["sleep", "600"])
+        up._processes[i] = ChildProcess(["sleep", "600"], tmp_path / f"replica-{i}" / "log")
 
     def asked() -> None:
         for i in (1, 2):
             up._processes[i].kill()
-            up._processes[i].wait()
 
     monkeypatch.setattr(up, "_ask_members", asked)
     monkeypatch.setattr(up, "_start_new_members", lambda: None)
     try:
         assert up._watch() == 3
     finally:
-        up._stop()
+        stop_all(up._processes.values(), 10)
     err = capsys.readouterr().err
     assert [f"replica {i} ended with -9" in err for i in (1, 2, 3)] == [True, True, False]
     assert err.endswith("synod: the cell has lost its majority for good\n")

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import http.client
 import json
 import os
 import sys
@@ -14,6 +13,7 @@ from typing import TYPE_CHECKING, Final
 
 from synod._platform import sync_data, sync_file
 from synod.base import Corruption, NotApplied, OutcomeUnknown, UserError, counted
+from synod.tools.processes import REQUEST_ERRORS, AdminClient
 
 from ._operator import REFUSALS, Deadline, Found, RefusedByCell, connected, find_replicas
 from ._output import DONE, REFUSED, print_error, print_json
@@ -84,13 +84,12 @@ def make_backup(hosts: str, target: str, *, force: bool, timeout: float, as_json
 def _fetch(replica: Found, fd: int, timeout: float) -> int:
     """Request the backup and write each part as it arrives; return the size in bytes."""
     address = replica.http
-    connection: http.client.HTTPConnection | None = None
+    connection: AdminClient | None = None
     is_writing = False  # an OSError is then the disk's, and otherwise the connection's
     try:
         connection = connected(address, timeout, replica.tls)
-        connection.request("POST", "/operator/backup", "{}", {"Content-Type": "application/json"})
         with _progress_line("the replica writes a snapshot ..."):
-            answer = connection.getresponse()
+            answer = connection.stream("/operator/backup", {})
         if answer.status != 200:
             text = str(json.loads(answer.read()).get("error", f"HTTP status {answer.status}"))
             raise RefusedByCell(text) if answer.status in REFUSALS else OutcomeUnknown(f"{text}; there is no backup")
@@ -106,7 +105,7 @@ def _fetch(replica: Found, fd: int, timeout: float) -> int:
             if sys.stderr.isatty() and time.monotonic() - told_at > 0.1:
                 told_at = time.monotonic()
                 sys.stderr.write(f"\r\x1b[K{size / 1e6:,.0f} of {promised / 1e6:,.0f} MB")
-    except (ValueError, http.client.HTTPException, OSError) as failure:
+    except REQUEST_ERRORS as failure:
         if is_writing:
             raise
         raise OutcomeUnknown(f"the replica at {address} broke off ({failure!r}); there is no backup") from failure

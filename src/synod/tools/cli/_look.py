@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import base64
-import http.client
-import json
 import math
 import sys
 import time
@@ -15,6 +13,7 @@ from urllib.parse import quote
 
 from synod.base import UserError, counted, printable
 from synod.client import Unavailable, find_credentials, split_chroot
+from synod.tools.processes import REQUEST_ERRORS
 
 from ._operator import Deadline, connected, find_member
 from ._output import print_error, print_json
@@ -49,18 +48,16 @@ def look(hosts: str, page: str, timeout: float) -> dict[str, Any]:
     for _, credentials in find_credentials(hosts).auth(has_tls=replica.tls is not None):
         headers["Authorization"] = f"Basic {base64.b64encode(credentials.encode()).decode()}"
     try:
-        connection.request("GET", f"/page/{page}", headers=headers)
-        answer = connection.getresponse()
-        body = answer.read()
+        answer = connection.request(f"/page/{page}", headers=headers)
         if answer.status != 200:
-            raise Unavailable(f"replica {replica.id} shows nothing: {body.decode(errors='replace').strip()[:300]}")
+            raise Unavailable(f"replica {replica.id} shows nothing: {answer.text[:300]}")
         if chroot and "X-Chroot" not in answer.headers:
             raise UserError(
                 f"replica {replica.id} cannot show a chroot; nothing was changed: upgrade the cell to synod 0.3.0 or later"
             )
-        document: dict[str, Any] = {**json.loads(body), "now_ms": int(answer.headers["X-Time"])}
+        document: dict[str, Any] = {**answer.json(), "now_ms": int(answer.headers["X-Time"])}
         document["readable"] = answer.headers["X-Readable"] != "false"
-    except (OSError, ValueError, http.client.HTTPException) as failure:
+    except REQUEST_ERRORS as failure:
         raise Unavailable(f"replica {replica.id} did not answer: {failure}") from failure
     finally:
         connection.close()

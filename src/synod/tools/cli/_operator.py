@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import http.client
-import json
 import socket
 import ssl
 import time
@@ -14,6 +12,7 @@ from typing import Any, Final
 
 from synod.base import NotApplied, OutcomeUnknown, UserError, is_loopback
 from synod.client import Unavailable, find_credentials, not_connected
+from synod.tools.processes import REQUEST_ERRORS, AdminClient
 
 from ._survey import NAME_OTHERS, UNREACHABLE, Row, set_login, survey
 
@@ -24,9 +23,6 @@ timeout."""
 LOOK_AGAIN_S: Final = 0.1
 """Pause between two searches for a leader while the cell elects one."""
 
-
-CONNECT_S: Final = 10.0
-"""Longest wait for a connection to a replica's HTTP; the answer to a request may take longer."""
 
 REFUSALS: Final = frozenset({401, 403, 409})
 """HTTP statuses of requests that the cell refuses: to this user (401, 403), or in its present state (409)."""
@@ -225,27 +221,19 @@ def _is_own(host: str) -> bool:
     return False
 
 
-def connected(address: str, timeout: float, tls: ssl.SSLContext | None) -> http.client.HTTPConnection:
+def connected(address: str, timeout: float, tls: ssl.SSLContext | None) -> AdminClient:
     """Return an open connection to a replica's HTTP. Over TLS, its certificate has been checked.
 
     Raises:
         Unavailable: the replica cannot be reached, or its certificate is invalid; nothing was sent.
     """
-    patience = min(timeout, CONNECT_S)
-    connection = (
-        http.client.HTTPConnection(address, timeout=patience)
-        if tls is None
-        else http.client.HTTPSConnection(address, timeout=patience, context=tls)
-    )
     try:
-        connection.connect()
+        return AdminClient(address, timeout, tls)
     except OSError as failure:  # includes TLS errors
         reason = not_connected(failure, has_tls=tls is not None)
         if isinstance(failure, TimeoutError):
             reason = "it does not answer. Operators' commands need that port: is it open to this machine?"
         raise Unavailable(f"nothing was sent to {address}, and nothing was changed: {reason}") from failure
-    connection.sock.settimeout(timeout)
-    return connection
 
 
 def operate(
@@ -266,18 +254,12 @@ def operate(
         Unavailable: see `connected`; nothing was changed.
         OutcomeUnknown: it may or may not have happened.
     """
-    connection: http.client.HTTPConnection | None = None
     try:
-        connection = connected(address, timeout, tls)
-        headers = {"Content-Type": "application/json"}
-        connection.request("POST", f"/operator/{action}", json.dumps(document), headers)
-        response = connection.getresponse()
-        answer: dict[str, Any] = json.loads(response.read())
-    except (OSError, ValueError, http.client.HTTPException) as failure:
+        with connected(address, timeout, tls) as client:
+            response = client.request(f"/operator/{action}", document)
+        answer = response.json()
+    except REQUEST_ERRORS as failure:
         raise OutcomeUnknown(f"the replica at {address} did not answer: {failure}") from failure
-    finally:
-        if connection is not None:
-            connection.close()
     if response.status == 200:
         return answer
     text = str(answer.get("error", f"HTTP status {response.status}"))

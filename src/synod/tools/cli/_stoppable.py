@@ -5,17 +5,20 @@ from __future__ import annotations
 import socket
 import ssl
 import time
-import urllib.error
-import urllib.request
+from http import HTTPStatus
 from typing import Final
+from urllib.parse import urlsplit
 
 from synod.base import UserError
 from synod.server import Config, load_config
+from synod.tools.processes import REQUEST_ERRORS, AdminClient, AdminResponse
 
 from ._operator import RefusedByCell
 
 LOOK_AGAIN_S: Final = 1.0
 ANSWER_S: Final = 5.0
+REDIRECTS_MAX: Final = 10
+"""During an election, each replica may take another one for the leader."""
 
 
 def wait_until_stoppable(path: str, wait: float) -> None:
@@ -51,7 +54,6 @@ def _ask(config: Config, own: tuple[str, int]) -> tuple[bool, str] | None:
     context = None
     if config.tls is not None:
         context = ssl.create_default_context(cafile=str(config.tls.ca))
-    url = f"{'http' if context is None else 'https'}://{config.http_address}/stoppable"
     try:
         # Check this replica first. It forwards the request, so a refused connection could also mean that the leader
         # died.
@@ -61,10 +63,20 @@ def _ask(config: Config, own: tuple[str, int]) -> tuple[bool, str] | None:
     except OSError as failure:
         return False, f"replica {config.id} cannot be asked: {failure}"
     try:
-        with urllib.request.urlopen(url, timeout=ANSWER_S, context=context) as got:  # noqa: S310 -- of the config
-            return True, got.read().decode().strip()
-    except urllib.error.HTTPError as refusal:
-        with refusal:
-            return False, refusal.read().decode().strip()
-    except OSError as failure:  # includes URLError
+        response = _get_from_leader(str(config.http_address), context)
+    except REQUEST_ERRORS as failure:
         return False, f"replica {config.id}, or the leader that it names, does not answer: {failure}"
+    return response.status == HTTPStatus.OK, response.text
+
+
+def _get_from_leader(address: str, tls: ssl.SSLContext | None) -> AdminResponse:
+    """Request `/stoppable`, and follow the redirect by which a follower points to its leader."""
+    path = "/stoppable"
+    for _ in range(REDIRECTS_MAX):
+        with AdminClient(address, ANSWER_S, tls) as client:
+            response = client.request(path)
+        if response.status != HTTPStatus.TEMPORARY_REDIRECT:
+            break
+        leader = urlsplit(response.headers["Location"])
+        address, path = leader.netloc, f"{leader.path}?{leader.query}"
+    return response

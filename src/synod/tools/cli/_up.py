@@ -12,26 +12,23 @@ from __future__ import annotations
 import contextlib
 import errno
 import json
-import os
 import re
 import secrets
 import shutil
 import signal
 import socket
-import subprocess
 import sys
 import time
 import tomllib
 from collections.abc import Iterator, Mapping
 from collections.abc import Set as AbstractSet
 from dataclasses import dataclass, field
-from http.client import HTTPConnection, HTTPException
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from synod._parent import dying_with_parent, parent_environment
 from synod.base import SynodError, UserError, counted, text_of
 from synod.client import find_credentials
+from synod.tools.processes import REQUEST_ERRORS, AdminClient, ChildProcess, stop_all
 
 from ._operator import operate
 from ._output import DONE, REFUSED, UNAVAILABLE, USER, print_error, print_json
@@ -118,7 +115,7 @@ class Up:
         self._settings = settings
         self._as_json = as_json
         self._ids = list(range(1, replicas + 1))
-        self._processes: dict[int, subprocess.Popen[bytes]] = {}
+        self._processes: dict[int, ChildProcess] = {}
         self._identities: dict[int, bytes] = {}
         self._members = Members(voters=frozenset(self._ids))
         self._stop_requested = False
@@ -139,7 +136,7 @@ class Up:
             self._announce()
             return self._watch()
         finally:
-            self._stop()
+            stop_all(self._processes.values(), STOP_S)
 
     def _request_stop(self, _number: int, _frame: object) -> None:
         self._stop_requested = True
@@ -312,24 +309,14 @@ class Up:
 
     def _start(self, i: int, *settings: str) -> None:
         self._identities[i] = self._identity(i) or b""
-        with (self._directory(i) / "log").open("ab") as log:
-            self._processes[i] = subprocess.Popen(
-                [sys.executable, "-m", "synod", "serve", str(self._config(i)), *settings],
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,  # Ctrl-C must reach only this process, which then stops them
-                preexec_fn=dying_with_parent(),
-                env=os.environ | parent_environment(),
-            )
+        command = [sys.executable, "-m", "synod", "serve", str(self._config(i)), *settings]
+        self._processes[i] = ChildProcess(command, self._directory(i) / "log")
 
     def _last_error(self, i: int) -> str:
-        lines = (self._directory(i) / "log").read_text(errors="replace").splitlines()
-        said = [line for line in lines[-5:] if line.startswith("synod: ")]
-        return said[-1].removeprefix("synod: ") if said else f"see {self._directory(i) / 'log'}"
+        return self._processes[i].last_error(lines=5) or f"see {self._directory(i) / 'log'}"
 
     def _alive(self) -> set[int]:
-        return {i for i, process in self._processes.items() if process.poll() is None}
+        return {i for i, process in self._processes.items() if process.is_running}
 
     def _wait_for_leader(self) -> int | None:
         """Wait until a leader serves; return an exit code if none can, or if a signal arrives.
@@ -365,14 +352,12 @@ class Up:
         return UNAVAILABLE
 
     def _ready(self, i: int) -> bool:
-        connection = HTTPConnection(self._read(i)["listen"]["http"], timeout=1)  # ignores proxy settings
+        address = self._read(i)["listen"]["http"]
         try:
-            connection.request("GET", "/readyz")
-            return connection.getresponse().status == 200
-        except (OSError, HTTPException):
+            with AdminClient(address, 1.0) as client:
+                return client.request("/readyz").status == 200
+        except REQUEST_ERRORS:
             return False
-        finally:
-            connection.close()
 
     def _row(self, i: int) -> dict[str, object]:
         """Return the facts about a running replica that are printed."""
@@ -413,14 +398,14 @@ class Up:
             alive: set[int] = set()
             for i in self._ids.copy():
                 process = self._processes[i]
-                if process.poll() is None:
+                if process.is_running:
                     alive.add(i)
                 elif self._was_removed(i) or self._is_removed(i):
                     self._report_removal(i)
                 elif process.pid not in reported:
                     reported.add(process.pid)
                     died[i] = time.monotonic()
-                    print_error(f"replica {i} ended with {process.returncode}: {self._last_error(i)}")
+                    print_error(f"replica {i} ended with {process.poll()}: {self._last_error(i)}")
                 elif self._restart and time.monotonic() - died[i] >= RESTART_PAUSE_S:
                     self._start(i)
             if not self._ids:
@@ -452,7 +437,7 @@ class Up:
         """Start replicas that were formatted since the last call: new members and replaced ones."""
         for i in self._existing_ids():
             identity = self._identity(i)
-            running = i in self._processes and self._processes[i].poll() is None
+            running = i in self._processes and self._processes[i].is_running
             if (
                 identity is None
                 or running
@@ -518,18 +503,6 @@ class Up:
         self._ask_members()
         elsewhere = set(self._members.voters) - set(self._ids)
         return set() if self._members.can_do_without(elsewhere) else elsewhere
-
-    def _stop(self) -> None:
-        for process in self._processes.values():
-            if process.poll() is None:
-                process.terminate()
-        until = time.monotonic() + STOP_S
-        for process in self._processes.values():
-            try:
-                process.wait(timeout=max(0.0, until - time.monotonic()))
-            except subprocess.TimeoutExpired:
-                process.kill()
-                process.wait()
 
 
 def _nothing_left() -> int:

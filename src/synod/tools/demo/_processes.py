@@ -7,18 +7,17 @@ from __future__ import annotations
 
 import json
 import os
-import selectors
 import signal
-import subprocess
 import sys
 import time
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Any, Final
+from urllib.parse import urlsplit
 from urllib.request import ProxyHandler, build_opener
 
-from synod._parent import dying_with_parent, parent_environment
 from synod.base import SynodError
+from synod.tools.processes import REQUEST_ERRORS, AdminClient, ChildProcess
 
 REPLICAS: Final = 3
 START_S: Final = 60.0
@@ -38,11 +37,10 @@ def status_of(url: str, timeout: float) -> dict[str, Any]:
         timeout: in seconds.
 
     Raises:
-        OSError, ValueError: it does not answer.
+        OSError: it does not respond. The other `REQUEST_ERRORS` are possible as well.
     """
-    with _direct.open(f"{url}/status", timeout=timeout) as answer:
-        status: dict[str, Any] = json.load(answer)
-        return status
+    with AdminClient(urlsplit(url).netloc, timeout) as client:
+        return client.request("/status").json()
 
 
 class NotStarted(SynodError):
@@ -59,26 +57,11 @@ class Process:
     """
 
     def __init__(self, arguments: list[str], log: Path, environment: Mapping[str, str] | None = None) -> None:
-        self._log = log
-        with log.open("ab") as errors:
-            self._popen = subprocess.Popen(
-                [sys.executable, *arguments],
-                stdin=subprocess.DEVNULL,
-                stdout=subprocess.PIPE,
-                bufsize=0,  # `_line` waits for the pipe, so no line may wait in a buffer
-                stderr=errors,
-                # The processes talk only to each other, so they must not use the proxy of the environment.
-                env={name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
-                | dict(environment or {})
-                | parent_environment(),
-                start_new_session=True,  # Ctrl-C must reach only the parent, which then stops its children
-                preexec_fn=dying_with_parent(),
-            )
-
-    @property
-    def pid(self) -> int:
-        """The process id of the child."""
-        return self._popen.pid
+        # The processes talk only to each other, so they must not use the proxy of the environment.
+        direct = {name: value for name, value in os.environ.items() if not name.lower().endswith("_proxy")}
+        self.child = ChildProcess(
+            [sys.executable, *arguments], log, environment={**direct, **(environment or {})}, pipe_stdout=True
+        )
 
     def greeting(self) -> dict[str, Any]:
         """Wait for a line, and parse it as JSON.
@@ -99,40 +82,18 @@ class Process:
             pass
 
     def _line(self) -> str:
-        assert self._popen.stdout is not None
-        with selectors.DefaultSelector() as selector:
-            selector.register(self._popen.stdout, selectors.EVENT_READ)
-            line = self._popen.stdout.readline() if selector.select(START_S) else b""
+        line = self.child.read_line(START_S)
         if not line:
             raise NotStarted(f"a process of the demo did not start: {self._last_error()}")
-        return line.decode(errors="replace")
+        return line
 
     def _last_error(self) -> str:
-        lines = self._log.read_text(errors="replace").strip().splitlines()
+        lines = self.child.log_tail(1)
         return lines[-1].removeprefix("synod: ") if lines else f"it said nothing within {START_S:g} s"
 
-    def kill(self) -> None:
-        """Kill the child (SIGKILL)."""
-        self._popen.kill()
-        self._popen.wait()
-
-    def terminate(self) -> None:
-        """Send SIGTERM; call `wait` afterwards."""
-        self.signal(signal.SIGTERM)
-
-    def signal(self, number: signal.Signals) -> None:
-        """Send a signal, if the child lives."""
-        if self._popen.poll() is None:
-            self._popen.send_signal(number)
-
     def wait(self) -> None:
-        """Wait until the child has ended; kill it if it takes too long."""
-        try:
-            self._popen.wait(STOP_S)
-        except subprocess.TimeoutExpired:
-            self.kill()
-        if self._popen.stdout is not None:
-            self._popen.stdout.close()
+        """Wait until the child has exited; kill it if that takes too long."""
+        self.child.wait_or_kill(STOP_S)
 
 
 class Replicas:
@@ -167,7 +128,7 @@ class Replicas:
             for url in self.urls:
                 try:
                     status = status_of(url, STATUS_S)
-                except (OSError, ValueError):
+                except REQUEST_ERRORS:
                     continue
                 if status["role"] == "leader":
                     os.kill(self._pids[status["id"]], signal.SIGKILL)
@@ -177,7 +138,7 @@ class Replicas:
 
     def stop(self) -> None:
         """Stop the cell, and wait for its end."""
-        self._process.terminate()
+        self._process.child.terminate()
         self._process.wait()
 
 
@@ -245,12 +206,12 @@ class Instance:
         Raises:
             NotStarted: the new one does not start.
         """
-        self._process.signal(signal.SIGHUP)
+        self._process.child.send_signal(signal.SIGHUP)
         self._process.wait_for("restarted")
 
     def terminate(self) -> None:
         """Send SIGTERM; call `wait` afterwards."""
-        self._process.terminate()
+        self._process.child.terminate()
 
     def wait(self) -> None:
         """Wait until the instance has ended."""

@@ -1,0 +1,125 @@
+"""Start, watch and stop a child process that must not outlive its parent."""
+
+from __future__ import annotations
+
+import os
+import selectors
+import signal
+import subprocess
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from pathlib import Path
+from typing import Final
+
+from synod._parent import dying_with_parent, parent_environment
+
+ERROR_PREFIX: Final = "synod: "
+"""Starts every error message of the `synod` command."""
+
+
+class ChildProcess:
+    """A child process that logs to a file, and gets a signal when its parent exits.
+
+    The child runs in its own session. Ctrl-C therefore reaches only the parent, which stops its children in order.
+
+    Args:
+        command: the program and its arguments.
+        log: the file to which the child's output is appended.
+        environment: replaces the parent's environment.
+        pipe_stdout: send stdout to `read_line` instead of the log.
+        orphan_signal: sent to the child when the parent exits. A paused process reacts only to SIGKILL.
+        prepare: runs in the child between fork and exec.
+    """
+
+    def __init__(
+        self,
+        command: Sequence[str | Path],
+        log: Path,
+        *,
+        environment: Mapping[str, str] | None = None,
+        pipe_stdout: bool = False,
+        orphan_signal: int = signal.SIGTERM,
+        prepare: Callable[[], None] | None = None,
+    ) -> None:
+        self._log = log
+        exit_with_parent = dying_with_parent(orphan_signal)
+
+        def before_exec() -> None:
+            exit_with_parent()
+            if prepare is not None:
+                prepare()
+
+        with log.open("ab") as file:
+            self._popen = subprocess.Popen(
+                command,
+                stdin=subprocess.DEVNULL,
+                stdout=subprocess.PIPE if pipe_stdout else file,
+                stderr=file,
+                bufsize=0,  # `read_line` waits on the pipe, so no line may be hidden in a buffer
+                env={**(os.environ if environment is None else environment), **parent_environment()},
+                start_new_session=True,
+                preexec_fn=before_exec,
+            )
+
+    @property
+    def pid(self) -> int:
+        """The process id."""
+        return self._popen.pid
+
+    @property
+    def is_running(self) -> bool:
+        """Whether the child has not exited yet."""
+        return self.poll() is None
+
+    def poll(self) -> int | None:
+        """Return the exit code, or None while the child runs."""
+        return self._popen.poll()
+
+    def read_line(self, timeout: float) -> str:
+        """Return the next line of a piped stdout; an empty string at its end, or after the timeout."""
+        assert self._popen.stdout is not None
+        with selectors.DefaultSelector() as selector:
+            selector.register(self._popen.stdout, selectors.EVENT_READ)
+            return self._popen.stdout.readline().decode(errors="replace") if selector.select(timeout) else ""
+
+    def log_tail(self, lines: int) -> list[str]:
+        """Return the last lines of the log."""
+        return self._log.read_text(errors="replace").strip().splitlines()[-lines:]
+
+    def last_error(self, *, lines: int) -> str | None:
+        """Return the last error message of the `synod` command within the last lines of the log, if there is one."""
+        errors = [line for line in self.log_tail(lines) if line.startswith(ERROR_PREFIX)]
+        return errors[-1].removeprefix(ERROR_PREFIX) if errors else None
+
+    def send_signal(self, number: int) -> None:
+        """Send a signal, unless the child has exited."""
+        self._popen.send_signal(number)
+
+    def terminate(self) -> None:
+        """Send SIGTERM without waiting."""
+        self._popen.terminate()
+
+    def kill(self) -> None:
+        """Send SIGKILL, and wait for the exit."""
+        self._popen.kill()
+        self._popen.wait()
+
+    def wait_or_kill(self, timeout: float) -> None:
+        """Wait for the exit, kill the child after the timeout, and close its pipe."""
+        try:
+            self._popen.wait(timeout)
+        except subprocess.TimeoutExpired:
+            self.kill()
+        if self._popen.stdout is not None:
+            self._popen.stdout.close()
+
+
+def stop_all(children: Iterable[ChildProcess], timeout: float) -> None:
+    """Terminate the children concurrently, and kill those that are still running after the timeout."""
+    stopping = list(children)
+    for child in stopping:
+        child.send_signal(signal.SIGCONT)  # a paused process would not handle SIGTERM
+        child.terminate()
+    deadline = time.monotonic() + timeout
+    for child in stopping:
+        child.wait_or_kill(max(0.0, deadline - time.monotonic()))
