@@ -20,19 +20,12 @@ import queue
 import threading
 import time
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 from typing import Final, Protocol
 
-from synod.base import Corruption, NoSpace, Slot, StorageError
-from synod.core.replica import (
-    DiskWrite,
-    LogRead,
-    SnapshotInstall,
-    SnapshotRead,
-    SnapshotWrite,
-    TransferRead,
-    TransferWrite,
-)
+from synod.base import NoSpace, StorageError
+from synod.core.disk_jobs import Job, JobResults, JobRunner
+from synod.core.replica import DiskWrite
 from synod.core.storage import Composed, Store
 
 ROOM_RETRY_S: Final = 0.5
@@ -54,7 +47,7 @@ class _Reclaim:
     __slots__ = ()
 
 
-Other = LogRead | SnapshotWrite | SnapshotRead | TransferWrite | TransferRead | SnapshotInstall | _Reclaim
+Other = Job | _Reclaim
 
 PREPARE: Final = _Prepare()
 RECLAIM: Final = _Reclaim()
@@ -73,7 +66,7 @@ class _UnderWay:
         self.began = time.perf_counter()
 
 
-class DiskEvents(Protocol):
+class DiskEvents(JobResults, Protocol):
     """Receives the results of disk jobs. All methods are called on the event loop."""
 
     def persisted(self, write_id: int, seconds: float, writes: int) -> None:
@@ -82,41 +75,6 @@ class DiskEvents(Protocol):
 
     def disk_worked(self) -> None:
         """A sync has finished that `persisted` does not report: the disk does not hang."""
-        ...
-
-    def log_read(self, request: LogRead, entries: list) -> None:  # type: ignore[type-arg]
-        """Entries were read."""
-        ...
-
-    def snapshot_written(self) -> None:
-        """A chunk of this replica's own snapshot, but not the last, is written; or dropped, if the disk is full."""
-        ...
-
-    def snapshot_saved(self, slot: Slot, log_start: Slot) -> None:
-        """This replica's own snapshot is durable."""
-        ...
-
-    def snapshot_read(self, request: SnapshotRead, data: bytes, total: int) -> None:
-        """Bytes of a stored snapshot."""
-        ...
-
-    def transfer_written(self, slot: Slot, upto: int) -> None:
-        """The first `upto` bytes of a peer's snapshot are written."""
-        ...
-
-    def transfer_read(self, slot: Slot, chunks: Iterator[bytes]) -> None:
-        """A peer's snapshot is here as a whole. `chunks` reads it lazily."""
-        ...
-
-    def snapshot_installed(self, slot: Slot) -> None:
-        """A peer's snapshot is durable here."""
-        ...
-
-    def snapshot_refused(self, slot: Slot, upto: int, no_room: bool, reason: str) -> None:
-        """A peer's snapshot is damaged, or the disk has no room for it. The received part is deleted.
-
-        `upto`: the bytes that the failed write would have completed; 0 if the installation failed.
-        """
         ...
 
     def room(self, has_room: bool, reason: str) -> None:
@@ -174,9 +132,7 @@ class Disk:
         self._stopping = False
         self._full = False
         self._reclaimed = False  # since there was no room for the next segment
-        self._snapshot_open = False  # whether a snapshot is being written and was not dropped
-        self._commit: Iterator[None] | None = None
-        self._received: TransferWrite | None = None  # the last part of a peer's snapshot that is not installed
+        self._runner = JobRunner(store, events, self._snapshot_dropped, call)
         self._ends_write = False  # whether `persisted` follows the sync that is under way
         self.log_bytes = store.log_bytes
         store.watch_syncs(self._synced)
@@ -336,7 +292,7 @@ class Disk:
         self._prepare()
         while True:
             try:
-                committing = self._commit is not None
+                committing = self._runner.commit is not None
                 jobs = [self._queue.get(block=not committing, timeout=ROOM_RETRY_S if self._full else None)]
             except queue.Empty:
                 jobs = []
@@ -354,12 +310,12 @@ class Disk:
                 self._write(writes)
                 writes = []
                 if job is None:
-                    self._commit_whole()
+                    self._runner.finish_commit()
                     return
                 self._other(job)
             self._done += len(jobs) - prepares
             self._write(writes, at_last=True)
-            self._commit_on()
+            self._runner.commit_step()
             if self._done:
                 self._call(self._returned, self._take_done())
             self._prepare()
@@ -372,7 +328,7 @@ class Disk:
 
     def _take_done(self) -> int:
         """The number of finished jobs that were not reported to the loop yet; 0 while a snapshot is being committed."""
-        if self._commit is not None:
+        if self._runner.commit is not None:
             return 0
         done, self._done = self._done, 0
         return done
@@ -398,14 +354,7 @@ class Disk:
                     promised=write.promised, chosen_mark=write.chosen_mark, entries=write.entries, peers=write.peers
                 )
             except NoSpace as full:
-                if self._commit is not None:
-                    self._commit_whole()  # may free room: it deletes outdated files, or the snapshot if it fails
-                    continue
-                if self._snapshot_open:
-                    self._drop_snapshot()  # frees its room; the snapshot's next chunk waits behind this write
-                    continue
-                if self._received is not None:
-                    self._refuse(self._received, full)  # the same holds for the job that would install or delete it
+                if self._runner.free_space(full):
                     continue
                 # Nothing was written, and no message that depends on this write was sent: wait for room.
                 self._say_room(has_room=False, reason=str(full))
@@ -419,7 +368,7 @@ class Disk:
         try:
             self._store.prepare()
         except NoSpace as full:
-            if self._commit is not None:
+            if self._runner.commit is not None:
                 return  # the commit will delete outdated files; preparing is retried after each of its steps
             if not self._reclaimed:
                 self._reclaimed = True
@@ -436,91 +385,12 @@ class Disk:
             self._full = not has_room
             self._call(self._events.room, has_room, reason)
 
+    def _snapshot_dropped(self, full: NoSpace) -> None:
+        self._say_room(has_room=False, reason=str(full))
+
     def _other(self, job: Other) -> None:
-        store, events = self._store, self._events
-        # Reads do not end a commit: it may delete a long log that was kept for a peer, and writes would wait for seconds.
-        if not isinstance(job, LogRead | SnapshotRead):
-            self._commit_whole()
-        match job:
-            case LogRead():
-                self._call(events.log_read, job, store.read(job.from_slot, job.bytes_max, job.upto))
-            case SnapshotWrite():
-                self._snapshot(job)
-            case _Reclaim():
-                store.reclaim()
-            case SnapshotRead():
-                self._call(events.snapshot_read, job, *store.snapshot_read(job.slot, job.offset, job.bytes_max))
-            case TransferWrite() | TransferRead() | SnapshotInstall():
-                try:
-                    self._transfer(job)
-                except (Corruption, NoSpace) as failure:
-                    self._refuse(job, failure)
-
-    def _refuse(self, job: TransferWrite | TransferRead | SnapshotInstall, failure: Corruption | NoSpace) -> None:
-        """Delete the received part of a peer's snapshot, and report why."""
-        self._received = None
-        self._store.transfer_abort()
-        upto = job.offset + len(job.data) if isinstance(job, TransferWrite) else 0
-        no_room = isinstance(failure, NoSpace)
-        if no_room:
-            self._store.reclaim()  # the peer's snapshot is fetched again in a while
-        self._call(self._events.snapshot_refused, job.slot, upto, no_room, str(failure))
-
-    def _transfer(self, job: TransferWrite | TransferRead | SnapshotInstall) -> None:
-        store, events = self._store, self._events
-        if isinstance(job, TransferWrite):
-            store.transfer_write(job.slot, job.offset, job.data)
-            self._received = job if job.data else None
-            self._call(events.transfer_written, job.slot, job.offset + len(job.data))
-        elif isinstance(job, TransferRead):
-            self._drop_snapshot()  # the core has abandoned its own, whether or not this one is installed
-            self._call(events.transfer_read, job.slot, store.transfer_chunks(job.slot))
+        if isinstance(job, _Reclaim):
+            self._runner.finish_commit()
+            self._store.reclaim()
         else:
-            store.transfer_install(job.slot, promised=job.promised)
-            self._received = None
-            self._call(events.snapshot_installed, job.slot)
-
-    def _snapshot(self, job: SnapshotWrite) -> None:
-        store = self._store
-        try:
-            if job.first:
-                self._snapshot_open = True
-                store.snapshot_begin(job.slot)
-            if self._snapshot_open:
-                store.snapshot_write(job.chunk)
-        except NoSpace as full:
-            self._drop_snapshot()
-            self._say_room(has_room=False, reason=str(full))
-        if job.last:
-            self._commit = store.snapshot_commit_steps(job.keep) if self._snapshot_open else iter(())
-            self._snapshot_open = False
-        else:
-            self._call(self._events.snapshot_written)
-
-    def _commit_on(self) -> None:
-        """Do one step of a snapshot's commit, if one is in progress. The log is written between the steps."""
-        if self._commit is None:
-            return
-        try:
-            next(self._commit)
-        except NoSpace as full:
-            self._drop_snapshot()
-            self._say_room(has_room=False, reason=str(full))
-        except StopIteration:
-            pass
-        else:
-            return
-        self._commit = None
-        self._call(self._events.snapshot_saved, self._store.snapshot_slot, self._store.log_start)
-
-    def _commit_whole(self) -> None:
-        while self._commit is not None:
-            self._commit_on()
-
-    def _drop_snapshot(self) -> None:
-        """Delete the unfinished snapshot, so that the log has room. The next one is tried when the log has grown.
-
-        The core still sends the remaining chunks of this snapshot; they are ignored.
-        """
-        self._snapshot_open = False
-        self._store.snapshot_abort()
+            self._runner.run(job)

@@ -15,6 +15,7 @@ These invariants must always hold:
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator
 from dataclasses import dataclass, field, replace
 from typing import Any
 
@@ -30,12 +31,15 @@ from synod.base import (
     Configuration,
     Corruption,
     DataDirError,
+    Entry,
     Member,
     Micros,
+    NoSpace,
     RemoteProtocolError,
     Role,
     is_change,
 )
+from synod.core.disk_jobs import JobRunner
 from synod.core.paxos import Accept, Accepted, Fetch, PaxosOptions, Slots, TakeOver, decode, encode
 from synod.core.replica import (
     KIND_FIRST,
@@ -48,10 +52,7 @@ from synod.core.replica import (
     RolledBackDisk,
     SnapshotAsk,
     SnapshotChunk,
-    SnapshotInstall,
     SnapshotRead,
-    SnapshotWrite,
-    TransferRead,
     TransferWrite,
     encode_message,
 )
@@ -155,6 +156,40 @@ class Applied:
 
 
 @dataclass
+class Results:
+    """Queues each result of a disk job as the name of the replica's method and its arguments; see `JobResults`."""
+
+    answers: deque[tuple[Any, ...]]
+
+    def on_full(self, full: NoSpace) -> None:
+        raise full  # no disk of the model fills up
+
+    def log_read(self, request: LogRead, entries: list[Entry]) -> None:
+        self.answers.append(("log_read", (request.id, entries)))
+
+    def snapshot_written(self) -> None:
+        self.answers.append(("snapshot_written", ()))
+
+    def snapshot_saved(self, slot: int, log_start: int) -> None:
+        self.answers.append(("snapshot_saved", (slot, log_start)))
+
+    def snapshot_read(self, request: SnapshotRead, data: bytes, total: int) -> None:
+        self.answers.append(("snapshot_read", (request.id, data, total)))
+
+    def transfer_written(self, slot: int, upto: int) -> None:
+        self.answers.append(("transfer_written", (slot, upto)))
+
+    def transfer_read(self, slot: int, chunks: Iterator[bytes]) -> None:
+        self.answers.append(("transfer_read", (slot, list(chunks))))
+
+    def snapshot_installed(self, slot: int) -> None:
+        self.answers.append(("snapshot_installed", (slot,)))
+
+    def snapshot_refused(self, slot: int, upto: int, no_room: bool, reason: str) -> None:
+        self.answers.append(("snapshot_refused", (slot, upto, no_room)))
+
+
+@dataclass
 class Node:
     """A machine with a disk and a process, which may stop and start again."""
 
@@ -169,6 +204,7 @@ class Node:
     gone: str | None = None  # why it must not start
     hurt: bool = False  # its disk has lost something
     store: Store | None = None
+    runner: JobRunner | None = None
     replica: Replica | None = None
     jobs: deque[Any] = field(default_factory=deque)
     answers: deque[tuple[Any, ...]] = field(default_factory=deque)
@@ -286,7 +322,7 @@ class Cell:
             return False
         if node.stalls_after is not None:
             node.stalls_after -= 1
-        node.answers.append(self.do(node, node.store, node.jobs.popleft()))
+        self.do(node, node.store, node.jobs.popleft())
         return True
 
     def work_all(self, node: Node) -> bool:
@@ -295,47 +331,25 @@ class Cell:
             busy = True
         return busy
 
-    def do(self, node: Node, store: Store, job: Any) -> tuple[Any, ...]:
-        """Do one job, as the server's disk thread does.
-
-        Returns the method of the replica that takes the result, and its arguments.
-        """
-        match job:
-            case DiskWrite():
-                store.append(promised=job.promised, chosen_mark=job.chosen_mark, entries=job.entries, peers=job.peers)
-                store.sync()
-                self.wrote(node, job)
-                return "persisted", (job.id,)
-            case LogRead():
-                return "log_read", (job.id, store.read(job.from_slot, job.bytes_max, job.upto))
-            case SnapshotWrite():
-                if job.first:
-                    store.snapshot_begin(job.slot)
-                store.snapshot_write(job.chunk)
-                if not job.last:
-                    return "snapshot_written", ()
-                store.snapshot_commit(job.keep)
-                return "snapshot_saved", (store.snapshot_slot, store.log_start)
-            case SnapshotRead():
-                data, total = store.snapshot_read(job.slot, job.offset, job.bytes_max)
-                if not data and self.now - node.lent.get(job.slot, -SECOND) < SECOND:
-                    raise Wrong(f"replica {node.id} deletes the snapshot of slot {job.slot} while a peer fetches it")
-                node.lent[job.slot] = self.now
-                return "snapshot_read", (job.id, data, total)
-            case TransferWrite():
-                upto = job.offset + len(job.data)
-                try:
-                    store.transfer_write(job.slot, job.offset, job.data)
-                except Corruption:  # the source is damaged
-                    store.transfer_abort()
-                    return "snapshot_refused", (job.slot, upto, False)
-                return "transfer_written", (job.slot, upto)
-            case TransferRead():
-                return "transfer_read", (job.slot, list(store.transfer_chunks(job.slot)))
-            case SnapshotInstall():
-                store.transfer_install(job.slot, promised=job.promised)
-                return "snapshot_installed", (job.slot,)
-        raise AssertionError(job)
+    def do(self, node: Node, store: Store, job: Any) -> None:
+        """Run one job with the server's code, and queue its result in `node.answers`."""
+        if isinstance(job, DiskWrite):
+            store.append(promised=job.promised, chosen_mark=job.chosen_mark, entries=job.entries, peers=job.peers)
+            store.sync()
+            self.wrote(node, job)
+            node.answers.append(("persisted", (job.id,)))
+            return
+        assert node.runner is not None
+        node.runner.run(job)
+        node.runner.finish_commit()
+        name, args = node.answers[-1]
+        if name == "snapshot_refused" and not isinstance(job, TransferWrite):  # only a snapshot's source gets damaged
+            raise Wrong(f"replica {node.id} cannot use the snapshot of slot {job.slot} that it has received")
+        if isinstance(job, SnapshotRead):
+            _, data, _ = args
+            if not data and self.now - node.lent.get(job.slot, -SECOND) < SECOND:
+                raise Wrong(f"replica {node.id} deletes the snapshot of slot {job.slot} while a peer fetches it")
+            node.lent[job.slot] = self.now
 
     def wrote(self, node: Node, job: DiskWrite) -> None:
         node.peers = job.peers
@@ -362,6 +376,8 @@ class Cell:
                 raise Wrong(f"replica {node.id} refuses to start: {refusal}") from refusal
             node.gone = str(refusal)
             return
+        results = Results(node.answers)
+        node.runner = JobRunner(store, results, results.on_full)
         recovered = store.recovered
         snapshot = Tree.restore(store.snapshot_chunks()) if recovered.snapshot_slot else None
         node.replica = Replica(
@@ -387,7 +403,7 @@ class Cell:
             return
         while not power and node.jobs and node.store is not None:
             self.do(node, node.store, node.jobs.popleft())
-        node.replica = node.store = None
+        node.replica = node.store = node.runner = None
         for left in (node.jobs, node.answers, node.own, node.lent):
             left.clear()
         node.stalls_after, node.late = None, False

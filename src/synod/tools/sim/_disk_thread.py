@@ -3,20 +3,12 @@
 from __future__ import annotations
 
 from collections import deque
+from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
-from synod.base import SECOND, Corruption, Micros, NoSpace, StorageError
-from synod.core.replica import (
-    DiskWrite,
-    LogRead,
-    Ready,
-    Replica,
-    SnapshotInstall,
-    SnapshotRead,
-    SnapshotWrite,
-    TransferRead,
-    TransferWrite,
-)
+from synod.base import SECOND, Entry, Micros, NoSpace, Slot, StorageError
+from synod.core.disk_jobs import Job, JobRunner
+from synod.core.replica import DiskWrite, LogRead, Ready, Replica, SnapshotRead, SnapshotWrite, TransferWrite
 from synod.core.storage import Store
 
 from ._faulty_disk import PowerLost
@@ -24,13 +16,11 @@ from ._faulty_disk import PowerLost
 if TYPE_CHECKING:
     from ._machine import Machine
 
-Job = DiskWrite | LogRead | SnapshotWrite | SnapshotRead | TransferWrite | TransferRead | SnapshotInstall
-
 ROOM_PAUSE: Final[Micros] = 500_000
 """Time until the next look for room on a full disk."""
 
 
-def _bytes_written(job: Job) -> int:
+def _bytes_written(job: DiskWrite | Job) -> int:
     if isinstance(job, DiskWrite):
         return sum(len(entry.value) for entry in job.entries)
     if isinstance(job, SnapshotWrite):
@@ -48,10 +38,11 @@ class DiskThread:
     def __init__(self, machine: Machine, store: Store) -> None:
         self._machine = machine
         self._store = store
-        self._waiting: deque[Job] = deque()
-        self._busy: list[Job] = []
+        self._waiting: deque[DiskWrite | Job] = deque()
+        self._busy: list[DiskWrite | Job] = []
         self._is_full = False
-        self._snapshot_dropped = False
+        self._results = _Results(machine, store)
+        self._runner = JobRunner(store, self._results, self._results.on_full)
         self._other_syncs = 0  # made by the store, and not told to the core yet
         self.waits_for_room = False
         """Whether a write had no room, so that nothing is begun until it is tried again."""
@@ -149,7 +140,7 @@ class DiskThread:
             for job in jobs:
                 if not isinstance(job, DiskWrite):
                     machine.light_fuse()
-                    self._do(job)
+                    self._run(job)
             machine.fuse = 0
             if writes and machine.replica is not None:
                 machine.replica.persisted(writes[-1].id, machine.now())
@@ -202,72 +193,65 @@ class DiskThread:
             self._is_full = not has_room
             machine.replica.abstain(not has_room, machine.now())
 
-    def _do(self, job: Job) -> None:
-        store, replica, now = self._store, self._machine.replica, self._machine.now()
-        if replica is None:
+    def _run(self, job: Job) -> None:
+        """Run a job with the server's code. A snapshot's commit takes no time of its own here."""
+        if self._machine.replica is None:
             return
-        match job:
-            case LogRead(id_, from_slot, bytes_max, upto):
-                entries = store.read(from_slot, bytes_max, upto)
-                if not entries and from_slot > store.log_start:  # the replica would never read up to there again
-                    self._machine.world.violated(
-                        f"replica {self._machine.id} does not find slot {from_slot} in its log"
-                    )
-                replica.log_read(id_, entries, now)
-            case SnapshotWrite():
-                self._write_snapshot(job)
-                if job.last:
-                    replica.snapshot_saved(store.snapshot_slot, store.log_start, now)
-                else:
-                    replica.snapshot_written(now)
-            case SnapshotRead(id_, slot, offset, bytes_max):
-                replica.snapshot_read(id_, *store.snapshot_read(slot, offset, bytes_max), now)
-            case TransferWrite() | TransferRead() | SnapshotInstall():
-                self._transfer(replica, job)
-            case _:
-                pass
+        if isinstance(job, SnapshotWrite) and job.first:
+            self._results.snapshot_dropped = False
+        self._runner.run(job)
+        self._runner.finish_commit()
 
-    def _transfer(self, replica: Replica, job: TransferWrite | TransferRead | SnapshotInstall) -> None:
-        """Write, read or install a peer's snapshot. The chunks are read now, so that an error of the disk shows here."""
-        machine, world, store, now = self._machine, self._machine.world, self._store, self._machine.now()
-        try:
-            if isinstance(job, TransferWrite):
-                store.transfer_write(job.slot, job.offset, job.data)
-                replica.transfer_written(job.slot, job.offset + len(job.data), now)
-                return
-            if isinstance(job, TransferRead):
-                store.snapshot_abort()  # the core has abandoned its own
-                replica.transfer_read(job.slot, list(store.transfer_chunks(job.slot)), now)
-                return
-            store.transfer_install(job.slot, promised=job.promised)
-        except (Corruption, NoSpace) as failure:
-            no_room = isinstance(failure, NoSpace)
-            if not no_room:
-                world.count("snapshot refused")
-            store.transfer_abort()
-            if no_room:
-                store.reclaim()
-            upto = job.offset + len(job.data) if isinstance(job, TransferWrite) else 0
-            replica.snapshot_refused(job.slot, upto, no_room, now)
-            return
+
+class _Results:
+    """Checks and counts the results of disk jobs, and passes them to the replica; see `JobResults`."""
+
+    def __init__(self, machine: Machine, store: Store) -> None:
+        self._machine = machine
+        self._store = store
+        self.snapshot_dropped = False
+
+    @property
+    def _replica(self) -> Replica:
+        assert self._machine.replica is not None
+        return self._machine.replica
+
+    def on_full(self, _: NoSpace) -> None:
+        self.snapshot_dropped = True
+
+    def log_read(self, request: LogRead, entries: list[Entry]) -> None:
+        machine = self._machine
+        if not entries and request.from_slot > self._store.log_start:  # the replica would never get past that slot
+            machine.world.violated(f"replica {machine.id} does not find slot {request.from_slot} in its log")
+        self._replica.log_read(request.id, entries, machine.now())
+
+    def snapshot_written(self) -> None:
+        self._replica.snapshot_written(self._machine.now())
+
+    def snapshot_saved(self, slot: Slot, log_start: Slot) -> None:
+        if not self.snapshot_dropped:
+            self._machine.world.count("snapshot")
+        self._replica.snapshot_saved(slot, log_start, self._machine.now())
+
+    def snapshot_read(self, request: SnapshotRead, data: bytes, total: int) -> None:
+        self._replica.snapshot_read(request.id, data, total, self._machine.now())
+
+    def transfer_written(self, slot: Slot, upto: int) -> None:
+        self._replica.transfer_written(slot, upto, self._machine.now())
+
+    def transfer_read(self, slot: Slot, chunks: Iterator[bytes]) -> None:
+        # All chunks are read here, so that an injected disk error is raised within the job.
+        self._replica.transfer_read(slot, list(chunks), self._machine.now())
+
+    def snapshot_installed(self, slot: Slot) -> None:
+        machine, world, replica = self._machine, self._machine.world, self._replica
         world.count("snapshot installed")
-        machine.witness.check_history(store, job.slot)  # as the next start will see it
-        replica.snapshot_installed(job.slot, now)
-        if replica.snapshot_slot < job.slot <= replica.tree.slot:  # the log was faster: its state stays
-            world.violated(f"replica {machine.id} has installed the snapshot of slot {job.slot}, and offers it to none")
+        machine.witness.check_history(self._store, slot)  # as the next start will see it
+        replica.snapshot_installed(slot, machine.now())
+        if replica.snapshot_slot < slot <= replica.tree.slot:  # the log was faster: its state stays
+            world.violated(f"replica {machine.id} has installed the snapshot of slot {slot}, and offers it to none")
 
-    def _write_snapshot(self, job: SnapshotWrite) -> None:
-        """Write a part of an own snapshot. Without room there is no snapshot this time."""
-        store = self._store
-        try:
-            if job.first:
-                self._snapshot_dropped = False
-                store.snapshot_begin(job.slot)
-            if not self._snapshot_dropped:
-                store.snapshot_write(job.chunk)
-                if job.last:
-                    store.snapshot_commit(job.keep)
-                    self._machine.world.count("snapshot")
-        except NoSpace:
-            self._snapshot_dropped = True
-            store.snapshot_abort()
+    def snapshot_refused(self, slot: Slot, upto: int, no_room: bool, reason: str) -> None:  # noqa: ARG002
+        if not no_room:
+            self._machine.world.count("snapshot refused")
+        self._replica.snapshot_refused(slot, upto, no_room, self._machine.now())
