@@ -6,7 +6,7 @@ import pytest
 
 from synod.base import MILLISECOND
 from synod.core.paxos import slots_for
-from synod.core.paxos._distance import SAMPLES, RoundTrips
+from synod.core.paxos._pipelining import SAMPLES, RoundTrips
 
 
 def timed(trips: RoundTrips, *took: int, start: int = 0) -> int:

@@ -10,8 +10,9 @@ import pytest
 from paxos_cell import configuration_of
 from paxos_explorer import ALL_VOTE, Explorer, Scope
 
-import synod.core.paxos._gate as gate_module
+import synod.core.paxos._candidate as candidate_module
 import synod.core.paxos._leader as leader_module
+import synod.core.paxos._write_barrier as gate_module
 from synod.core.paxos import Chosen, Fetch, Heartbeat, HeartbeatAck, Paxos, Preempted, Slots
 
 BEATS = (Heartbeat, HeartbeatAck, Preempted)
@@ -89,6 +90,7 @@ def test_in_every_state_there_is_one_value_per_slot_and_a_quorum_of_disks_has_it
 
 def test_the_explorer_finds_two_values_in_a_slot(monkeypatch: pytest.MonkeyPatch) -> None:
     """The explorer can find a bug: with quorums of one, two leaders choose two values."""
+    monkeypatch.setattr(candidate_module, "is_quorum", lambda agreeing, voters: len(agreeing) >= 1)
     monkeypatch.setattr(leader_module, "is_quorum", lambda agreeing, voters: len(agreeing) >= 1)
     monkeypatch.setattr("synod.core.paxos._paxos.is_quorum", lambda agreeing, voters: len(agreeing) >= 1)
     with pytest.raises(AssertionError, match=r"lies on 1 disks|two values in one slot"):

@@ -13,7 +13,7 @@ from synod import wire
 from synod.core.tree import Tree
 from synod.core.tree._acl import OPEN_WIRE
 from synod.core.tree._paths import is_valid_path
-from synod.core.tree._scan import int32_at, int64_at, three_int32_at, uint32_at
+from synod.core.tree._scanner import int32_at, int64_at, three_int32_at, uint32_at
 from synod.core.tree._tree import PlainTree
 
 ME = wire.ACL(31, "auth", "")

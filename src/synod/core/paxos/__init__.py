@@ -9,7 +9,7 @@ Ref: Lamport 1998, 2001; van Renesse & Altinbuken 2015; Chandra, Griesemer & Red
 from __future__ import annotations
 
 from ._codec import decode, encode
-from ._distance import slots_for
+from ._host import Durable, LogRead, Note, PaxosReady, Write
 from ._messages import (
     Accept,
     Accepted,
@@ -28,8 +28,9 @@ from ._messages import (
     Slots,
     TakeOver,
 )
-from ._options import Durable, LogRead, Note, PaxosOptions, PaxosReady, Write
+from ._options import PaxosOptions
 from ._paxos import Paxos
+from ._pipelining import slots_for
 from ._quorum import is_quorum, quorum_mark, quorum_size
 
 __all__ = [

@@ -15,8 +15,8 @@ from typing import Final
 
 from synod.base import BALLOT_ZERO, Ballot, Entry, Slot, invariant
 
+from ._host import Durable
 from ._messages import Promise
-from ._options import Durable
 
 ENTRY_OVERHEAD_BYTES: Final = 64
 """Size of an entry besides its value, in memory and in a message, so that empty values count too."""

@@ -15,9 +15,10 @@ from typing import Final
 
 from synod.base import Entry, Micros, ReplicaId, Slot
 
+from ._host import LogRead, PaxosReady
 from ._learner import Learner
 from ._messages import Fetch, Slots
-from ._options import LogRead, PaxosOptions, PaxosReady
+from ._options import PaxosOptions
 
 ANSWER_BYTES_MIN: Final = 16 << 10
 ANSWER_BYTES_FIRST: Final = 64 << 10

@@ -24,8 +24,8 @@ from synod.base import (
 )
 
 from ._acceptor import Acceptor, cost
+from ._host import Durable
 from ._messages import Slots
-from ._options import Durable
 
 
 class Learner:

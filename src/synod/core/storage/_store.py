@@ -22,7 +22,7 @@ from ._files import FileSystem, join
 from ._identity import LOCK, Identity, demand_not_rolled_back, load_identity, write_identity
 from ._log import PREPARED_NAME, Composed, Log
 from ._snapshots import KEPT, NAME, PARTIAL, TEMPORARY, NotOurs, Snapshots
-from ._watched import WatchedFileSystem
+from ._sync_reporting import WatchedFileSystem
 
 SEGMENT_BYTES: Final = 16 << 20
 """Size of a log segment. It holds about 4,000 small groups; zero-filling and syncing it takes about 10 ms."""

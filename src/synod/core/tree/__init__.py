@@ -36,12 +36,12 @@ from ._batch import (
     slice_owner,
     void_attach,
 )
-from ._fast import Tree
+from ._fast_paths import Tree
 from ._limits import ACL_ENTRIES_MAX, IDENTITIES_MAX, ZOOKEEPER_LEVEL
-from ._losses import Loss
+from ._lost_locks import Loss
 from ._members import Addresses
-from ._read import READ_BYTES
-from ._scan import int32_at, three_int32_at
+from ._reads import READ_BYTES
+from ._scanner import int32_at, three_int32_at
 from ._session import Session
 from ._snapshot import Summary, summarize
 from ._tree import Sink

@@ -12,7 +12,7 @@ from typing import Final
 from synod.wire import PERM_ALL, PERM_READ
 
 from ._limits import ACL_AUTH_BYTES_MAX, ACL_ENTRIES_MAX, ACLS_SHARED_MAX
-from ._scan import INT, Scanner, int32_bytes
+from ._scanner import INT, Scanner, int32_bytes
 
 Identity = tuple[bytes, bytes]
 """(scheme, identity): proved by a session, or stated by the replica that serves it."""

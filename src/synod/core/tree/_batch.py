@@ -28,7 +28,7 @@ from typing import TYPE_CHECKING, Final
 from synod.base import Ballot, SynodError
 
 from ._members import Addresses
-from ._scan import int32_bytes, int64_at, uint32_at
+from ._scanner import int32_bytes, int64_at, uint32_at
 
 if TYPE_CHECKING:
     from mypy_extensions import i64

@@ -32,7 +32,7 @@ from synod.wire import (
 
 from ._acl import AclEntry, scan_entries
 from ._limits import MULTI_OPS_MAX, ZOOKEEPER_LEVEL
-from ._scan import Scanner, int32_at, int32_bytes
+from ._scanner import Scanner, int32_at, int32_bytes
 from ._watches import Outputs
 from ._writes import NO_TTL, Writer
 from ._znode import Znode, birth, stat_bytes

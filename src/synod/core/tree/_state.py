@@ -18,12 +18,12 @@ from ._acl import OPEN_ACL, OPEN_WIRE, READ_ONLY_ACL, Acl, Acls, Identity, permi
 from ._batch import FEATURE_LEVEL, FEATURE_LEVEL_FIRST, PASSWORD_HASH_BYTES
 from ._digest import BYTES_PER_COST, Digest, Entity, cost_of, entity_hash, hash_of
 from ._limits import ACL_ENTRIES_STORED_MAX, ZOOKEEPER_LEVEL
-from ._losses import Losses
+from ._lost_locks import Losses
 from ._members import Addresses, addresses_in, config_value, features_value
 from ._paths import ROOT, parent_path
 from ._quotas import Quotas, limited_by
 from ._reaper import Ttls
-from ._scan import Scanner
+from ._scanner import Scanner
 from ._session import Session, session_of_record
 from ._snapshot import KIND_HEAD, KIND_SESSION, Head, SnapshotWalk, read_records
 from ._znode import CONTAINER, TtlZnode, Znode, ttl_of, unpack_record

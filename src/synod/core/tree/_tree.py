@@ -79,9 +79,9 @@ from ._multi import parse as parse_multi
 from ._multi import run as run_multi
 from ._paths import parent_path
 from ._quotas import ROOM, described_by
-from ._read import Reader, reply
+from ._reads import Reader, reply
 from ._reaper import due
-from ._scan import Scanner, int32_at, three_int32_at
+from ._scanner import Scanner, int32_at, three_int32_at
 from ._session import Session
 from ._state import CONFIG, FEATURES, WHOLE, ZXID_MAX, State
 from ._watches import Outputs, Watches

@@ -41,7 +41,7 @@ from ._limits import (
     SEQUENCE_MAX,
     ZOOKEEPER_LEVEL,
 )
-from ._losses import Loss, loss_of
+from ._lost_locks import Loss, loss_of
 from ._paths import SLASH, is_valid_path, parent_path
 from ._quotas import BELOW, RESERVED, described_by, limited_by
 from ._session import Session

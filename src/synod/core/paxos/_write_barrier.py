@@ -14,8 +14,8 @@ from typing import Final
 
 from synod.base import Ballot, Entry, Micros, ReplicaId, Slot, invariant
 
+from ._host import Write
 from ._messages import PaxosMessage, Promise
-from ._options import Write
 
 SLOW_TIMES_MAX: Final = 4
 """How many times as long a disk may take whose last write was slow, and a ballot while the disks of others are."""

@@ -31,8 +31,8 @@ from ._batch import FEATURE_LEVEL
 from ._limits import SEQUENCE_MAX
 from ._multi import set_all
 from ._paths import ROOT
-from ._read import SHARED_BYTES
-from ._scan import Scanner, int32_at, int32_bytes, three_int32_at
+from ._reads import SHARED_BYTES
+from ._scanner import Scanner, int32_at, int32_bytes, three_int32_at
 from ._session import Session
 from ._state import SPECIAL
 from ._tree import PACK_REPLY, PlainTree, Sink

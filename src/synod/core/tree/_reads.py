@@ -50,7 +50,7 @@ from ._acl import DIGEST, encode_entries, masked_entries, permits
 from ._limits import MULTI_OPS_MAX, WATCHES_PER_CONNECTION_MAX
 from ._multi import END, HEADER
 from ._paths import ROOT
-from ._scan import INT, Scanner, int32_at, int64_at
+from ._scanner import INT, Scanner, int32_at, int64_at
 from ._state import FEATURES, State
 from ._watches import CHILD, DATA, NO_ZXID, PERSISTENT, RECURSIVE, Outputs, Watches, event_frame
 from ._znode import DATA_LENGTH_AT, Znode, data_bytes, names_bytes, stat_bytes
