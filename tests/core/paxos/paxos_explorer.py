@@ -169,10 +169,10 @@ class Explorer:
             self.facts.append(
                 {
                     "unsynced": bool(local.unsynced),
-                    "counting": next((part.ballot for part in (paxos._candidacy, paxos._reign) if part), None),
+                    "counting": next((part.ballot for part in (paxos._candidacy, paxos._leader_state) if part), None),
                     "may_stand": paxos.role != "leader" and paxos._candidacy is None,
                     "may_propose": paxos.can_propose,
-                    "last_ask": paxos._asks._last,
+                    "last_ask": paxos._read_requests._last,
                     "may_change": paxos.can_change and paxos.configuration == self.scope.members,
                     "emptied": local.emptied,
                     "held": {slot: entry.value for slot, entry in local.disk.entries.items()},

@@ -12,7 +12,7 @@ from paxos_explorer import ALL_VOTE, Explorer, Scope
 
 import synod.core.paxos._candidate as candidate_module
 import synod.core.paxos._leader as leader_module
-import synod.core.paxos._write_barrier as gate_module
+import synod.core.paxos._write_barrier as barrier_module
 from synod.core.paxos import Chosen, Fetch, Heartbeat, HeartbeatAck, Paxos, Preempted, Slots
 
 BEATS = (Heartbeat, HeartbeatAck, Preempted)
@@ -105,9 +105,9 @@ def test_the_explorer_finds_an_emptied_disk_that_votes(monkeypatch: pytest.Monke
 
 
 def answers_that_do_not_wait(monkeypatch: pytest.MonkeyPatch) -> None:
-    gate = gate_module.Gate
-    waits = gate.after
-    monkeypatch.setattr(gate, "after", lambda self, what: isinstance(what, gate_module.Send) or waits(self, what))
+    barrier = barrier_module.WriteBarrier
+    waits = barrier.after
+    monkeypatch.setattr(barrier, "after", lambda self, what: isinstance(what, barrier_module.Send) or waits(self, what))
 
 
 def test_the_explorer_finds_a_promise_that_is_sent_too_early(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -701,7 +701,7 @@ def test_a_read_at_a_follower_of_three_takes_one_round_trip() -> None:
     cell.up[2].ask(cell.now)
     cell.settle()
     assert [type(message) for _, _, message in cell.sent] == [ReadAsk, ReadGrant]
-    assert cell.grants[2] == {cell.up[2]._asks._last: cell.up[1].chosen_mark}
+    assert cell.grants[2] == {cell.up[2]._read_requests._last: cell.up[1].chosen_mark}
 
 
 def test_a_read_at_a_follower_of_five_needs_one_more() -> None:
@@ -756,7 +756,7 @@ def test_the_answer_to_an_earlier_reign_confirms_nothing() -> None:
     earlier = Ballot(ballot.round - 1, 1)
     for peer in (2, 3, 4, 5):
         assert take(paxos, peer, HeartbeatAck(earlier, 1_000_000, 1, True)).grants == []
-    latest = paxos._reign.confirmations.seq
+    latest = paxos._leader_state.confirmations.seq
     assert take(paxos, 2, HeartbeatAck(ballot, latest, 1, True)).grants == []
     assert len(take(paxos, 3, HeartbeatAck(ballot, latest, 1, True)).grants) == 1
 

@@ -14,7 +14,7 @@ OPEN_SLOTS_MAX: Final = 1 << 20
 windows together can open: a peer that reports more is broken, and must not make a leader propose for minutes."""
 
 
-class Answer:
+class CollectedPromise:
     """One acceptor's Promise, as far as its chunks have arrived."""
 
     __slots__ = ("complete", "entries", "from_slot", "mark", "unknown")
@@ -40,70 +40,70 @@ class Candidacy:
         patience: maximum wait for the next chunk.
     """
 
-    __slots__ = ("answers", "asked_at", "ballot", "begun_at", "ends_at", "from_slot", "patience", "voters")
+    __slots__ = ("asked_at", "ballot", "begun_at", "ends_at", "from_slot", "promises", "timeout", "voters")
 
     def __init__(
-        self, ballot: Ballot, voters: tuple[ReplicaId, ...], from_slot: Slot, now: Micros, patience: Micros
+        self, ballot: Ballot, voters: tuple[ReplicaId, ...], from_slot: Slot, now: Micros, timeout: Micros
     ) -> None:
         self.ballot = ballot
         self.voters = voters
         self.from_slot = from_slot
-        self.patience = patience
+        self.timeout = timeout
         self.begun_at = now
         self.ends_at: Micros | None = None  # until the own promise is durable, and the voters are asked
         self.asked_at = now
-        self.answers: dict[ReplicaId, Answer] = {}
+        self.promises: dict[ReplicaId, CollectedPromise] = {}
 
     def begin(self, now: Micros) -> None:
         """The own promise is durable: ask the voters. Their disks may take as long for theirs."""
-        self.patience += now - self.begun_at
-        self.ends_at = now + self.patience
+        self.timeout += now - self.begun_at
+        self.ends_at = now + self.timeout
 
     def wanted(self, peer: ReplicaId) -> Slot | None:
         """The first slot that the peer has not reported; None when it has reported everything."""
-        answer = self.answers.get(peer)
-        if answer is None:
+        collected = self.promises.get(peer)
+        if collected is None:
             return self.from_slot
-        return None if answer.complete else answer.from_slot
+        return None if collected.complete else collected.from_slot
 
-    def take(self, peer: ReplicaId, promise: Promise, now: Micros) -> Slot | None:
+    def add_chunk(self, peer: ReplicaId, promise: Promise, now: Micros) -> Slot | None:
         """Add a chunk; returns the slot from which to ask for the next one. Chunks out of order are ignored."""
-        answer = self.answers.get(peer)
-        if answer is None:
-            answer = self.answers[peer] = Answer(self.from_slot)
-        if answer.complete or promise.from_slot != answer.from_slot:
+        collected = self.promises.get(peer)
+        if collected is None:
+            collected = self.promises[peer] = CollectedPromise(self.from_slot)
+        if collected.complete or promise.from_slot != collected.from_slot:
             return None
-        answer.mark = max(answer.mark, promise.mark)
-        answer.entries.extend(promise.entries)
-        answer.unknown.update(promise.unknown)
+        collected.mark = max(collected.mark, promise.mark)
+        collected.entries.extend(promise.entries)
+        collected.unknown.update(promise.unknown)
         if promise.next_slot:
-            answer.from_slot = promise.next_slot
-            self.ends_at = now + self.patience
+            collected.from_slot = promise.next_slot
+            self.ends_at = now + self.timeout
             return promise.next_slot
-        answer.complete = True
+        collected.complete = True
         return None
 
     def forget(self, peer: ReplicaId) -> None:
         """Drop the Promise of a peer that has disconnected."""
-        self.answers.pop(peer, None)
+        self.promises.pop(peer, None)
 
     def promised(self) -> list[ReplicaId]:
         """The acceptors that have promised and reported everything."""
-        return [peer for peer, answer in self.answers.items() if answer.complete]
+        return [peer for peer, collected in self.promises.items() if collected.complete]
 
     def best_mark(self) -> tuple[Slot, ReplicaId]:
         """The highest chosen mark among the promises, and the acceptor that has it. Nothing is proposed up to that mark."""
-        return max((answer.mark, peer) for peer, answer in self.answers.items() if answer.complete)
+        return max((collected.mark, peer) for peer, collected in self.promises.items() if collected.complete)
 
     def undecidable(self, mark: Slot) -> tuple[Slot, list[ReplicaId]] | None:
         """The first slot past `mark` whose record is damaged at so many acceptors that no quorum is left, and these."""
-        answers = [(peer, answer) for peer, answer in self.answers.items() if answer.complete]
-        for slot in sorted({slot for _, answer in answers for slot in answer.unknown if slot > mark}):
-            if not is_quorum([peer for peer, answer in answers if slot not in answer.unknown], self.voters):
-                return slot, sorted(peer for peer, answer in answers if slot in answer.unknown)
+        promises = [(peer, collected) for peer, collected in self.promises.items() if collected.complete]
+        for slot in sorted({slot for _, collected in promises for slot in collected.unknown if slot > mark}):
+            if not is_quorum([peer for peer, collected in promises if slot not in collected.unknown], self.voters):
+                return slot, sorted(peer for peer, collected in promises if slot in collected.unknown)
         return None
 
-    def forgotten(self, mark: Slot, target: Slot) -> Slot | None:
+    def first_lost_slot(self, mark: Slot, target: Slot) -> Slot | None:
         """The first slot past `mark` for which no answer has a value, although all up to `target` are chosen."""
         best = self._best()
         for slot in range(mark + 1, target + 1):
@@ -117,8 +117,8 @@ class Candidacy:
     def _best(self) -> dict[Slot, Entry]:
         """Per slot, the entry of the highest ballot that was reported (P2c)."""
         best: dict[Slot, Entry] = {}
-        for answer in self.answers.values():
-            for entry in answer.entries if answer.complete else ():
+        for collected in self.promises.values():
+            for entry in collected.entries if collected.complete else ():
                 held = best.get(entry.slot)
                 if held is None or entry.ballot > held.ballot:
                     best[entry.slot] = entry
@@ -132,15 +132,15 @@ class Candidacy:
         Returns None when too few acceptors *know* what they accepted in some slot: an acceptor with a damaged record must
         not count as one that accepted nothing.
         """
-        answers = [(peer, answer) for peer, answer in self.answers.items() if answer.complete]
+        promises = [(peer, collected) for peer, collected in self.promises.items() if collected.complete]
         best = self._best()
         last = max((mark, *best))
-        for _, answer in answers:
-            last = max((last, *answer.unknown))
+        for _, collected in promises:
+            last = max((last, *collected.unknown))
         invariant(last - mark <= OPEN_SLOTS_MAX, "so many slots cannot be open")
         proposals: list[tuple[Slot, bytes]] = []
         for slot in range(mark + 1, last + 1):
-            know = [peer for peer, answer in answers if slot not in answer.unknown]
+            know = [peer for peer, collected in promises if slot not in collected.unknown]
             if not is_quorum(know, self.voters):
                 return None
             found = best.get(slot)

@@ -4,7 +4,7 @@ A replica asks one peer at a time. The peer answers from memory, else from its l
 longer in the log are in the peer's snapshot, which the host fetches.
 
 On a narrow link an answer takes long, and heartbeats and new slots wait behind it. So its size follows what the link carries
-(`_Pace`), and a replica that gets an answer late waits longer for the next one: else it would ask for the same slots again
+(`_ResponseSizer`), and a replica that gets an answer late waits longer for the next one: else it would ask for the same slots again
 while they are on their way, and never catch up.
 """
 
@@ -20,18 +20,18 @@ from ._learner import Learner
 from ._messages import Fetch, Slots
 from ._options import PaxosOptions
 
-ANSWER_BYTES_MIN: Final = 16 << 10
-ANSWER_BYTES_FIRST: Final = 64 << 10
+RESPONSE_BYTES_MIN: Final = 16 << 10
+RESPONSE_BYTES_FIRST: Final = 64 << 10
 """Size of the first answer to a peer; 1 MB is reached after four quick ones."""
 
-SLOW_ANSWERS: Final = 16
+SLOW_RESPONSES: Final = 16
 """After so many slow answers in a row, the next ones are smaller."""
 
-PATIENCE_MAX: Final = 8
+FETCH_TIMEOUTS_MAX: Final = 8
 """Maximum wait for an answer, in election timeouts. One slot may have several megabytes, and cannot be cut."""
 
 
-class _Pace:
+class _ResponseSizer:
     """How much a peer gets in one answer, so that it is on its way for a fraction of an election timeout.
 
     The time from an answer to the peer's next request is the way there and back, the write to its disk, and what the size
@@ -43,7 +43,7 @@ class _Pace:
     __slots__ = ("quickest", "sent_at", "size", "slow", "upto")
 
     def __init__(self) -> None:
-        self.size = ANSWER_BYTES_FIRST
+        self.size = RESPONSE_BYTES_FIRST
         self.quickest: Micros = 0
         self.sent_at: Micros | None = None  # None if the next request tells nothing
         self.upto: Slot = 0
@@ -60,11 +60,11 @@ class _Pace:
                 self.quickest = min(took, slowly) if self.quickest else took
                 took -= self.quickest
                 self.slow = self.slow + 1 if took > election_timeout // 4 else 0
-                if self.slow == SLOW_ANSWERS:
+                if self.slow == SLOW_RESPONSES:
                     self._shrink()
                 elif took < election_timeout // 8:
                     self.size *= 2
-            self.size = min(max(self.size, ANSWER_BYTES_MIN), size_max)
+            self.size = min(max(self.size, RESPONSE_BYTES_MIN), size_max)
             self.sent_at = None
         return self.size
 
@@ -72,10 +72,10 @@ class _Pace:
         self.size //= 2
         self.slow = 0
 
-    def sent(self, answer: Slots, now: Micros) -> None:
+    def sent(self, response: Slots, now: Micros) -> None:
         """An answer goes out. If it has everything, the next request comes whenever there is more."""
-        self.upto = answer.slot + len(answer.entries) - 1
-        self.sent_at = now if answer.entries and self.upto < answer.mark else None
+        self.upto = response.slot + len(response.entries) - 1
+        self.sent_at = now if response.entries and self.upto < response.mark else None
 
 
 class CatchUp:
@@ -88,13 +88,13 @@ class CatchUp:
         "_last_read",
         "_learner",
         "_options",
-        "_paces",
-        "_patience",
         "_reads",
+        "_sizers",
         "_source",
+        "_timeout",
         "asked",
         "asked_at",
-        "owing",
+        "overdue",
     )
 
     def __init__(self, me: ReplicaId, learner: Learner, options: PaxosOptions) -> None:
@@ -103,10 +103,10 @@ class CatchUp:
         self.asked: ReplicaId | None = None
         """The peer that was sent a Fetch and has not answered yet."""
         self.asked_at: Micros = 0
-        self.owing: dict[ReplicaId, None] = {}
+        self.overdue: dict[ReplicaId, None] = {}
         """Connected peers that were sent a Fetch and did not answer within an election timeout."""
-        self._patience = options.election_timeout
-        self._paces: dict[ReplicaId, _Pace] = {}
+        self._timeout = options.election_timeout
+        self._sizers: dict[ReplicaId, _ResponseSizer] = {}
         self._source = me
         self._reads: dict[int, tuple[ReplicaId, LogRead]] = {}
         self._last_read = 0
@@ -127,31 +127,31 @@ class CatchUp:
 
     def answered(self, peer: ReplicaId, now: Micros) -> None:
         """A peer has answered."""
-        if peer in self.owing:  # late, and not lost: the next one will take as long
-            self._patience = min(2 * self._patience, PATIENCE_MAX * self._options.election_timeout)
-        elif self.asked == peer and now - self.asked_at < self._patience // 4:
-            self._patience = max(self._patience // 2, self._options.election_timeout)
-        self._owes_nothing(peer)
+        if peer in self.overdue:  # late, and not lost: the next one will take as long
+            self._timeout = min(2 * self._timeout, FETCH_TIMEOUTS_MAX * self._options.election_timeout)
+        elif self.asked == peer and now - self.asked_at < self._timeout // 4:
+            self._timeout = max(self._timeout // 2, self._options.election_timeout)
+        self._stop_waiting_for(peer)
 
     def forget(self, peer: ReplicaId) -> None:
         """The connection to a peer is gone."""
-        self._paces.pop(peer, None)
-        self._owes_nothing(peer)
+        self._sizers.pop(peer, None)
+        self._stop_waiting_for(peer)
 
-    def _owes_nothing(self, peer: ReplicaId) -> None:
-        self.owing.pop(peer, None)
+    def _stop_waiting_for(self, peer: ReplicaId) -> None:
+        self.overdue.pop(peer, None)
         if self.asked == peer:
             self.asked = None
 
     @property
     def due(self) -> Micros:
         """When the peer that was asked should have answered."""
-        return self.asked_at + self._patience
+        return self.asked_at + self._timeout
 
     def tick(self, now: Micros) -> None:
         """Stop waiting for a peer that has not answered in time, so that another one can be asked."""
         if self.asked is not None and now >= self.due:
-            self.owing[self.asked] = None
+            self.overdue[self.asked] = None
             self.asked = None
 
     def next_source(self, peers: Iterable[ReplicaId]) -> ReplicaId | None:
@@ -164,13 +164,13 @@ class CatchUp:
 
     # -- answering -------------------------------------------------------------------------------------------
 
-    def answer(self, peer: ReplicaId, slot: Slot, now: Micros, out: PaxosReady) -> None:
+    def serve_fetch(self, peer: ReplicaId, slot: Slot, now: Micros, out: PaxosReady) -> None:
         """Send a peer the chosen entries from a slot on, or have the host read them from the log."""
         learner = self._learner
-        pace = self._paces.get(peer)
-        if pace is None:
-            pace = self._paces[peer] = _Pace()
-        size = pace.asked(slot, now, self._options.election_timeout, self._options.fetch_bytes_max)
+        sizer = self._sizers.get(peer)
+        if sizer is None:
+            sizer = self._sizers[peer] = _ResponseSizer()
+        size = sizer.asked(slot, now, self._options.election_timeout, self._options.fetch_bytes_max)
         entries: tuple[Entry, ...] | None = ()
         in_snapshot = slot <= learner.log_start
         if not in_snapshot and slot <= learner.mark:
@@ -179,14 +179,14 @@ class CatchUp:
             self._read_log(peer, slot, size, out)
         else:
             found = Slots(slot, learner.mark, in_snapshot, entries)
-            pace.sent(found, now)
+            sizer.sent(found, now)
             out.messages.append((peer, found))
 
     def _read_log(self, peer: ReplicaId, slot: Slot, size: int, out: PaxosReady) -> None:
         """Have the host read the log for a peer. A later Fetch of the same peer replaces an earlier one."""
-        for id_, (reader, under_way) in list(self._reads.items()):
+        for id_, (reader, pending) in list(self._reads.items()):
             if reader == peer:
-                if under_way.from_slot == slot:
+                if pending.from_slot == slot:
                     return
                 del self._reads[id_]
         self._last_read += 1
@@ -215,7 +215,7 @@ class CatchUp:
             # and the host would take each read for the end of that transfer.
             learner = self._learner
             learner.log_start = max(learner.log_start, min(read.from_slot, learner.delivered))
-        answer = Slots(read.from_slot, self._learner.mark, not found, tuple(found))
-        if peer in self._paces:
-            self._paces[peer].sent(answer, now)
-        return peer, answer
+        response = Slots(read.from_slot, self._learner.mark, not found, tuple(found))
+        if peer in self._sizers:
+            self._sizers[peer].sent(response, now)
+        return peer, response

@@ -48,9 +48,9 @@ class Election:
         "_me",
         "_no",
         "_options",
-        "_patience",
         "_probing_since",
         "_rng",
+        "_timeout",
         "_yes",
         "heard_at",
         "highest_seen",
@@ -74,7 +74,7 @@ class Election:
         self.leader_read_only = False
         self.vouched_at = now
         self.heard_at = now
-        self._patience: Micros = 0
+        self._timeout: Micros = 0
         self.hold_for: ReplicaId | None = None
         self.hold_until: Micros = now
         self.suspect_at = now
@@ -105,19 +105,19 @@ class Election:
             self.leader = leader
             self.leader_connected = False
             self.leader_read_only = False
-            self._be_patient()
+            self._randomize_timeout()
         if quorum_connected is not None:
             self.leader_connected = quorum_connected
         self.heard_at = now
         if self.leader_connected:
             self.vouched_at = now
-            self.suspect_at = now + self._patience
+            self.suspect_at = now + self._timeout
             self.probing = False
         return new
 
-    def _be_patient(self) -> None:
+    def _randomize_timeout(self) -> None:
         timeout = self._options.election_timeout
-        self._patience = timeout + self._random(timeout // 2)
+        self._timeout = timeout + self._random(timeout // 2)
 
     def hold(self, candidate: ReplicaId, now: Micros, timeouts: int = 1) -> None:
         """Wait for `candidate`, which has raised a ballot: there is no leader until it succeeds or times out."""
@@ -128,7 +128,7 @@ class Election:
         self.hold_until = now + timeouts * self._options.election_timeout
         self.suspect_at = self.hold_until + self._random(self._options.election_timeout // 2)
 
-    def lose(self, now: Micros, within: Micros) -> None:
+    def forget_leader(self, now: Micros, within: Micros) -> None:
         """Follow no leader any more, and probe at a random moment within the time given."""
         self.leader = None
         self.probing = False
@@ -136,7 +136,7 @@ class Election:
         self.hold_until = now
         self.suspect_at = now + self._random(within)
 
-    def hurry(self, now: Micros, within: Micros) -> None:
+    def probe_soon(self, now: Micros, within: Micros) -> None:
         """Probe within this time, or earlier if that was planned: something has changed."""
         if self.leader is None and now >= self.hold_until:
             self.suspect_at = min(self.suspect_at, now + self._random(within))
@@ -146,7 +146,7 @@ class Election:
         probe = self._options.probe_timeout
         self.suspect_at = now + probe // 2 + self._random(probe)
 
-    def gone(self, now: Micros) -> bool:
+    def leader_gone(self, now: Micros) -> bool:
         """Whether this replica, which does not lead, agrees that no leader can choose anything."""
         if self.leader is None:
             return now >= self.hold_until
@@ -185,7 +185,7 @@ class Election:
             self.probing = False
         return outcome
 
-    def refused(self, now: Micros) -> None:
+    def back_off(self, now: Micros) -> None:
         """Wait longer before the next probe: no quorum agreed, so some voter hears a leader."""
         timeout = self._options.election_timeout
         self.suspect_at = now + timeout // 2 + self._random(timeout // 2)

@@ -1,4 +1,4 @@
-"""The proposer: phase 1 as a `Candidacy`, phase 2 as a `Reign`.
+"""The proposer: phase 1 as a `Candidacy`, phase 2 as a `LeaderState`.
 
 Phase 1 runs once per ballot for all open slots; a reign then proposes slot after slot without it.
 Ref: Lamport 2001 s3 (a leader executes phase 1 for infinitely many instances at once).
@@ -36,7 +36,7 @@ class Proposal:
         self.accepted: dict[ReplicaId, None] = {}
 
 
-class Progress:
+class PeerProgress:
     """What a leader knows of one peer, and which Accepts are on their way to it.
 
     Invariant: `in_flight_bytes` is the sum over `in_flight`, which is (slot, bytes) in the order sent.
@@ -49,14 +49,14 @@ class Progress:
         "in_flight",
         "in_flight_bytes",
         "mark",
-        "mark_told",
+        "mark_sent",
         "next_slot",
         "resend_after",
         "resend_at",
         "resent",
         "round_trips",
         "seq",
-        "seq_told",
+        "seq_sent",
     )
 
     def __init__(self, next_slot: Slot, acked_at: Micros) -> None:
@@ -74,8 +74,8 @@ class Progress:
         self.next_slot = next_slot
         self.in_flight: list[tuple[Slot, int]] = []
         self.in_flight_bytes = 0
-        self.mark_told: Slot = 0
-        self.seq_told = 0
+        self.mark_sent: Slot = 0
+        self.seq_sent = 0
         self.resend_at: Micros = 0
         self.resend_after = 0
         self.resent = False  # since the last answer
@@ -102,7 +102,7 @@ class Progress:
                 self.in_flight_bytes -= size
                 return
 
-    def wait_on(self, now: Micros, shortest: Micros) -> None:
+    def restart_resend_timer(self, now: Micros, shortest: Micros) -> None:
         """The peer has accepted a slot: wait again for the next one, but no less than this one took.
 
         On a narrow link an Accept that is sent again delays the next one, which would then be sent again as well.
@@ -124,7 +124,7 @@ class Progress:
             self.in_flight_bytes -= self.in_flight.pop(0)[1]
 
 
-class Reign:
+class LeaderState:
     """Phase 2 of one ballot: what this leader has proposed, and what it has sent to each peer.
 
     It lasts as long as this replica leads with the ballot. `Paxos` decides when that is over; nothing here ends it.
@@ -144,17 +144,17 @@ class Reign:
         "changing",
         "confirmations",
         "connected_at",
-        "early",
+        "early_reads",
         "handing_over_until",
         "heartbeat_at",
-        "heir",
-        "mark_told",
+        "mark_sent",
         "next_slot",
         "open",
         "opening_slot",
         "progress",
         "slots_max",
         "successors",
+        "transfer_target",
         "voters",
     )
 
@@ -176,18 +176,18 @@ class Reign:
         self.opening_slot: Slot = 0
         self.changing = False
         self.confirmations = Confirmations()
-        self.early: dict[ReplicaId, ReadAsk] = {}
+        self.early_reads: dict[ReplicaId, ReadAsk] = {}
         """Asks that came before the opening slot was applied."""
-        self.progress: dict[ReplicaId, Progress] = {}
+        self.progress: dict[ReplicaId, PeerProgress] = {}
         self.connected_at = now
         self.able_at = now
         self.heartbeat_at: Micros = now
         self.handing_over_until: Micros | None = None
-        self.heir: ReplicaId = 0
+        self.transfer_target: ReplicaId = 0
         """The only voter that may take over; 0 is any."""
         self.successors: dict[ReplicaId, Micros] = {}
         """The voters that were asked to take over, and when each was asked last."""
-        self.mark_told: Slot = 0
+        self.mark_sent: Slot = 0
         self.slots_max = options.in_flight_slots_max
         self._accept: Accept | None = None
 
@@ -234,15 +234,15 @@ class Reign:
 
     # -- sending -------------------------------------------------------------------------------------------
 
-    def meet(self, peer: ReplicaId, mark: Slot, acked_at: Micros) -> None:
+    def add_peer(self, peer: ReplicaId, mark: Slot, acked_at: Micros) -> None:
         """Begin to send to a peer that has connected."""
-        self.progress[peer] = Progress(mark + 1, acked_at)
+        self.progress[peer] = PeerProgress(mark + 1, acked_at)
 
     def forget(self, peer: ReplicaId) -> None:
         """Forget a peer whose connection is gone, and the messages that were on their way."""
         self.progress.pop(peer, None)
         self.confirmations.forget(peer)
-        self.early.pop(peer, None)
+        self.early_reads.pop(peer, None)
 
     def send_accepts(self, peer: ReplicaId, mark: Slot, now: Micros, out: PaxosReady) -> None:
         """Send a peer the proposals that its window has room for. One message object serves all peers."""
@@ -251,8 +251,8 @@ class Reign:
             entry = self._next_accept(peer, progress, mark)
             if entry is None:
                 return
-            seq = progress.seq_told = self.confirmations.stamp()
-            progress.mark_told = mark
+            seq = progress.seq_sent = self.confirmations.stamp()
+            progress.mark_sent = mark
             if len(progress.in_flight) == 1:
                 progress.resend_after = progress.resend_after or 2 * self._options.heartbeat
                 progress.resend_at = now + progress.resend_after
@@ -261,7 +261,7 @@ class Reign:
                 accept = self._accept = Accept(self.ballot, entry.slot, mark, seq, entry.value)
             out.messages.append((peer, accept))
 
-    def _next_accept(self, peer: ReplicaId, progress: Progress, mark: Slot) -> Entry | None:
+    def _next_accept(self, peer: ReplicaId, progress: PeerProgress, mark: Slot) -> Entry | None:
         """The next proposal for a peer, in slot order; None if there is none, or if its window is full.
 
         Slots that are chosen already are left out: the peer fetches them.
@@ -277,7 +277,7 @@ class Reign:
                 return proposal.entry
         return None
 
-    def _owes(self, peer: ReplicaId, progress: Progress) -> bool:
+    def _has_unaccepted(self, peer: ReplicaId, progress: PeerProgress) -> bool:
         """Whether the peer has not accepted something that was sent to it."""
         return bool(progress.in_flight) and any(peer not in proposal.accepted for proposal in self.open.values())
 
@@ -288,24 +288,24 @@ class Reign:
         for peer, progress in self.progress.items():
             if not progress.in_flight or now < progress.resend_at:
                 continue
-            owes = self._owes(peer, progress)
+            has_unaccepted = self._has_unaccepted(peer, progress)
             progress.in_flight.clear()
             progress.in_flight_bytes = 0
             progress.resend_after = min(2 * progress.resend_after, longest)
             progress.resent = True
-            if owes:
+            if has_unaccepted:
                 progress.next_slot = mark + 1
                 self.send_accepts(peer, mark, now, out)
 
-    def tell_mark(self, mark: Slot, out: PaxosReady) -> None:
+    def send_mark(self, mark: Slot, out: PaxosReady) -> None:
         """Tell the mark at once to the peers that no Accept of this turn has told."""
-        if mark == self.mark_told:
+        if mark == self.mark_sent:
             return  # a peer that was met since then was told by its first heartbeat
-        self.mark_told = mark
+        self.mark_sent = mark
         chosen: Chosen | None = None
         for peer, progress in self.progress.items():
-            if progress.mark_told < mark:
-                progress.mark_told = mark
+            if progress.mark_sent < mark:
+                progress.mark_sent = mark
                 chosen = chosen or Chosen(self.ballot, mark)
                 out.messages.append((peer, chosen))
 
@@ -315,16 +315,16 @@ class Reign:
         """Send a heartbeat: whether a quorum is `able` to accept, and whether the cell is `read_only`."""
         progress = self.progress[peer]
         progress.round_trips.sent(now, progress.in_flight_bytes)
-        seq = progress.seq_told = self.confirmations.stamp()
-        progress.mark_told = mark
+        seq = progress.seq_sent = self.confirmations.stamp()
+        progress.mark_sent = mark
         out.messages.append((peer, Heartbeat(self.ballot, mark, seq, able, read_only)))
 
     def hand_over(self, voters: tuple[ReplicaId, ...], now: Micros, out: PaxosReady) -> None:
         """Have the most caught-up of the present voters elect itself; each of the others in turn if it does not."""
         if self.successors and now - max(self.successors.values()) < 2 * self._options.probe_timeout:
             return
-        if self.heir:
-            voters = (self.heir,)
+        if self.transfer_target:
+            voters = (self.transfer_target,)
         # A voter that hangs would stand for election when it wakes, and depose the leader of that time.
         able = self.able(now)
         candidates = [

@@ -40,8 +40,8 @@ class Learner:
     __slots__ = (
         "_acceptor",
         "_cache_bytes_max",
-        "_told_ballot",
-        "_told_mark",
+        "_leader_ballot",
+        "_leader_mark",
         "changed_at",
         "changes",
         "chosen_bytes",
@@ -77,37 +77,37 @@ class Learner:
         self.unreadable: str | None = None
         """Why this replica must not go on past the last chosen slot, whichever replica leads."""
         while self.mark < durable.chosen_mark and self.mark + 1 in acceptor.entries:
-            if not self._pass(acceptor.entries[self.mark + 1]):
+            if not self._advance(acceptor.entries[self.mark + 1]):
                 break
         # The mark in the log may lie past a damaged record: that slot must be fetched.
         self.target = max(self.mark, durable.chosen_mark, durable.lost_upto)
-        self._told_ballot = BALLOT_ZERO
-        self._told_mark: Slot = 0
+        self._leader_ballot = BALLOT_ZERO
+        self._leader_mark: Slot = 0
         self.writing: Slot = 0
 
     # -- learning ------------------------------------------------------------------------------------------
 
-    def told(self, ballot: Ballot, mark: Slot) -> bool:
+    def on_leader_mark(self, ballot: Ballot, mark: Slot) -> bool:
         """Note that the leader of `ballot` declares everything up to `mark` chosen; returns whether anything is missing here."""
         if mark > self.target:
             self.target = mark
-        if ballot != self._told_ballot:
-            self._told_ballot = ballot
-            self._told_mark = mark
-        elif mark > self._told_mark:
-            self._told_mark = mark
+        if ballot != self._leader_ballot:
+            self._leader_ballot = ballot
+            self._leader_mark = mark
+        elif mark > self._leader_mark:
+            self._leader_mark = mark
         self.catch_up()
         return self.mark < self.target
 
     def catch_up(self) -> None:
         """Raise the mark to the leader's, as far as slots are held at its ballot."""
         entries = self._acceptor.entries
-        while self.mark < self._told_mark:
+        while self.mark < self._leader_mark:
             entry = entries.get(self.mark + 1)
-            if entry is None or entry.ballot != self._told_ballot or not self._pass(entry):
+            if entry is None or entry.ballot != self._leader_ballot or not self._advance(entry):
                 break
 
-    def _pass(self, entry: Entry) -> bool:
+    def _advance(self, entry: Entry) -> bool:
         """Raise the mark by one slot, which is held here. False when it is a change of the members that cannot be read.
 
         Then it is unknown which votes count after it, so no later slot may be taken for chosen.
@@ -126,17 +126,17 @@ class Learner:
 
     def declare(self, mark: Slot) -> None:
         """Raise the mark as the leader: a quorum holds everything up to it at the leader's ballot."""
-        self._raise(mark)
+        self._advance_to(mark)
 
     def fetched(self, upto: Slot) -> None:
         """Raise the mark: fetched entries up to this slot are durable."""
         if self.writing <= upto:
             self.writing = 0
-        self._raise(upto)
+        self._advance_to(upto)
         self.catch_up()
 
-    def _raise(self, mark: Slot) -> None:
-        while self.mark < mark and self._pass(self._acceptor.entries[self.mark + 1]):
+    def _advance_to(self, mark: Slot) -> None:
+        while self.mark < mark and self._advance(self._acceptor.entries[self.mark + 1]):
             pass
         if self.mark > self.target:
             self.target = self.mark
@@ -178,7 +178,7 @@ class Learner:
 
     # -- fetching ------------------------------------------------------------------------------------------
 
-    def take(self, slots: Slots) -> list[Entry]:
+    def entries_to_write(self, slots: Slots) -> list[Entry]:
         """Return the entries of an answer that must be written; `writing` is then the last slot among them.
 
         Entries that are held at the same or a higher ballot are right already: a value that is proposed above the ballot

@@ -1,11 +1,11 @@
 """Multi-Paxos for one replica: acceptor, proposer, learner and elections composed into one sans-IO object.
 
-Nothing here reads a clock, has a source of chance, or does I/O. A message that depends on a write passes the `Gate`, and
+Nothing here reads a clock, has a source of chance, or does I/O. A message that depends on a write passes the `WriteBarrier`, and
 is sent once `persisted` says that the write is durable. So a Promise, an Accepted, or a candidate's Prepare cannot be sent
 too early, whatever the host does.
 
-Read `step` first, then `_on_prepare` and `_on_accept` (the acceptor), `_phase_one` and `_count` (the proposer),
-`_on_told` and `_on_slots` (the learner), `_suspect` (elections), `_serve_asks` (reads), `_reconfigure` (members).
+Read `step` first, then `_on_prepare` and `_on_accept` (the acceptor), `_advance_phase_one` and `_count_acceptance` (the proposer),
+`_on_leader_mark` and `_on_slots` (the learner), `_on_leader_timeout` (elections), `_serve_read_requests` (reads), `_reconfigure` (members).
 Every change of a role is in this file. `Paxos` has a table of the parts, which hold the state.
 
 The table says what a replica in each role does with each message. Where it is empty the message is ignored, because it is
@@ -43,7 +43,7 @@ from ._candidate import Candidacy
 from ._catch_up import CatchUp
 from ._election import CLOSED_CONNECTION_SPREAD, CONNECT_SPREAD, Election
 from ._host import NOTHING, Durable, Note, PaxosReady
-from ._leader import Reign
+from ._leader import LeaderState
 from ._learner import Learner
 from ._messages import (
     Accept,
@@ -65,8 +65,8 @@ from ._messages import (
 )
 from ._options import PaxosOptions
 from ._quorum import is_quorum
-from ._read_index import Asks
-from ._write_barrier import SLOW_TIMES_MAX, Gate, Learned, OwnAccepted, OwnPromise, Send
+from ._read_index import ReadIndexRequests
+from ._write_barrier import SLOWDOWN_FACTOR_MAX, Fetched, OwnAccepted, OwnPromise, Send, WriteBarrier
 
 HAND_OVER_TIMEOUTS_MAX: Final = 2
 """Number of election timeouts after which a leader whose transfer has failed goes on leading."""
@@ -102,13 +102,13 @@ class Paxos:
     part           it knows
     -------------  ----------------------------------------------------------------------------
     `_acceptor`    the ballot that is promised here, and the entries that are accepted
-    `_gate`        what waits for a write to be durable
+    `_barrier`        what waits for a write to be durable
     `_learner`     which slots are chosen, and the members that follow from them
     `_catch_up`    what is fetched from a peer, and what peers fetch from here
     `_election`    the leader that this replica hears, and the round of probes
     `_candidacy`   phase 1 of the ballot that this replica has raised; else None
-    `_reign`       phase 2 of the ballot with which it leads; else None
-    `_asks`        the reads of this replica that wait for the leader
+    `_leader_state`       phase 2 of the ballot with which it leads; else None
+    `_read_requests`        the reads of this replica that wait for the leader
 
     Args:
         me: this replica.
@@ -129,9 +129,9 @@ class Paxos:
     __slots__ = (
         "_abstained_at",
         "_acceptor",
-        "_asks",
-        "_ballot_times",
+        "_ballot_timeout_factor",
         "_ballots_promised",
+        "_barrier",
         "_candidacy",
         "_catch_up",
         "_changes",
@@ -140,8 +140,8 @@ class Paxos:
         "_connected",
         "_disk",
         "_election",
-        "_gate",
         "_incarnation",
+        "_leader_state",
         "_learner",
         "_lost_upto",
         "_marks_probed",
@@ -149,8 +149,8 @@ class Paxos:
         "_only_learns",
         "_out",
         "_promised_before",
-        "_reign",
-        "_remembers",
+        "_read_requests",
+        "_remembers_promises",
         "_undecidable",
         "_unproven",
         "_votes",
@@ -182,7 +182,7 @@ class Paxos:
         self._disk = disk
         self.options = options
         self.abstaining = False
-        self._remembers = True
+        self._remembers_promises = True
         self._only_learns = False
         self.is_saturated = False
         """Whether the host has so much to apply that this replica should accept, fetch and propose nothing more."""
@@ -198,32 +198,34 @@ class Paxos:
         self._now = now
         self._out = PaxosReady()
         self._connected: dict[ReplicaId, None] = {}
-        self._gate = Gate()
+        self._barrier = WriteBarrier()
         self._changes_of: dict[ReplicaId, int] = {}
         self._marks_probed: dict[ReplicaId, Slot] = {}  # the chosen marks in the peers' last answers to a probe
         self._acceptor = Acceptor(durable, applied)
         self._learner = Learner(self._acceptor, durable, applied, configuration, options.cache_bytes_max)
         self._catch_up = CatchUp(me, self._learner, options)
-        self._take_members()
+        self._load_members()
         self._election = Election(me, options, self._acceptor.promised, rng, now)
         if len(self.voters) > 1:
             self._election.wait(now)  # a leader that is there already has time to call
         self._woken_late = False
         self._candidacy: Candidacy | None = None
-        self._reign: Reign | None = None
+        self._leader_state: LeaderState | None = None
         self._promised_before = BALLOT_ZERO  # by this replica, before it became a candidate
-        self._ballot_times = 1  # how long the next ballot may take; longer after one that got no quorum in time
+        self._ballot_timeout_factor = (
+            1  # how long the next ballot may take; longer after one that got no quorum in time
+        )
         self._ballots_promised = 0  # since a leader was known, up to one more than `FULL_CHUNK_BALLOTS`
-        self._asks = Asks(rng.getrandbits(31))
+        self._read_requests = ReadIndexRequests(rng.getrandbits(31))
 
-    def _take_members(self) -> None:
+    def _load_members(self) -> None:
         configuration = self._learner.configuration
         self._changes = self._learner.changes
         self.voters = configuration.voters
-        self._take_unproven()
+        self._find_unproven_voters()
         self._votes = configuration.votes(self.me, self._incarnation, self._disk)
 
-    def _take_unproven(self) -> None:
+    def _find_unproven_voters(self) -> None:
         """Find the promoted voters that may not know of their promotion: their last hello told of fewer changes."""
         configuration = self._learner.configuration
         self._unproven = frozenset(
@@ -237,25 +239,25 @@ class Paxos:
     def knows_changes(self, peer: ReplicaId, changes: int) -> None:
         """Take from a peer's hello how many changes of the members it knows to be chosen; before `connected`."""
         self._changes_of[peer] = changes
-        self._take_unproven()
+        self._find_unproven_voters()
 
     def connected(self, peer: ReplicaId, now: Micros) -> None:
         """Note a new connection to a peer: messages pass in order, and those of an earlier connection are lost."""
         self._now = now
         if peer in self._connected:
-            self._lose_messages(peer)
+            self._drop_messages(peer)
         self._connected[peer] = None
-        reign, candidacy = self._reign, self._candidacy
-        if reign is not None:
-            reign.meet(peer, self._learner.mark, now - self.options.election_timeout - 1)
-            self._send_heartbeats(reign, (peer,))
-            reign.send_accepts(peer, self._learner.mark, now, self._out)
+        leader, candidacy = self._leader_state, self._candidacy
+        if leader is not None:
+            leader.add_peer(peer, self._learner.mark, now - self.options.election_timeout - 1)
+            self._send_heartbeats(leader, (peer,))
+            leader.send_accepts(peer, self._learner.mark, now, self._out)
         elif candidacy is not None:
             self._send_prepare(candidacy, peer)
         elif self._election.leader == peer:
-            self._asks.resend_all()
+            self._read_requests.resend_all()
         else:
-            self._election.hurry(now, self.options.heartbeat // CONNECT_SPREAD)
+            self._election.probe_soon(now, self.options.heartbeat // CONNECT_SPREAD)
         self.check()
 
     def disconnected(self, peer: ReplicaId, now: Micros) -> None:
@@ -264,29 +266,29 @@ class Paxos:
         if peer not in self._connected:
             return
         del self._connected[peer]
-        self._lose_messages(peer)
+        self._drop_messages(peer)
         if self._candidacy is not None:
             self._candidacy.forget(peer)
-            self._phase_one()
-        elif self._reign is None and peer in (self._election.leader, self._election.hold_for):
+            self._advance_phase_one()
+        elif self._leader_state is None and peer in (self._election.leader, self._election.hold_for):
             self._note("election", f"the connection to replica {peer} closed", "connection closed")
-            self._election.lose(now, self.options.heartbeat // CLOSED_CONNECTION_SPREAD)
-            self._asks.resend_all()
+            self._election.forget_leader(now, self.options.heartbeat // CLOSED_CONNECTION_SPREAD)
+            self._read_requests.resend_all()
         self.check()
 
-    def _lose_messages(self, peer: ReplicaId) -> None:
+    def _drop_messages(self, peer: ReplicaId) -> None:
         """Forget the messages that were on their way to or from a peer: they may never arrive.
 
         Those that still wait for the disk go as well. Behind the hello of the next connection they would pass for answers of
         a replica that knows what this one knew only later.
         """
-        self._gate.forget(peer)
+        self._barrier.forget(peer)
         self._marks_probed.pop(peer, None)
         self._out.messages = [sent for sent in self._out.messages if sent[0] != peer]
         self._catch_up.forget(peer)
         self._chunks_asked.pop(peer, None)
-        if self._reign is not None:
-            self._reign.forget(peer)
+        if self._leader_state is not None:
+            self._leader_state.forget(peer)
 
     def step(self, peer: ReplicaId, message: PaxosMessage, now: Micros) -> None:
         """Handle one message of a connected peer."""
@@ -300,11 +302,11 @@ class Paxos:
             self._on_accepted(peer, message)
         elif isinstance(message, Chosen):
             if self._follow(peer, message.ballot, None):
-                self._on_told(peer, message.ballot, message.mark)
+                self._on_leader_mark(peer, message.ballot, message.mark)
         elif isinstance(message, ReadAsk):
             self._on_read_ask(peer, message)
         elif isinstance(message, ReadGrant):
-            self._grant(message.id, message.mark)
+            self._complete_read_requests(message.id, message.mark)
         elif isinstance(message, Heartbeat):
             self._on_heartbeat(peer, message)
         elif isinstance(message, HeartbeatAck):
@@ -314,15 +316,15 @@ class Paxos:
         elif isinstance(message, Promise):
             self._on_promise(peer, message)
         elif isinstance(message, Preempted):
-            self._saw(message.ballot)
+            self._observe_ballot(message.ballot)
         elif isinstance(message, Probe):
-            gone = self._agrees_gone(peer)
+            gone = self._agrees_leader_gone(peer)
             self._send(peer, ProbeAnswer(message.round, gone, self._acceptor.promised, self._learner.mark))
-            self._ask_what_changed(peer)
+            self._fetch_membership_changes(peer)
         elif isinstance(message, ProbeAnswer):
             self._on_probe_answer(peer, message)
         elif isinstance(message, Fetch):
-            self._catch_up.answer(peer, message.slot, self._now, self._out)
+            self._catch_up.serve_fetch(peer, message.slot, self._now, self._out)
         elif isinstance(message, Slots):
             self._on_slots(peer, message)
         else:
@@ -334,44 +336,44 @@ class Paxos:
     def persisted(self, write_id: int, now: Micros) -> None:
         """Note that this write and all before it are durable, and do what has waited for them."""
         self._now = now
-        for consequence in self._gate.persisted(write_id, now):
-            if isinstance(consequence, Send):
-                self._send(consequence.peer, consequence.message)
-            elif isinstance(consequence, OwnAccepted):
-                if self._reign is not None and self._reign.ballot == consequence.ballot:
-                    self._count(self._reign, self.me, consequence.slot)
-            elif isinstance(consequence, Learned):
-                self._learned(consequence.slot)
+        for action in self._barrier.persisted(write_id, now):
+            if isinstance(action, Send):
+                self._send(action.peer, action.message)
+            elif isinstance(action, OwnAccepted):
+                if self._leader_state is not None and self._leader_state.ballot == action.ballot:
+                    self._count_acceptance(self._leader_state, self.me, action.slot)
+            elif isinstance(action, Fetched):
+                self._on_fetched_durable(action.slot)
             else:
-                self._promised_myself(consequence.ballot)
+                self._on_own_promise(action.ballot)
         self.check()
 
     def disk_worked(self, now: Micros) -> None:
         """Note that the disk has finished another sync, such as one of a snapshot or of a new segment: it does not hang."""
-        self._gate.disk_worked(now)
+        self._barrier.disk_worked(now)
 
     def propose(self, value: bytes, now: Micros) -> Slot:
         """Propose a value for the next slot; only when `can_propose`."""
         self._now = now
         invariant(self.can_propose, "only a serving leader with a free slot proposes")
         invariant(not is_change(value) or self.can_change, "a change of the members is alone under way")
-        assert self._reign is not None
-        return self._propose(self._reign, value)
+        assert self._leader_state is not None
+        return self._propose(self._leader_state, value)
 
     def propose_opening(self, value: bytes, now: Micros) -> Slot:
         """Propose the opening batch of this ballot; only when `needs_opening`."""
         self._now = now
         invariant(self.needs_opening, "a ballot opens once")
-        assert self._reign is not None
-        self._reign.opening_slot = self._reign.next_slot
-        return self._propose(self._reign, value)
+        assert self._leader_state is not None
+        self._leader_state.opening_slot = self._leader_state.next_slot
+        return self._propose(self._leader_state, value)
 
     def ask(self, now: Micros) -> int:
         """Ask which slot must be applied before the reads that have arrived so far may be served; returns the ask's number."""
         self._now = now
-        ask = self._asks.ask()
-        if self._reign is not None and self.serving:
-            self._ask_myself(self._reign)  # so that an Accept of this very turn can confirm it
+        ask = self._read_requests.open()
+        if self._leader_state is not None and self.serving:
+            self._request_own_read_index(self._leader_state)  # so that an Accept of this very turn can confirm it
         return ask
 
     def hand_over(self, now: Micros, to: ReplicaId = 0) -> None:
@@ -381,9 +383,9 @@ class Paxos:
         trying to hand over until it has room.
         """
         self._now = now
-        if self._reign is not None and len(self.voters) > 1 and not self.abstaining:
-            self._reign.handing_over_until = now + HAND_OVER_TIMEOUTS_MAX * self.options.election_timeout
-            self._reign.heir = to
+        if self._leader_state is not None and len(self.voters) > 1 and not self.abstaining:
+            self._leader_state.handing_over_until = now + HAND_OVER_TIMEOUTS_MAX * self.options.election_timeout
+            self._leader_state.transfer_target = to
 
     def abstain(self, abstaining: bool, now: Micros, why: str = "no room to write", *, remembers: bool = True) -> None:
         """Begin or end to abstain: promise and accept nothing, since nothing can be written.
@@ -395,21 +397,21 @@ class Paxos:
             remembers: whether this replica knows all its promises, so that its answers still count for reads.
         """
         self._now = now
-        self._remembers = remembers
+        self._remembers_promises = remembers
         self._abstained_at = now
         if abstaining == self.abstaining:
             return
         self.abstaining = abstaining
         self._note("disk", f"{why}: abstains" if abstaining else "votes again")
-        if self._reign is not None:
-            self._reign.handing_over_until = NEVER if abstaining else None
-            self._reign.heir = 0
+        if self._leader_state is not None:
+            self._leader_state.handing_over_until = NEVER if abstaining else None
+            self._leader_state.transfer_target = 0
         elif self._candidacy is not None and abstaining:
-            if self.me not in self._candidacy.answers:
+            if self.me not in self._candidacy.promises:
                 # The promise of its own ballot is not durable, and no peer was asked: it follows the leader again.
                 held = (entry.ballot for entry in self._acceptor.entries.values())
                 self._acceptor.promised = max((self._promised_before, *held))
-            self._stand_down(why)
+            self._step_down(why)
             self._election.wait(now)
         self.check()
 
@@ -421,24 +423,24 @@ class Paxos:
     def log_read(self, request_id: int, entries: Sequence[Entry], now: Micros) -> None:
         """Take the answer to a `LogRead`, and send it to the peer that waits for it."""
         self._now = now
-        answer = self._catch_up.log_read(request_id, entries, now)
-        if answer is not None:
-            self._send(*answer)
+        response = self._catch_up.log_read(request_id, entries, now)
+        if response is not None:
+            self._send(*response)
 
     def installed(self, slot: Slot, configuration: Configuration, now: Micros) -> None:
         """Go on after a snapshot that was taken over: it has the state up to `slot` and the members at that slot."""
         self._now = now
-        if self._reign is not None and slot > self._learner.mark:
+        if self._leader_state is not None and slot > self._learner.mark:
             # Another leader has chosen those slots, perhaps with other values than this one has proposed. So this leader must
             # not send a mark for its own ballot that covers them.
-            self._stand_down("a snapshot holds slots that it has not chosen")
-            self._election.lose(now, self.options.heartbeat // CLOSED_CONNECTION_SPREAD)
-        self._gate.drop(slot)
+            self._step_down("a snapshot holds slots that it has not chosen")
+            self._election.forget_leader(now, self.options.heartbeat // CLOSED_CONNECTION_SPREAD)
+        self._barrier.drop(slot)
         self._learner.installed(slot, configuration)
         self._catch_up.asked = None
-        self._reconfigure(of_the_past=True)
+        self._reconfigure(historical=True)
         if self._candidacy is not None:
-            self._phase_one()
+            self._advance_phase_one()
         elif self._election.leader is not None:
             self.fetch(self._election.leader)
         self.check()
@@ -449,7 +451,7 @@ class Paxos:
 
     def write_soon(self) -> None:
         """Make a write although nothing here has changed: the host adds data of its own to it."""
-        self._gate.touch()
+        self._barrier.mark_dirty()
 
     def log_trimmed(self, slot: Slot) -> None:
         """Note that entries up to `slot` are no longer in the log."""
@@ -458,23 +460,27 @@ class Paxos:
     def tick(self, now: Micros) -> None:
         """Do what is due by now. Hand in the messages that have already arrived first."""
         self._now = now
-        if self._reign is not None:
-            self._tick_reign(self._reign)
+        if self._leader_state is not None:
+            self._tick_leader(self._leader_state)
         elif self._candidacy is not None:
             self._tick_candidacy(self._candidacy)
         elif now >= self._election.suspect_at:
-            self._suspect()
-        if self._reign is None and self._asks.latest and now - self._asks.sent_at >= 2 * self.options.heartbeat:
-            self._asks.resend_all()
+            self._on_leader_timeout()
+        if (
+            self._leader_state is None
+            and self._read_requests.latest
+            and now - self._read_requests.sent_at >= 2 * self.options.heartbeat
+        ):
+            self._read_requests.resend_all()
         self._catch_up.tick(now)
         self.check()
 
     def next_deadline(self) -> Micros:
         """When `tick` is due."""
-        reign, candidacy, options = self._reign, self._candidacy, self.options
-        if reign is not None:
-            due = reign.heartbeat_at + options.heartbeat
-            for progress in reign.progress.values():
+        leader, candidacy, options = self._leader_state, self._candidacy, self.options
+        if leader is not None:
+            due = leader.heartbeat_at + options.heartbeat
+            for progress in leader.progress.values():
                 if progress.in_flight and progress.resend_at < due:
                     due = progress.resend_at
         elif candidacy is not None:
@@ -483,26 +489,26 @@ class Paxos:
                 due = min(due, candidacy.ends_at)
         else:
             due = self._election.suspect_at
-        if reign is None and self._asks.sent and self._asks.latest:
-            due = min(due, self._asks.sent_at + 2 * options.heartbeat)
+        if leader is None and self._read_requests.sent and self._read_requests.latest:
+            due = min(due, self._read_requests.sent_at + 2 * options.heartbeat)
         if self._catch_up.asked is not None:
             due = min(due, self._catch_up.due)
         return max(due, self._now)
 
     def ready(self) -> PaxosReady:
         """Return what the host should do, and forget it. Call this after every batch of inputs."""
-        learner, reign = self._learner, self._reign
+        learner, leader = self._learner, self._leader_state
         if learner.delivered < learner.mark:
             self._out.chosen.extend(learner.deliver())
-        if reign is not None:
-            self._serve_asks(reign)
-            reign.tell_mark(learner.mark, self._out)
-            if reign.handing_over and (not reign.open or (self.abstaining and self._stalled())):
-                self._hand_over(reign)
-        elif self._asks.unsent() and self._election.leader in self._connected:
-            ask = ReadAsk(self._acceptor.promised, self._asks.send(self._now), self._confirms())
+        if leader is not None:
+            self._serve_read_requests(leader)
+            leader.send_mark(learner.mark, self._out)
+            if leader.handing_over and (not leader.open or (self.abstaining and self._disk_stalled())):
+                self._hand_over(leader)
+        elif self._read_requests.unsent() and self._election.leader in self._connected:
+            ask = ReadAsk(self._acceptor.promised, self._read_requests.send(self._now), self._can_confirm_reads())
             self._send(self._election.leader, ask)
-        write = self._gate.flush(self._acceptor.promised, learner.mark, self._now)
+        write = self._barrier.flush(self._acceptor.promised, learner.mark, self._now)
         if write is not None:
             self._out.writes.append(write)
         out = self._out
@@ -519,7 +525,7 @@ class Paxos:
 
     def _send_durable(self, peer: ReplicaId, message: PaxosMessage) -> None:
         """Send a message once every change so far is durable."""
-        if self._gate.after(Send(peer, message)):
+        if self._barrier.after(Send(peer, message)):
             self._send(peer, message)
 
     def _note(self, kind: str, text: str, reason: str = "") -> None:
@@ -529,7 +535,7 @@ class Paxos:
 
     def _on_prepare(self, peer: ReplicaId, message: Prepare) -> None:
         """Answer a candidate (phase 1b). Ref: Lamport 2001 s2.2 phase 1 (b)."""
-        self._ask_what_changed(peer)
+        self._fetch_membership_changes(peer)
         if self.abstaining or self._only_learns or self.repairing or not self._votes or message.ballot.replica != peer:
             return
         if peer not in self.voters:
@@ -548,8 +554,8 @@ class Paxos:
             # It may be on its way for long. Sent again for each Prepare, it would delay the next chunk and the next leader.
             return
         self._chunks_asked[peer] = asked
-        goes_on = before is not None and before[0] == message.ballot and asked != before
-        if (is_large or goes_on) and self._election.leader is None:
+        is_next_chunk = before is not None and before[0] == message.ballot and asked != before
+        if (is_large or is_next_chunk) and self._election.leader is None:
             # Over distance a Promise of many chunks takes longer than an election timeout. Another candidate would have to
             # ask for all of them again.
             self._election.hold(peer, self._now, LARGE_CHUNK_TIMEOUTS if is_large else 1)
@@ -561,18 +567,18 @@ class Paxos:
         if not self._acceptor.promise(ballot):
             return False
         if ballot > before:
-            self._gate.touch()
-            self._give_way(ballot)
+            self._barrier.mark_dirty()
+            self._yield_to(ballot)
         if ballot.round > before.round:  # rivals in one round do not show that an election has failed
             self._ballots_promised = min(self._ballots_promised, FULL_CHUNK_BALLOTS) + 1
         return True
 
-    def _give_way(self, ballot: Ballot) -> None:
+    def _yield_to(self, ballot: Ballot) -> None:
         """Stand down for a higher ballot, and wait for its candidate."""
         election = self._election
         election.highest_seen = max(election.highest_seen, ballot)
         if ballot.replica != self.me:
-            self._stand_down(f"ballot {ballot} was raised")
+            self._step_down(f"ballot {ballot} was raised")
         election.hold(ballot.replica, self._now)
 
     def _on_accept(self, peer: ReplicaId, message: Accept) -> None:
@@ -580,7 +586,7 @@ class Paxos:
         if self.abstaining or not self._follow(peer, message.ballot, None):
             return
         if self.repairing:
-            self._on_told(peer, message.ballot, message.mark)
+            self._on_leader_mark(peer, message.ballot, message.mark)
             return
         slot, acceptor, learner = message.slot, self._acceptor, self._learner
         held = acceptor.entries.get(slot)
@@ -590,17 +596,17 @@ class Paxos:
         elif held is None or held.ballot != message.ballot:
             is_ahead = slot > learner.mark + 1 and learner.ahead_bytes > self.options.ahead_bytes_max
             if held is None and (is_ahead or self.is_saturated):
-                self._on_told(peer, message.ballot, message.mark)
+                self._on_leader_mark(peer, message.ballot, message.mark)
                 return  # fetch the missing slots first, or apply what is here; the leader sends this again
             entry = new_entry(slot, message.ballot, message.value)
             acceptor.accept(entry)
-            self._gate.put(entry)
+            self._barrier.put(entry)
         else:
             invariant(held.value == message.value, "a ballot proposes one value in a slot")
-        self._on_told(peer, message.ballot, message.mark)
+        self._on_leader_mark(peer, message.ballot, message.mark)
         if self._only_learns:
             return  # the value is held, but this replica does not vote yet; the leader sends it again
-        seq = message.seq if self._confirms() else 0
+        seq = message.seq if self._can_confirm_reads() else 0
         self._send_durable(peer, Accepted(message.ballot, slot, learner.mark, seq))
 
     # -- proposer: phase 1 ---------------------------------------------------------------------------------
@@ -611,20 +617,20 @@ class Paxos:
         self._promise(ballot)
         # The peers report about as much as this replica holds itself.
         timeouts = LARGE_CHUNK_TIMEOUTS if self._learner.ahead_bytes > self.options.promise_chunk_bytes_max else 1
-        patience = timeouts * self._ballot_times * self.options.election_timeout
-        self._candidacy = Candidacy(ballot, self.voters, self._learner.mark + 1, self._now, patience)
+        timeout = timeouts * self._ballot_timeout_factor * self.options.election_timeout
+        self._candidacy = Candidacy(ballot, self.voters, self._learner.mark + 1, self._now, timeout)
         self._promised_before = before
-        self._gate.after(OwnPromise(ballot))
+        self._barrier.after(OwnPromise(ballot))
         self._note("election", f"ballot {ballot} is raised", "raised")
 
-    def _promised_myself(self, ballot: Ballot) -> None:
+    def _on_own_promise(self, ballot: Ballot) -> None:
         candidacy = self._candidacy
         if candidacy is None or candidacy.ballot != ballot:
             return
         candidacy.begin(self._now)
-        candidacy.take(self.me, self._acceptor.report(candidacy.from_slot, self._learner.mark, 1 << 62), self._now)
+        candidacy.add_chunk(self.me, self._acceptor.report(candidacy.from_slot, self._learner.mark, 1 << 62), self._now)
         self._send_prepares(candidacy)
-        self._phase_one()
+        self._advance_phase_one()
 
     def _send_prepares(self, candidacy: Candidacy) -> None:
         for voter in self.voters:
@@ -633,19 +639,19 @@ class Paxos:
     def _send_prepare(self, candidacy: Candidacy, voter: ReplicaId) -> None:
         """Ask a voter for the part of its Promise that is missing, unless the own promise is not durable yet."""
         wanted = candidacy.wanted(voter)
-        if voter in self.voters and wanted is not None and self.me in candidacy.answers:
+        if voter in self.voters and wanted is not None and self.me in candidacy.promises:
             self._send(voter, Prepare(candidacy.ballot, wanted))
 
     def _on_promise(self, peer: ReplicaId, message: Promise) -> None:
         candidacy = self._candidacy
         if candidacy is None or message.ballot != candidacy.ballot or peer not in self.voters:
             return
-        wanted = candidacy.take(peer, message, self._now)
+        wanted = candidacy.add_chunk(peer, message, self._now)
         if wanted is not None:
             self._send(peer, Prepare(candidacy.ballot, wanted))
-        self._phase_one()
+        self._advance_phase_one()
 
-    def _phase_one(self) -> None:
+    def _advance_phase_one(self) -> None:
         """Lead, once a quorum has promised, its chosen slots are fetched, and the value of every open slot is known."""
         candidacy = self._candidacy
         if candidacy is None:
@@ -668,12 +674,12 @@ class Paxos:
                     "disk",
                     f"slot {found[0]} cannot be decided: its record is damaged at too many (replicas {replicas})",
                 )
-        elif (lost := candidacy.forgotten(self._learner.mark, self._learner.target)) is not None:
-            self._forgotten_by_all(candidacy, lost)
+        elif (lost := candidacy.first_lost_slot(self._learner.mark, self._learner.target)) is not None:
+            self._report_lost_slot(candidacy, lost)
         else:
             self._become_leader(candidacy, proposals)
 
-    def _forgotten_by_all(self, candidacy: Candidacy, slot: Slot) -> None:
+    def _report_lost_slot(self, candidacy: Candidacy, slot: Slot) -> None:
         """Wait: a slot was chosen, and no voter of a quorum has it, so one of their disks has lost an acceptance.
 
         To lead now would give the slot another value. Phase 1 waits for a voter that has it, until it times out.
@@ -687,52 +693,52 @@ class Paxos:
     def _become_leader(self, candidacy: Candidacy, proposals: list[tuple[Slot, bytes]]) -> None:
         """Lead: first propose the values that may have been chosen, then those of the host."""
         self._candidacy = None
-        self._ballot_times = 1
+        self._ballot_timeout_factor = 1
         self._ballots_promised = 0
         mark, now = self._learner.mark, self._now
-        reign = self._reign = Reign(self.me, candidacy.ballot, self.voters, mark + 1, self.options, now)
+        leader = self._leader_state = LeaderState(self.me, candidacy.ballot, self.voters, mark + 1, self.options, now)
         promised = candidacy.promised()
         for peer in self._connected:
             # The peers that have promised have just been heard: the reign begins quorum-connected.
-            reign.meet(peer, mark, now if peer in promised else now - self.options.election_timeout - 1)
-        reign.handing_over_until = NEVER if self.abstaining else None
-        self._asks.resend_all()
+            leader.add_peer(peer, mark, now if peer in promised else now - self.options.election_timeout - 1)
+        leader.handing_over_until = NEVER if self.abstaining else None
+        self._read_requests.resend_all()
         self._note(
             "election", f"replica {self.me} leads with ballot {candidacy.ballot}, {len(proposals)} slots open", "leads"
         )
-        self._send_heartbeats(reign, reign.progress)
+        self._send_heartbeats(leader, leader.progress)
         for slot, value in proposals:
-            invariant(slot == reign.next_slot, "open slots are proposed without a gap")
-            self._propose(reign, value)
+            invariant(slot == leader.next_slot, "open slots are proposed without a gap")
+            self._propose(leader, value)
 
     def _tick_candidacy(self, candidacy: Candidacy) -> None:
         now = self._now
-        if self._stalled() or (candidacy.ends_at is not None and now >= candidacy.ends_at):
-            self._stand_down("it got no quorum in time")
-            self._election.lose(now, self.options.probe_timeout)
-            self._ballot_times = min(2 * self._ballot_times, SLOW_TIMES_MAX)
+        if self._disk_stalled() or (candidacy.ends_at is not None and now >= candidacy.ends_at):
+            self._step_down("it got no quorum in time")
+            self._election.forget_leader(now, self.options.probe_timeout)
+            self._ballot_timeout_factor = min(2 * self._ballot_timeout_factor, SLOWDOWN_FACTOR_MAX)
         elif now - candidacy.asked_at >= self.options.probe_timeout:
             candidacy.asked_at = now
             self._send_prepares(candidacy)
-            self._phase_one()
+            self._advance_phase_one()
 
     # -- proposer: phase 2 ---------------------------------------------------------------------------------
 
-    def _propose(self, reign: Reign, value: bytes) -> Slot:
+    def _propose(self, leader: LeaderState, value: bytes) -> Slot:
         """Propose a value (phase 2a). This replica writes its own acceptance while the Accepts travel."""
-        entry = reign.add(value)
+        entry = leader.add(value)
         self._acceptor.accept(entry)
-        self._gate.put(entry)
-        self._gate.after(OwnAccepted(reign.ballot, entry.slot))
-        for peer in reign.progress:
-            reign.send_accepts(peer, self._learner.mark, self._now, self._out)
+        self._barrier.put(entry)
+        self._barrier.after(OwnAccepted(leader.ballot, entry.slot))
+        for peer in leader.progress:
+            leader.send_accepts(peer, self._learner.mark, self._now, self._out)
         return entry.slot
 
     def _on_accepted(self, peer: ReplicaId, message: Accepted) -> None:
-        reign = self._reign
-        if reign is None or message.ballot != reign.ballot:
+        leader = self._leader_state
+        if leader is None or message.ballot != leader.ballot:
             return
-        progress = reign.progress[peer]
+        progress = leader.progress[peer]
         progress.answered(message, self._now)
         progress.done(message.mark, self._learner.mark)
         if peer in self._unproven and message.mark < self._learner.changed_at:
@@ -740,60 +746,60 @@ class Paxos:
             # promotion, and other replicas must look at its disk.
             return
         progress.accepted(message.slot)
-        progress.wait_on(self._now, 2 * self.options.heartbeat)
-        self._count(reign, peer, message.slot)
-        reign.send_accepts(peer, self._learner.mark, self._now, self._out)
+        progress.restart_resend_timer(self._now, 2 * self.options.heartbeat)
+        self._count_acceptance(leader, peer, message.slot)
+        leader.send_accepts(peer, self._learner.mark, self._now, self._out)
 
-    def _count(self, reign: Reign, voter: ReplicaId, slot: Slot) -> None:
+    def _count_acceptance(self, leader: LeaderState, voter: ReplicaId, slot: Slot) -> None:
         """Count a durable acceptance at this leader's ballot. This is the only place where a slot becomes chosen."""
-        mark = reign.accepted(voter, slot, self._learner.mark)
+        mark = leader.accepted(voter, slot, self._learner.mark)
         if mark > self._learner.mark:
             self._learner.declare(mark)
             self._reconfigure()
 
-    def _tick_reign(self, reign: Reign) -> None:
+    def _tick_leader(self, leader: LeaderState) -> None:
         now, options = self._now, self.options
-        if self._stalled() and not self.abstaining:
+        if self._disk_stalled() and not self.abstaining:
             # A leader whose disk hangs must stop its heartbeats, so that the others elect another one.
             self._note("disk", "a write is older than the election timeout", "hangs")
-            self._stand_down("its disk hangs")
+            self._step_down("its disk hangs")
             self._election.wait(now)
             return
-        if reign.quorum_able(now, with_me=not self.abstaining):
-            reign.able_at = now
-        if reign.quorum_heard(now):
-            reign.connected_at = now
-        elif now - reign.connected_at >= UNCONNECTED_TIMEOUTS_MAX * options.election_timeout:
-            self._stand_down("it has lost its quorum")
+        if leader.quorum_able(now, with_me=not self.abstaining):
+            leader.able_at = now
+        if leader.quorum_heard(now):
+            leader.connected_at = now
+        elif now - leader.connected_at >= UNCONNECTED_TIMEOUTS_MAX * options.election_timeout:
+            self._step_down("it has lost its quorum")
             self._election.wait(now)
             return
-        if reign.handing_over_until is not None and now >= reign.handing_over_until:
-            reign.handing_over_until = None
-        if now - reign.heartbeat_at >= options.heartbeat:
-            reign.heartbeat_at = now
-            self._send_heartbeats(reign, reign.progress)
-        reign.resend(self._learner.mark, now, self._out)
+        if leader.handing_over_until is not None and now >= leader.handing_over_until:
+            leader.handing_over_until = None
+        if now - leader.heartbeat_at >= options.heartbeat:
+            leader.heartbeat_at = now
+            self._send_heartbeats(leader, leader.progress)
+        leader.resend(self._learner.mark, now, self._out)
 
     def _on_heartbeat_ack(self, peer: ReplicaId, message: HeartbeatAck) -> None:
-        reign = self._reign
-        if reign is None or message.ballot != reign.ballot:
+        leader = self._leader_state
+        if leader is None or message.ballot != leader.ballot:
             return
-        progress = reign.progress[peer]
+        progress = leader.progress[peer]
         progress.answered(message, self._now)
         progress.accepts = message.accepts
         progress.confirms = message.seq > 0
-        reign.heartbeat_answered(peer, self._now)
+        leader.heartbeat_answered(peer, self._now)
         if progress.in_flight:
             progress.done(message.mark, self._learner.mark)
-            reign.send_accepts(peer, self._learner.mark, self._now, self._out)
+            leader.send_accepts(peer, self._learner.mark, self._now, self._out)
 
-    def _send_heartbeats(self, reign: Reign, peers: Iterable[ReplicaId]) -> None:
-        able = reign.quorum_able(self._now, with_me=not self.abstaining)
+    def _send_heartbeats(self, leader: LeaderState, peers: Iterable[ReplicaId]) -> None:
+        able = leader.quorum_able(self._now, with_me=not self.abstaining)
         read_only = self.read_only
         for peer in peers:
-            reign.send_heartbeat(peer, self._learner.mark, self._now, self._out, able=able, read_only=read_only)
+            leader.send_heartbeat(peer, self._learner.mark, self._now, self._out, able=able, read_only=read_only)
 
-    def _hand_over(self, reign: Reign) -> None:
+    def _hand_over(self, leader: LeaderState) -> None:
         """Have another voter take over, now that every proposal is chosen.
 
         A leader without room to write waits until the others are a quorum without it: until then it can serve reads. It also
@@ -804,10 +810,10 @@ class Paxos:
         """
         if self.abstaining and (
             self._now - self._abstained_at < self.options.election_timeout
-            or not reign.quorum_able(self._now, with_me=False)
+            or not leader.quorum_able(self._now, with_me=False)
         ):
             return
-        reign.hand_over(self.voters, self._now, self._out)
+        leader.hand_over(self.voters, self._now, self._out)
 
     # -- following and learning ----------------------------------------------------------------------------
 
@@ -826,10 +832,10 @@ class Paxos:
             if not self.abstaining:
                 self._promise(ballot)
             elif self._election.leader != peer:
-                self._give_way(ballot)
+                self._yield_to(ballot)
         if self._election.follow(peer, quorum_connected, self._now):
-            self._asks.resend_all()
-            self._ballot_times = 1
+            self._read_requests.resend_all()
+            self._ballot_timeout_factor = 1
             self._ballots_promised = 0
         self._woken_late = False
         return True
@@ -837,13 +843,13 @@ class Paxos:
     def _on_heartbeat(self, peer: ReplicaId, message: Heartbeat) -> None:
         if self._follow(peer, message.ballot, message.quorum_connected):
             self._election.leader_read_only = message.read_only
-            self._on_told(peer, message.ballot, message.mark)
-            seq = message.seq if self._confirms() else 0
-            self._send(peer, HeartbeatAck(message.ballot, seq, self._learner.mark, self._accepts()))
+            self._on_leader_mark(peer, message.ballot, message.mark)
+            seq = message.seq if self._can_confirm_reads() else 0
+            self._send(peer, HeartbeatAck(message.ballot, seq, self._learner.mark, self._can_accept()))
 
-    def _on_told(self, peer: ReplicaId, ballot: Ballot, mark: Slot) -> None:
+    def _on_leader_mark(self, peer: ReplicaId, ballot: Ballot, mark: Slot) -> None:
         """Take over the leader's mark as far as slots are held at its ballot, and fetch the others."""
-        missing = self._learner.told(ballot, mark)
+        missing = self._learner.on_leader_mark(ballot, mark)
         self._reconfigure()
         if missing:
             self.fetch(peer)
@@ -867,48 +873,48 @@ class Paxos:
         learner = self._learner
         self._catch_up.answered(peer, self._now)
         if message.snapshot:
-            if message.slot == learner.mark + 1 and self._reign is None:
+            if message.slot == learner.mark + 1 and self._leader_state is None:
                 self._want_snapshot(peer)
             return
         if self.abstaining:
             return
         highest = max((entry.ballot for entry in message.entries), default=BALLOT_ZERO)
-        self._saw(highest)
-        if self._reign is not None:
+        self._observe_ballot(highest)
+        if self._leader_state is not None:
             return  # a leader has fetched all that was chosen before it
-        missing = learner.take(message)
+        missing = learner.entries_to_write(message)
         if missing:
             self._promise_silently(max(entry.ballot for entry in missing))
         for entry in missing:
             self._acceptor.accept(entry)
-            self._gate.put(entry)
-        if learner.writing > learner.mark and self._gate.after(Learned(learner.writing)):
-            self._learned(learner.writing)
+            self._barrier.put(entry)
+        if learner.writing > learner.mark and self._barrier.after(Fetched(learner.writing)):
+            self._on_fetched_durable(learner.writing)
         elif self._candidacy is not None:
-            self._phase_one()
+            self._advance_phase_one()
 
     def _promise_silently(self, ballot: Ballot) -> None:
         """Promise the ballot of fetched entries, without waiting for a candidate: the entries are chosen already."""
         if ballot > self._acceptor.promised:
             self._acceptor.promise(ballot)
-            self._gate.touch()
+            self._barrier.mark_dirty()
             if self._election.leader not in (None, ballot.replica):
-                self._election.lose(self._now, self.options.probe_timeout)
+                self._election.forget_leader(self._now, self.options.probe_timeout)
 
     def _want_snapshot(self, peer: ReplicaId) -> None:
         self._out.snapshot_wanted = peer
         if self._candidacy is not None:
-            self._stand_down("the slots that it lacks are only in a snapshot")
-            self._election.refused(self._now)
+            self._step_down("the slots that it lacks are only in a snapshot")
+            self._election.back_off(self._now)
 
-    def _learned(self, slot: Slot) -> None:
+    def _on_fetched_durable(self, slot: Slot) -> None:
         """Apply fetched entries, which are durable now, and fetch on if more are missing."""
         self._learner.fetched(slot)
-        self._reconfigure(of_the_past=True)
-        if self._reign is not None:
-            self._reign.settle(self._learner.mark)
+        self._reconfigure(historical=True)
+        if self._leader_state is not None:
+            self._leader_state.settle(self._learner.mark)
         elif self._candidacy is not None:
-            self._phase_one()
+            self._advance_phase_one()
         elif self._election.leader is not None:
             self.fetch(self._election.leader)
         elif self.repairing or self.chosen_somewhere > slot:
@@ -922,7 +928,7 @@ class Paxos:
 
     # -- members -------------------------------------------------------------------------------------------
 
-    def _reconfigure(self, *, of_the_past: bool = False) -> None:
+    def _reconfigure(self, *, historical: bool = False) -> None:
         """Follow a change of the members, if one was chosen: other voters may decide the slots after it.
 
         A ballot that the old voters have promised is void there. So a leader or candidate raises a higher one at once, and
@@ -930,39 +936,39 @@ class Paxos:
         """
         if self._changes == self._learner.changes:
             return
-        reign, candidacy = self._reign, self._candidacy
-        if reign is not None:
+        leader, candidacy = self._leader_state, self._candidacy
+        if leader is not None:
             # Removed replicas are told too. They learn of their removal from this message, or never.
-            reign.tell_mark(self._learner.mark, self._out)
+            leader.send_mark(self._learner.mark, self._out)
         voted = self._votes
-        self._take_members()
-        if self.looks_first and self._votes and (not voted or of_the_past):
+        self._load_members()
+        if self.looks_first and self._votes and (not voted or historical):
             # The disk may be an older one, of a time when this replica was no voter, or other replicas were voters.
             self._only_learns = True
         if not self.abstaining:
-            self._gate.touch()  # write the mark: after a restart, perhaps no replica is left that sends it
-        if reign is None and candidacy is None:
+            self._barrier.mark_dirty()  # write the mark: after a restart, perhaps no replica is left that sends it
+        if leader is None and candidacy is None:
             return
-        hands_over = reign is not None and reign.handing_over
-        self._stand_down("the members of the cell have changed")
-        if self._may_stand() and not hands_over:
+        hands_over = leader is not None and leader.handing_over
+        self._step_down("the members of the cell have changed")
+        if self._may_campaign() and not hands_over:
             self._become_candidate()
             return
-        if reign is not None:
-            self._hand_over(reign)
-        self._election.lose(self._now, self.options.probe_timeout)
+        if leader is not None:
+            self._hand_over(leader)
+        self._election.forget_leader(self._now, self.options.probe_timeout)
 
-    def _ask_what_changed(self, peer: ReplicaId) -> None:
+    def _fetch_membership_changes(self, peer: ReplicaId) -> None:
         """Fetch from a peer if this replica, or the peer, is no voter: this replica may lack a change of the members."""
         if not (self._votes and peer in self.voters) and not self.abstaining:
             self._catch_up.ask(peer, self._now, self._out)
 
     # -- elections -----------------------------------------------------------------------------------------
 
-    def _may_stand(self) -> bool:
-        return self._reign is None and self._able()
+    def _may_campaign(self) -> bool:
+        return self._leader_state is None and self._able()
 
-    def _suspect(self) -> None:
+    def _on_leader_timeout(self) -> None:
         """Probe: ask the other voters whether the leader is gone for them too, before raising a ballot."""
         now, election = self._now, self._election
         if not self._woken_late and len(self.voters) > 1 and now - election.suspect_at >= self.options.heartbeat:
@@ -972,17 +978,17 @@ class Paxos:
             return
         self._woken_late = False
         candidate = self._acceptor.promised.replica
-        if election.leader is None and candidate != self.me and self._gate.has_promise:
+        if election.leader is None and candidate != self.me and self._barrier.has_promise:
             election.hold(candidate, now)  # it can lead only when the disk here is done
             return
         if election.leader is not None and now - election.heard_at >= self.options.election_timeout:
             self._note("election", f"replica {election.leader} was silent", "silence")
-            election.lose(now, 1)
-            self._asks.resend_all()
+            election.forget_leader(now, 1)
+            self._read_requests.resend_all()
         if self.repairing and election.leader is None:
             self._repair()
         lets_others = self.lags and now - election.heard_at < LAGGING_TIMEOUTS * self.options.election_timeout
-        if not self._may_stand() or not election.gone(now) or (lets_others and len(self.voters) > 1):
+        if not self._may_campaign() or not election.leader_gone(now) or (lets_others and len(self.voters) > 1):
             election.wait(now)
             return
         round_ = election.begin_round(now)
@@ -995,28 +1001,28 @@ class Paxos:
     def _on_take_over(self, peer: ReplicaId, message: TakeOver) -> None:
         if self.lags:
             return  # the leader asks another one
-        if message.ballot == self._acceptor.promised and self._may_stand() and self._candidacy is None:
+        if message.ballot == self._acceptor.promised and self._may_campaign() and self._candidacy is None:
             self._note("election", f"replica {peer} hands over", "hand-over")
             self._become_candidate()
 
-    def _agrees_gone(self, prober: ReplicaId) -> bool:
+    def _agrees_leader_gone(self, prober: ReplicaId) -> bool:
         """Whether the leader is gone, as an answer to a probe. A replica that cannot promise always says no."""
-        if self._reign is not None:
-            return not self.abstaining and not self._reign.quorum_able(self._now)
+        if self._leader_state is not None:
+            return not self.abstaining and not self._leader_state.quorum_able(self._now)
         if not self._able():
             return False
         # If the leader itself probes, it has stood down.
-        return self._election.leader == prober or self._election.gone(self._now)
+        return self._election.leader == prober or self._election.leader_gone(self._now)
 
     def _on_probe_answer(self, peer: ReplicaId, message: ProbeAnswer) -> None:
         election, learner = self._election, self._learner
         election.highest_seen = max(election.highest_seen, message.promised)
         self._marks_probed[peer] = message.mark
-        if self._reign is not None:
+        if self._leader_state is not None:
             return
         if message.mark > learner.target:
             learner.target = message.mark
-        if message.mark > learner.mark and election.leader is None and peer not in self._catch_up.owing:
+        if message.mark > learner.mark and election.leader is None and peer not in self._catch_up.overdue:
             # Not from a peer that owes an answer: if its disk hangs, it answers probes first, and never a Fetch.
             self.fetch(peer)
         able = message.gone  # a replica that cannot lead always says no: do not wait for it
@@ -1026,92 +1032,92 @@ class Paxos:
             return
         match election.answered(peer, message, self.voters):
             case "won":
-                if self._candidacy is None and self._may_stand():
+                if self._candidacy is None and self._may_campaign():
                     self._become_candidate()
             case "lost":
-                election.refused(self._now)
+                election.back_off(self._now)
             case "pending":
                 pass
 
-    def _saw(self, ballot: Ballot) -> None:
+    def _observe_ballot(self, ballot: Ballot) -> None:
         """Stand down if this ballot, which a peer has promised, is higher than the own one: that can choose nothing more."""
         election = self._election
         election.highest_seen = max(election.highest_seen, ballot)
-        if self._reign is not None and ballot > self._reign.ballot:
+        if self._leader_state is not None and ballot > self._leader_state.ballot:
             # Perhaps no replica leads with that ballot. Then the probe shows it, and this replica leads again at once.
-            self._stand_down(f"ballot {ballot} was promised")
-            election.lose(self._now, self.options.heartbeat // CLOSED_CONNECTION_SPREAD)
+            self._step_down(f"ballot {ballot} was promised")
+            election.forget_leader(self._now, self.options.heartbeat // CLOSED_CONNECTION_SPREAD)
         elif self._candidacy is not None and ballot > self._candidacy.ballot:
-            self._stand_down(f"ballot {ballot} was promised")
-            election.lose(self._now, self.options.probe_timeout)
+            self._step_down(f"ballot {ballot} was promised")
+            election.forget_leader(self._now, self.options.probe_timeout)
 
-    def _stand_down(self, why: str) -> None:
+    def _step_down(self, why: str) -> None:
         """Stop leading, or give up the own ballot."""
-        if self._reign is not None:
+        if self._leader_state is not None:
             self._note("election", f"replica {self.me} stands down: {why}", "stands down")
         elif self._candidacy is not None:
             self._note("election", f"ballot {self._candidacy.ballot} is given up: {why}", "given up")
-        self._reign = None
+        self._leader_state = None
         self._candidacy = None
-        self._asks.resend_all()
+        self._read_requests.resend_all()
 
     # -- reading -------------------------------------------------------------------------------------------
 
     def _on_read_ask(self, peer: ReplicaId, message: ReadAsk) -> None:
-        reign = self._reign
-        if reign is None:
+        leader = self._leader_state
+        if leader is None:
             return  # the sender hears of another leader, or asks again
-        if message.ballot > reign.ballot:
-            self._saw(message.ballot)
+        if message.ballot > leader.ballot:
+            self._observe_ballot(message.ballot)
         elif self.serving:
-            self._answer_ask(reign, peer, message)
+            self._handle_read_request(leader, peer, message)
         else:
-            reign.early[peer] = message
+            leader.early_reads[peer] = message
 
-    def _answer_ask(self, reign: Reign, peer: ReplicaId, message: ReadAsk) -> None:
+    def _handle_read_request(self, leader: LeaderState, peer: ReplicaId, message: ReadAsk) -> None:
         """Answer at once if the ask itself makes a quorum with this leader, else after a confirm round."""
-        showed = [self.me, peer] if message.counts and message.ballot == reign.ballot else [self.me]
+        showed = [self.me, peer] if message.counts and message.ballot == leader.ballot else [self.me]
         if is_quorum(showed, self.voters):
             self._send(peer, ReadGrant(message.id, self._learner.mark))
         else:
-            reign.confirmations.join(peer, message.id, self._learner.mark)
+            leader.confirmations.join(peer, message.id, self._learner.mark)
 
-    def _ask_myself(self, reign: Reign) -> None:
-        ask = self._asks.send(self._now)
+    def _request_own_read_index(self, leader: LeaderState) -> None:
+        ask = self._read_requests.send(self._now)
         if is_quorum((self.me,), self.voters):
-            self._grant(ask, self._learner.mark)
+            self._complete_read_requests(ask, self._learner.mark)
         else:
-            reign.confirmations.join(self.me, ask, self._learner.mark)
+            leader.confirmations.join(self.me, ask, self._learner.mark)
 
-    def _serve_asks(self, reign: Reign) -> None:
+    def _serve_read_requests(self, leader: LeaderState) -> None:
         """Answer the asks of rounds that a quorum has confirmed, and send heartbeats for the next round."""
         if not self.serving:
             return
-        if reign.early:
-            early, reign.early = reign.early, {}
-            for peer, message in early.items():
-                self._answer_ask(reign, peer, message)
-        if self._asks.unsent():
-            self._ask_myself(reign)
-        confirmations = reign.confirmations
+        if leader.early_reads:
+            early_reads, leader.early_reads = leader.early_reads, {}
+            for peer, message in early_reads.items():
+                self._handle_read_request(leader, peer, message)
+        if self._read_requests.unsent():
+            self._request_own_read_index(leader)
+        confirmations = leader.confirmations
         if not confirmations.waiting:
             return
-        for peer, ask, mark in confirmations.confirmed(reign.confirmed_seq(), self._learner.mark):
+        for peer, ask, mark in confirmations.confirmed(leader.confirmed_seq(), self._learner.mark):
             if peer == self.me:
-                self._grant(ask, mark)
+                self._complete_read_requests(ask, mark)
             else:
                 self._send(peer, ReadGrant(ask, mark))
         if confirmations.waiting:
-            untold = [
+            unsent = [
                 peer
-                for peer, progress in reign.progress.items()
-                if progress.seq_told < confirmations.seq and peer in self.voters
+                for peer, progress in leader.progress.items()
+                if progress.seq_sent < confirmations.seq and peer in self.voters
             ]
-            if untold:
-                self._send_heartbeats(reign, untold)
+            if unsent:
+                self._send_heartbeats(leader, unsent)
 
-    def _grant(self, upto: int, mark: Slot) -> None:
-        for ask in self._asks.granted(upto):
+    def _complete_read_requests(self, upto: int, mark: Slot) -> None:
+        for ask in self._read_requests.granted(upto):
             self._out.grants.append((ask, mark))
 
     # -- questions of the host -----------------------------------------------------------------------------
@@ -1119,7 +1125,7 @@ class Paxos:
     @property
     def role(self) -> RoleName:
         """The present role of this replica."""
-        if self._reign is not None:
+        if self._leader_state is not None:
             return "leader"
         return "follower" if self._election.leader is not None else "electing"
 
@@ -1152,7 +1158,7 @@ class Paxos:
     @property
     def leader(self) -> ReplicaId | None:
         """The leader that this replica hears, or itself if it leads."""
-        return self.me if self._reign is not None else self._election.leader
+        return self.me if self._leader_state is not None else self._election.leader
 
     @property
     def heard_at(self) -> Micros:
@@ -1182,37 +1188,39 @@ class Paxos:
     @property
     def serving(self) -> bool:
         """Whether this replica leads, and the host was given its opening slot and everything before it."""
-        reign = self._reign
-        return reign is not None and 0 < reign.opening_slot <= self._learner.delivered
+        leader = self._leader_state
+        return leader is not None and 0 < leader.opening_slot <= self._learner.delivered
 
     @property
     def needs_opening(self) -> bool:
         """Whether the host should call `propose_opening`."""
-        return self._reign is not None and self._reign.opening_slot == 0 and not self._reign.changing
+        return (
+            self._leader_state is not None and self._leader_state.opening_slot == 0 and not self._leader_state.changing
+        )
 
     @property
     def can_propose(self) -> bool:
         """Whether a slot is free for the next batch."""
-        reign = self._reign
+        leader = self._leader_state
         return (
-            reign is not None
-            and 0 < reign.opening_slot <= self._learner.delivered
-            and not reign.handing_over
-            and not reign.changing
+            leader is not None
+            and 0 < leader.opening_slot <= self._learner.delivered
+            and not leader.handing_over
+            and not leader.changing
             and not self.is_saturated
-            and len(reign.open) < reign.slots_max
-            and self._gate.unsynced < self.options.unsynced_writes_max
+            and len(leader.open) < leader.slots_max
+            and self._barrier.unsynced < self.options.unsynced_writes_max
         )
 
     @property
     def at_rest(self) -> bool:
         """Whether this replica leads, and all that it proposed is chosen."""
-        return self._reign is not None and not self._reign.open
+        return self._leader_state is not None and not self._leader_state.open
 
     @property
     def outpaced(self) -> bool:
-        """Whether a voter that keeps up has still to answer for the last slot, which is chosen; see `Reign.outpaced`."""
-        return self._reign is not None and self._reign.outpaced()
+        """Whether a voter that keeps up has still to answer for the last slot, which is chosen; see `LeaderState.outpaced`."""
+        return self._leader_state is not None and self._leader_state.outpaced()
 
     @property
     def can_change(self) -> bool:
@@ -1221,23 +1229,23 @@ class Paxos:
 
     def reaches(self, voters: tuple[ReplicaId, ...]) -> bool:
         """Whether this leader is connected to a quorum of these voters, the present ones or others."""
-        return self._reign is not None and is_quorum(self._reign.able(self._now), voters)
+        return self._leader_state is not None and is_quorum(self._leader_state.able(self._now), voters)
 
     def takes_part(self, peer: ReplicaId) -> bool:
         """Whether a peer is connected to this leader, answers it, and is able to accept."""
-        reign = self._reign
-        return reign is not None and peer in self._connected and peer in reign.able(self._now)
+        leader = self._leader_state
+        return leader is not None and peer in self._connected and peer in leader.able(self._now)
 
     def remembers(self, voter: ReplicaId) -> bool:
         """Whether another voter has told this leader last that it knows all its votes: no record of its log is damaged."""
-        progress = None if self._reign is None else self._reign.progress.get(voter)
+        progress = None if self._leader_state is None else self._leader_state.progress.get(voter)
         return progress is not None and progress.confirms
 
     @property
     def quorum_connected(self) -> bool:
         """Whether the leader, this or the one that is heard, is answered by a quorum."""
-        if self._reign is not None:
-            return self._reign.quorum_able(self._now)
+        if self._leader_state is not None:
+            return self._leader_state.quorum_able(self._now)
         return self._election.leader is not None and self._election.leader_connected
 
     @property
@@ -1253,20 +1261,20 @@ class Paxos:
     @property
     def read_only(self) -> bool:
         """Whether the cell serves reads only: a quorum answers the leader, and no quorum has room to accept."""
-        reign = self._reign
-        if reign is None:
+        leader = self._leader_state
+        if leader is None:
             return self._election.leader is not None and self._election.leader_read_only
         # After a pause of this process `able_at` is old as well, so the newest answers of the peers count too.
-        was_able = self._now - reign.able_at <= self.options.election_timeout
-        if was_able or reign.quorum_able(self._now, with_me=not self.abstaining):
+        was_able = self._now - leader.able_at <= self.options.election_timeout
+        if was_able or leader.quorum_able(self._now, with_me=not self.abstaining):
             return False
-        return self._confirms() and reign.quorum_heard(self._now)
+        return self._can_confirm_reads() and leader.quorum_heard(self._now)
 
     def lag(self, peer: ReplicaId) -> int | None:
         """How many chosen slots a peer is behind; None if this replica does not lead."""
-        if self._reign is None or peer not in self._reign.progress:
+        if self._leader_state is None or peer not in self._leader_state.progress:
             return None
-        return max(0, self._learner.mark - self._reign.progress[peer].mark)
+        return max(0, self._learner.mark - self._leader_state.progress[peer].mark)
 
     def known(self, slot: Slot) -> bool:
         """Whether a quorum has told this replica that it knows everything up to a slot to be chosen.
@@ -1274,8 +1282,8 @@ class Paxos:
         A leader hears that all the time. A follower hears it in answers to probes.
         """
         marks = self._marks_probed
-        if self._reign is not None:
-            marks = {peer: progress.mark for peer, progress in self._reign.progress.items()}
+        if self._leader_state is not None:
+            marks = {peer: progress.mark for peer, progress in self._leader_state.progress.items()}
         know = [self.me, *(peer for peer, mark in marks.items() if mark >= slot)]
         return self._learner.mark >= slot and is_quorum(know, self.voters)
 
@@ -1284,9 +1292,9 @@ class Paxos:
 
         When a peer connects, it counts as silent for an election timeout until it answers.
         """
-        if self._reign is None or peer not in self._reign.progress:
+        if self._leader_state is None or peer not in self._leader_state.progress:
             return None
-        return self._now - self._reign.progress[peer].acked_at
+        return self._now - self._leader_state.progress[peer].acked_at
 
     @property
     def only_learns(self) -> bool:
@@ -1295,17 +1303,17 @@ class Paxos:
 
     # -- what this replica can do --------------------------------------------------------------------------
 
-    def _stalled(self) -> bool:
+    def _disk_stalled(self) -> bool:
         """Whether the disk hangs. A replica that cannot write must neither lead nor raise ballots."""
-        return self._gate.stalled(self._now, self.options.election_timeout)
+        return self._barrier.stalled(self._now, self.options.election_timeout)
 
     def _able(self) -> bool:
         """Whether this replica can promise and accept."""
         if self._only_learns or self.abstaining:
             return False
-        return self._votes and not self.repairing and not self._stalled()
+        return self._votes and not self.repairing and not self._disk_stalled()
 
-    def _accepts(self) -> bool:
+    def _can_accept(self) -> bool:
         """Whether this replica can write what it accepts. A learner must, too, or it could never become a voter.
 
         A learner with a damaged record says no: as a voter it would not count for that slot in the next election.
@@ -1313,14 +1321,14 @@ class Paxos:
         return self._able() or (
             self.me not in self.voters
             and not self._acceptor.unknown
-            and not (self._only_learns or self.abstaining or self.repairing or self._stalled())
+            and not (self._only_learns or self.abstaining or self.repairing or self._disk_stalled())
         )
 
-    def _confirms(self) -> bool:
+    def _can_confirm_reads(self) -> bool:
         """Whether this replica knows all its promises, so that its answers count for reads."""
         return (
             self._votes
-            and self._remembers
+            and self._remembers_promises
             and not self._only_learns
             and not self.repairing
             and not self._acceptor.unknown
@@ -1332,14 +1340,14 @@ class Paxos:
         """Assert what must hold between any two steps."""
         if not self.options.checks:
             return
-        self._gate.check()
+        self._barrier.check()
         self._acceptor.check()
         self._learner.check()
         self._election.check()
-        reign, candidacy = self._reign, self._candidacy
-        if reign is not None:
+        leader, candidacy = self._leader_state, self._candidacy
+        if leader is not None:
             invariant(candidacy is None, "a leader is no candidate")
-            invariant(self._acceptor.promised == reign.ballot, "a leader has promised no higher ballot")
-            reign.check(self._learner.mark)
+            invariant(self._acceptor.promised == leader.ballot, "a leader has promised no higher ballot")
+            leader.check(self._learner.mark)
         elif candidacy is not None:
             invariant(self._acceptor.promised == candidacy.ballot, "a candidate has promised no higher ballot")

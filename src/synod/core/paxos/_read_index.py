@@ -26,11 +26,11 @@ ROUNDS_MAX: Final = 8
 """Maximum number of confirm rounds under way. Further asks share the next one. With one round, an ask could wait for two
 long round trips; with many, a flood of asks would cause a flood of heartbeats."""
 
-ASKS_MAX: Final = 65_536
+READ_REQUESTS_MAX: Final = 65_536
 """Maximum number of open asks of one replica. The host has some ten at a time; more than this is a bug in the host."""
 
 
-class Asks:
+class ReadIndexRequests:
     """The asks of this replica's own reads.
 
     An ask that was made later covers the earlier ones, so only the latest travels.
@@ -49,9 +49,9 @@ class Asks:
         self.sent = 0
         self.sent_at: Micros = 0
 
-    def ask(self) -> int:
+    def open(self) -> int:
         """Open an ask; returns its number."""
-        invariant(len(self._open) < ASKS_MAX, "a host lets its reads share an ask")
+        invariant(len(self._open) < READ_REQUESTS_MAX, "a host lets its reads share an ask")
         self._last += 1
         self._open.append(self._last)
         return self._last
@@ -87,12 +87,12 @@ class Asks:
 class _Round:
     """Asks that wait for the answers to the messages of one round; per asker the latest."""
 
-    __slots__ = ("asks", "mark", "seq")
+    __slots__ = ("mark", "requests", "seq")
 
     def __init__(self, seq: int, mark: Slot) -> None:
         self.seq = seq
         self.mark = mark
-        self.asks: dict[ReplicaId, int] = {}
+        self.requests: dict[ReplicaId, int] = {}
 
 
 class Confirmations:
@@ -115,18 +115,18 @@ class Confirmations:
         self._stamped = True
         return self.seq
 
-    def join(self, peer: ReplicaId, ask: int, mark: Slot) -> None:
+    def join(self, peer: ReplicaId, request_id: int, mark: Slot) -> None:
         """Have an ask, which arrived when `mark` was chosen, wait for the next round."""
         if self._stamped:
             if len(self._rounds) >= ROUNDS_MAX:
-                self._late[peer] = ask
+                self._late[peer] = request_id
                 return
             self.seq += 1
             self._stamped = False
             self._rounds.append(_Round(self.seq, mark))
         last = self._rounds[-1]
         last.mark = mark
-        last.asks[peer] = ask
+        last.requests[peer] = request_id
 
     @property
     def waiting(self) -> bool:
@@ -138,19 +138,19 @@ class Confirmations:
         out: list[tuple[ReplicaId, int, Slot]] = []
         while self._rounds and self._rounds[0].seq <= seq:
             done = self._rounds.pop(0)
-            for peer, ask in done.asks.items():
-                out.append((peer, ask, done.mark))
+            for peer, request_id in done.requests.items():
+                out.append((peer, request_id, done.mark))
         if self._late and len(self._rounds) < ROUNDS_MAX:
             late, self._late = self._late, {}
-            for peer, ask in late.items():
-                self.join(peer, ask, mark)
+            for peer, request_id in late.items():
+                self.join(peer, request_id, mark)
         return out
 
     def forget(self, peer: ReplicaId) -> None:
         """Drop the asks of a peer whose connection is gone: it will ask again."""
         self._late.pop(peer, None)
         for waiting in self._rounds:
-            waiting.asks.pop(peer, None)
+            waiting.requests.pop(peer, None)
 
     def check(self) -> None:
         """Assert the invariants."""

@@ -17,7 +17,7 @@ from synod.base import Ballot, Entry, Micros, ReplicaId, Slot, invariant
 from ._host import Write
 from ._messages import PaxosMessage, Promise
 
-SLOW_TIMES_MAX: Final = 4
+SLOWDOWN_FACTOR_MAX: Final = 4
 """How many times as long a disk may take whose last write was slow, and a ballot while the disks of others are."""
 
 WRITES_REMEMBERED: Final = 16
@@ -27,7 +27,7 @@ BLOCK_BYTES: Final = 4096
 """Minimum size of a write to the log: smaller ones all take as long."""
 
 SLOT_BYTES: Final = 1 << 20
-"""Size of the largest batch. A write of several such slots may take `SLOW_TIMES_MAX` times as long for each of them."""
+"""Size of the largest batch. A write of several such slots may take `SLOWDOWN_FACTOR_MAX` times as long for each of them."""
 
 
 class Send:
@@ -59,7 +59,7 @@ class OwnAccepted:
         self.slot = slot
 
 
-class Learned:
+class Fetched:
     """Fetched entries up to `slot`. Once they are durable, they may be applied."""
 
     __slots__ = ("slot",)
@@ -68,7 +68,7 @@ class Learned:
         self.slot = slot
 
 
-Consequence = Send | OwnPromise | OwnAccepted | Learned
+DeferredAction = Send | OwnPromise | OwnAccepted | Fetched
 
 
 class DiskTimes:
@@ -96,21 +96,21 @@ class DiskTimes:
             self._by_class[smaller] = min(self._by_class[smaller], took)
         self._by_class[own] = took
 
-    def allowed(self, size: int, patience: Micros) -> Micros:
+    def allowed(self, size: int, timeout: Micros) -> Micros:
         """How long a write may take: twice as long as one of the last ones, or as the last one of any size up to its own."""
-        allowed = min(2 * max(self._last), SLOW_TIMES_MAX * patience)
+        allowed = min(2 * max(self._last), SLOWDOWN_FACTOR_MAX * timeout)
         for number, took in enumerate(self._by_class[: (size // BLOCK_BYTES).bit_length() + 1]):
             slots = max(1, (BLOCK_BYTES << number) // SLOT_BYTES)  # rounded up to a power of two
-            allowed = max(allowed, min(2 * took, slots * SLOW_TIMES_MAX * patience))
+            allowed = max(allowed, min(2 * took, slots * SLOWDOWN_FACTOR_MAX * timeout))
         return allowed
 
 
-class Writing:
+class PendingWrite:
     """A write that the host was given: when, the size of its values, and the consequences that wait for it, in order."""
 
     __slots__ = ("begun_at", "id", "size", "waiting")
 
-    def __init__(self, write: Write, begun_at: Micros, waiting: list[Consequence]) -> None:
+    def __init__(self, write: Write, begun_at: Micros, waiting: list[DeferredAction]) -> None:
         self.id = write.id
         self.size = 0
         for entry in write.entries:
@@ -119,7 +119,7 @@ class Writing:
         self.waiting = waiting
 
 
-class Gate:
+class WriteBarrier:
     """The next write, the writes under way, and the consequences that wait for them.
 
     Invariant: ids of `_writing` rise without a gap up to `_next` - 1: all before them are durable.
@@ -132,13 +132,13 @@ class Gate:
         self._next = 1
         self._dirty = False
         self._entries: dict[Slot, Entry] = {}
-        self._waiting: list[Consequence] = []  # for the next write
-        self._writing: list[Writing] = []
+        self._waiting: list[DeferredAction] = []  # for the next write
+        self._writing: list[PendingWrite] = []
         self._persisted_at: Micros = 0  # when the disk finished a write last
         self._worked_at: Micros = 0  # when it finished other work last
         self._times = DiskTimes()
 
-    def touch(self) -> None:
+    def mark_dirty(self) -> None:
         """Note that the promise or the mark has changed: the next write has it."""
         self._dirty = True
 
@@ -147,12 +147,12 @@ class Gate:
         self._entries[entry.slot] = entry
         self._dirty = True
 
-    def after(self, consequence: Consequence) -> bool:
+    def after(self, action: DeferredAction) -> bool:
         """Return True if every change so far is durable, and the consequence may happen; else `persisted` returns it later."""
         if self._dirty:
-            self._waiting.append(consequence)
+            self._waiting.append(action)
         elif self._writing:
-            self._writing[-1].waiting.append(consequence)
+            self._writing[-1].waiting.append(action)
         else:
             return True
         return False
@@ -165,17 +165,17 @@ class Gate:
         if len(entries) > 1:
             entries.sort()
         write = Write(self._next, promised, mark, tuple(entries))
-        self._writing.append(Writing(write, now, self._waiting))
+        self._writing.append(PendingWrite(write, now, self._waiting))
         self._next += 1
         self._waiting = []
         self._entries = {}
         self._dirty = False
         return write
 
-    def persisted(self, write_id: int, now: Micros) -> list[Consequence]:
+    def persisted(self, write_id: int, now: Micros) -> list[DeferredAction]:
         """Note that this write and all before it are durable; returns the consequences that waited for them, in order."""
         invariant(write_id < self._next, "only a write that was handed out can be durable")
-        out: list[Consequence] = []
+        out: list[DeferredAction] = []
         if not self._writing or self._writing[0].id > write_id:
             return out
         took, size = self._writes_for(now), 0
@@ -204,8 +204,8 @@ class Gate:
         """Number of writes that are not durable yet, the next one included if there is anything to write."""
         return len(self._writing) + self._dirty
 
-    def stalled(self, now: Micros, patience: Micros) -> bool:
-        """Whether the disk hangs: it has had a write for longer than `patience`, and has finished nothing in that time.
+    def stalled(self, now: Micros, timeout: Micros) -> bool:
+        """Whether the disk hangs: it has had a write for longer than `timeout`, and has finished nothing in that time.
 
         A disk that was slow before may take longer: see `DiskTimes`. If those of a quorum are, as on one machine with much
         else to write, then no replica could lead otherwise.
@@ -213,10 +213,10 @@ class Gate:
         if not self._writing:
             return False
         busy_for = min(self._writes_for(now), now - self._worked_at)
-        if busy_for <= patience:
+        if busy_for <= timeout:
             return False
         size = sum([writing.size for writing in self._writing])  # the host may sync them all at once
-        return busy_for > self._times.allowed(size, patience)
+        return busy_for > self._times.allowed(size, timeout)
 
     def _writes_for(self, now: Micros) -> Micros:
         """How long the disk has been busy with the oldest write, without its wait for the one before it."""
@@ -226,8 +226,8 @@ class Gate:
     def has_promise(self) -> bool:
         """Whether a promise to another candidate waits for the disk."""
         for waiting in (self._waiting, *(writing.waiting for writing in self._writing)):
-            for consequence in waiting:
-                if isinstance(consequence, Send) and isinstance(consequence.message, Promise):
+            for action in waiting:
+                if isinstance(action, Send) and isinstance(action.message, Promise):
                     return True
         return False
 

@@ -14,7 +14,7 @@ from ._memory import MemoryFile, MemoryFileSystem
 from ._ring import Ring
 from ._snapshots import parse_snapshot
 from ._store import Recovered, Store, StoreOptions
-from ._verify import Found, verify_directory
+from ._verify import VerifyReport, verify_directory
 
 __all__ = [
     "IDENTITY",
@@ -23,7 +23,6 @@ __all__ = [
     "Composed",
     "File",
     "FileSystem",
-    "Found",
     "Identity",
     "MemoryFile",
     "MemoryFileSystem",
@@ -32,6 +31,7 @@ __all__ = [
     "Ring",
     "Store",
     "StoreOptions",
+    "VerifyReport",
     "begin_directory",
     "format_directory",
     "give_away",

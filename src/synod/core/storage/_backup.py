@@ -17,7 +17,7 @@ from typing import Final
 from synod.base import Corruption, Slot, UserError
 
 from ._files import File, FileSystem, join
-from ._identity import Identity, demand_empty, write_identity
+from ._identity import Identity, require_empty, write_identity
 from ._snapshots import NAME, SnapshotReader, SnapshotWriter
 
 _MAGIC: Final = b"SYNODBAK"
@@ -127,7 +127,9 @@ def begin_directory(fs: FileSystem, directory: str, identity: Identity, slot: Sl
     Raises:
         DataDirError: the directory has an identity already, or other files; nothing was changed.
     """
-    demand_empty(fs, directory, leftover=NAME.format(slot))  # the power may have failed before the identity was written
+    require_empty(
+        fs, directory, leftover=NAME.format(slot)
+    )  # the power may have failed before the identity was written
     writer = SnapshotWriter(fs, directory, bytes.fromhex(identity.cell_id), slot)
     try:
         for chunk in chunks:

@@ -23,7 +23,7 @@ from typing import Final
 from synod.base import Slot
 
 from ._files import FileSystem, join, read_all, write_atomically
-from ._identity import DamagedIdentity, sealed, unsealed
+from ._identity import DamagedIdentity, decode_checksummed, encode_checksummed
 
 BOOT: Final = "boot.json"
 
@@ -66,7 +66,7 @@ def read_boot(fs: FileSystem, directory: str) -> Boot:
         if any(name.endswith(".seg") for name in fs.list_dir(directory)):
             raise DamagedIdentity(f"{path} is missing, and the log needs it; replace the replica from its peers")
         return Boot()
-    document = unsealed(read_all(fs, path), path)
+    document = decode_checksummed(read_all(fs, path), path)
     floor = document.get("floor")
     return Boot(
         int(str(document.get("boot", 0))),
@@ -82,4 +82,4 @@ def write_boot(fs: FileSystem, directory: str, boot: Boot) -> None:
         document["floor"] = boot.floor
     if boot.installing:
         document["installing"] = boot.installing
-    write_atomically(fs, directory, BOOT, sealed(document))
+    write_atomically(fs, directory, BOOT, encode_checksummed(document))

@@ -220,7 +220,7 @@ class _Deleter:
         self._hurried = threading.Event()
 
     @property
-    def has_room(self) -> bool:
+    def has_capacity(self) -> bool:
         """Whether another file may wait."""
         return len(self._waiting) < UNLINKS_WAITING_MAX
 
@@ -382,7 +382,7 @@ class RealFileSystem:
             if fd >= 0:
                 os.close(fd)
             raise _translate(failure, f"deleting {path}") from failure
-        if large and not at_once and self._deleter.has_room:
+        if large and not at_once and self._deleter.has_capacity:
             self._deleter.add(fd)
             return
         if at_once:

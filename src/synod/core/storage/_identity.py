@@ -65,11 +65,11 @@ def format_directory(fs: FileSystem, directory: str, identity: Identity) -> None
     Raises:
         DataDirError: the directory has an identity already, or other files; nothing was changed.
     """
-    demand_empty(fs, directory)
+    require_empty(fs, directory)
     write_identity(fs, directory, identity)
 
 
-def demand_empty(fs: FileSystem, directory: str, leftover: str = "") -> None:
+def require_empty(fs: FileSystem, directory: str, leftover: str = "") -> None:
     """Make a directory if it does not exist, and check that it can be formatted.
 
     Temporary files of an interrupted attempt are ignored.
@@ -102,7 +102,7 @@ def write_identity(fs: FileSystem, directory: str, identity: Identity) -> None:
     }
     if identity.has_log:
         document["has_log"] = True
-    write_atomically(fs, directory, IDENTITY, sealed(document))
+    write_atomically(fs, directory, IDENTITY, encode_checksummed(document))
 
 
 def load_identity(fs: FileSystem, directory: str) -> Identity:
@@ -114,7 +114,7 @@ def load_identity(fs: FileSystem, directory: str) -> Identity:
     path = join(directory, IDENTITY)
     if not fs.exists(path):
         raise DataDirError(f"{directory} is not formatted; `synod format CONFIG` does this, once per directory")
-    document = unsealed(read_all(fs, path), path)
+    document = decode_checksummed(read_all(fs, path), path)
     version = document.get("format")
     if not isinstance(version, int) or version > FORMAT_VERSION:
         raise DataDirError(
@@ -135,10 +135,10 @@ def mark_rolled_back(fs: FileSystem, directory: str, why: str) -> None:
 
     The next start might not notice by itself: that takes a peer that remembers the newer state.
     """
-    write_atomically(fs, directory, ROLLED_BACK, sealed({"why": why}))
+    write_atomically(fs, directory, ROLLED_BACK, encode_checksummed({"why": why}))
 
 
-def demand_not_rolled_back(fs: FileSystem, directory: str) -> None:
+def require_not_rolled_back(fs: FileSystem, directory: str) -> None:
     """Check that the directory has no mark of `mark_rolled_back`.
 
     Raises:
@@ -146,17 +146,19 @@ def demand_not_rolled_back(fs: FileSystem, directory: str) -> None:
     """
     path = join(directory, ROLLED_BACK)
     if fs.exists(path):
-        raise DataDirError(f"{directory} may have forgotten a vote: {unsealed(read_all(fs, path), path).get('why')}")
+        raise DataDirError(
+            f"{directory} may have forgotten a vote: {decode_checksummed(read_all(fs, path), path).get('why')}"
+        )
 
 
-def sealed(document: dict[str, object]) -> bytes:
+def encode_checksummed(document: dict[str, object]) -> bytes:
     """Encode a small file: one line of JSON, and its checksum."""
     text = json.dumps(document, sort_keys=True)
     return f"{text}\n{zlib.crc32(text.encode()):08x}\n".encode()
 
 
-def unsealed(data: bytes, path: str) -> dict[str, object]:
-    """Decode a file that `sealed` has encoded.
+def decode_checksummed(data: bytes, path: str) -> dict[str, object]:
+    """Decode a file that `encode_checksummed` has encoded.
 
     Raises:
         DamagedIdentity: the checksum or the content is wrong.

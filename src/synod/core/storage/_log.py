@@ -27,12 +27,12 @@ from ._segment import (
     BLOCK,
     SECTOR,
     TAG,
+    CorruptGroup,
     Group,
     GroupValues,
-    Rotten,
     Row,
     SegmentHeader,
-    Torn,
+    TornGroup,
     decode_group,
     durable_before,
     encode_group,
@@ -92,7 +92,7 @@ class _Segment:
         self.file.close()
 
 
-class _Place:
+class _Location:
     """Where the value of a slot is stored: the segment, the group and its row."""
 
     __slots__ = ("group_offset", "row", "segment")
@@ -151,9 +151,9 @@ class Log:
         self._active: _Segment | None = None
         self._prepared: File | None = None
         self._prepared_bytes = 0
-        self._no_room = False
-        self._places: dict[Slot, _Place] = {}
-        self._whole: tuple[Slot, Slot] = (1, 0)  # the slots that `first_slot` has looked at, all of them there
+        self._out_of_space = False
+        self._locations: dict[Slot, _Location] = {}
+        self._contiguous: tuple[Slot, Slot] = (1, 0)  # the slots that `first_slot` has looked at, all of them there
         self._number = 0
         self._durable = 0
         self._crc = 0
@@ -174,7 +174,7 @@ class Log:
         for name in names:
             path = join(self._directory, name)
             if not _SEGMENT_NAME.fullmatch(name):
-                self._refuse(
+                self._report_damage(
                     Corruption(f"{path} is no name of a log segment: move a copy elsewhere, or rename it back")
                 )
                 continue
@@ -182,10 +182,10 @@ class Log:
             self._next_index = max(self._next_index, int(name[4:20], 16) + 1)
             try:
                 header = SegmentHeader.decode(file.pread(0, SECTOR), path)
-                self._demand_ours(header, file.size(), path)
+                self._require_ours(header, file.size(), path)
             except Corruption as damage:
                 file.close()
-                self._refuse(damage)
+                self._report_damage(damage)
                 continue
             _add_segment(found, _Segment(header, file, path))
         unproven = BLOCK, b""
@@ -194,7 +194,7 @@ class Log:
             try:
                 unproven = self._recover_segment(segment, until)
             except Corruption as damage:
-                self._refuse(damage)
+                self._report_damage(damage)
                 self._number = self._number if until is None else until
         if self._damage is not None:
             self._segments = found
@@ -210,12 +210,12 @@ class Log:
         if self._fs.exists(join(self._directory, PREPARED_NAME)):
             self._fs.unlink(join(self._directory, PREPARED_NAME))
 
-    def _refuse(self, damage: Corruption) -> None:
+    def _report_damage(self, damage: Corruption) -> None:
         if self._damage is None:
             raise damage
         self._damage.append(str(damage))
 
-    def _demand_ours(self, header: SegmentHeader, size: int, path: str) -> None:
+    def _require_ours(self, header: SegmentHeader, size: int, path: str) -> None:
         if size != header.size:
             raise Corruption(f"{path} has {size} bytes instead of {header.size}; replace the replica from its peers")
         if header.cell_id != self._cell_id or header.replica != self._replica:
@@ -237,7 +237,9 @@ class Log:
         header = segment.header
         self.promised = max(self.promised, header.promised)
         if header.groups_before != self._number and self._segments_began():
-            self._refuse(Corruption(f"{segment.path}: the log segment before this one is missing or ends too early"))
+            self._report_damage(
+                Corruption(f"{segment.path}: the log segment before this one is missing or ends too early")
+            )
         self._number = header.groups_before
         data = segment.read(self._fs, 0, segment.size)
         offset = BLOCK
@@ -247,17 +249,17 @@ class Log:
             try:
                 group = decode_group(header, data, offset)
                 if group.number != self._number + 1:
-                    raise Torn  # a later group reached the disk, and the one that belongs here did not
-            except Torn:
-                self._demand_torn(segment, data, offset, until)
+                    raise TornGroup  # a later group reached the disk, and the one that belongs here did not
+            except TornGroup:
+                self._require_torn_tail(segment, data, offset, until)
                 break
-            except Rotten:
+            except CorruptGroup:
                 # The unreadable head may have held a promise, and this replica must keep every promise.
                 raise Corruption(
                     f"{segment.path}: the record at offset {offset} is damaged and cannot be read; "
                     f"replace the replica from its peers"
                 ) from None
-            self._take(segment, offset, group)
+            self._index_group(segment, offset, group)
             proven = max(proven, group.durable_before)
             offsets.append(offset)
             offset = group.end
@@ -268,7 +270,7 @@ class Log:
     def _segments_began(self) -> bool:
         return self._number > 0
 
-    def _demand_torn(self, segment: _Segment, data: bytes, offset: int, until: int | None) -> None:
+    def _require_torn_tail(self, segment: _Segment, data: bytes, offset: int, until: int | None) -> None:
         """Check that an incomplete group is the end of the log, and so was never reported as durable.
 
         Raises:
@@ -288,26 +290,26 @@ class Log:
                 f"replace the replica from its peers"
             )
 
-    def _take(self, segment: _Segment, offset: int, group: Group) -> None:
+    def _index_group(self, segment: _Segment, offset: int, group: Group) -> None:
         self._number = group.number
         self._crc = group.crc
         self.promised = max(self.promised, group.promised)
         self.chosen_mark = max(self.chosen_mark, group.chosen_mark)
         self.peers = group.peers or self.peers
         for row in group.rows:
-            held = self._places.get(row.slot)
+            held = self._locations.get(row.slot)
             if held is not None and held.row.ballot > row.ballot:
                 continue
             segment.slot_max = max(segment.slot_max, row.slot)
             if row in group.bad:
-                self._places.pop(row.slot, None)
+                self._locations.pop(row.slot, None)
                 self.unknown[row.slot] = (
                     f"{segment.path}: the value of slot {row.slot} at offset {row.offset} is damaged; "
                     f"it is asked for at the peers"
                 )
             else:
                 self.unknown.pop(row.slot, None)
-                self._places[row.slot] = _Place(segment, offset, row)
+                self._locations[row.slot] = _Location(segment, offset, row)
                 segment.slots.append(row.slot)
 
     # -- writing -------------------------------------------------------------------------------------------
@@ -368,9 +370,9 @@ class Log:
             peers=peers,
         )
         for row in rows:
-            held = self._places.get(row.slot)
+            held = self._locations.get(row.slot)
             if held is None or held.row.ballot <= row.ballot:
-                self._places[row.slot] = _Place(segment, segment.at, row)
+                self._locations[row.slot] = _Location(segment, segment.at, row)
                 segment.slots.append(row.slot)
                 if self.unknown:
                     self.unknown.pop(row.slot, None)
@@ -436,7 +438,7 @@ class Log:
     def wants_preparing(self) -> bool:
         """Whether `prepare` would do something."""
         active = self._active
-        if active is None or self._no_room:
+        if active is None or self._out_of_space:
             return self._prepared_bytes < self._segment_bytes
         return self._prepared_bytes < min(self._segment_bytes, 2 * active.at)
 
@@ -450,13 +452,13 @@ class Log:
             NoSpace: there is no room; acknowledged writes are safe.
         """
         active, ready = self._active, self._prepared_bytes
-        if active is None or self._no_room:
+        if active is None or self._out_of_space:
             if ready < self._segment_bytes:
                 self._drop_prepared()
-                self._no_room = True
+                self._out_of_space = True
                 self._prepared = self._fs.create(join(self._directory, PREPARED_NAME), self._segment_bytes)
                 self._prepared_bytes = self._segment_bytes
-                self._no_room = False
+                self._out_of_space = False
         elif ready < min(self._segment_bytes, 2 * active.at):
             self._prepare_step(ready)
 
@@ -471,7 +473,7 @@ class Log:
             self._prepared.sync()
             self._prepared_bytes = ready + step
         except NoSpace:
-            self._no_room = True
+            self._out_of_space = True
             self._drop_prepared()
             raise
 
@@ -494,7 +496,7 @@ class Log:
 
     def votes(self, after: Slot) -> tuple[Entry, ...]:
         """Read the accepted values past a slot, in slot order, without the damaged ones. They need not be chosen."""
-        slots = sorted(self._places)
+        slots = sorted(self._locations)
         return tuple(self._read(slots[bisect.bisect_right(slots, after) :]))
 
     def chosen(self, from_slot: Slot, bytes_max: int, upto: Slot | None) -> list[Entry]:
@@ -507,7 +509,7 @@ class Log:
             upto = self.chosen_mark if from_slot > self.floor else 0
         found: list[Entry] = []
         size = 0
-        for entry in self._read(takewhile(self._places.__contains__, range(from_slot, upto + 1))):
+        for entry in self._read(takewhile(self._locations.__contains__, range(from_slot, upto + 1))):
             found.append(entry)
             size += len(entry.value)
             if size >= bytes_max:
@@ -523,12 +525,12 @@ class Log:
         offset = upto = 0
         values: GroupValues | None = None
         for slot in slots:
-            place = self._places[slot]
-            row = place.row
-            end = min(place.segment.size, row.offset + row.length + SECTOR)  # the last sector is wanted as a whole
-            if values is None or place.segment is not segment or place.group_offset != offset or end > upto:
-                is_next = place.segment is segment and place.group_offset == offset
-                segment, offset = place.segment, place.group_offset
+            location = self._locations[slot]
+            row = location.row
+            end = min(location.segment.size, row.offset + row.length + SECTOR)  # the last sector is wanted as a whole
+            if values is None or location.segment is not segment or location.group_offset != offset or end > upto:
+                is_next = location.segment is segment and location.group_offset == offset
+                segment, offset = location.segment, location.group_offset
                 # Read from the start of the group: its head has the bytes that the sector tags displaced.
                 upto = min(segment.size, end + max(end - offset, READ_AHEAD_BYTES)) if is_next else end
                 values = GroupValues(segment.header, segment.read(self._fs, offset, upto - offset), offset)
@@ -542,17 +544,17 @@ class Log:
 
         A log that is kept for a peer has millions of slots: each call looks only at those that are new.
         """
-        whole_from, whole_upto = self._whole
+        whole_from, whole_upto = self._contiguous
         slot = upto
-        while slot > self.floor and slot in self._places:
+        while slot > self.floor and slot in self._locations:
             slot = whole_from - 1 if whole_from <= slot <= whole_upto else slot - 1
-        self._whole = (slot + 1, upto)
+        self._contiguous = (slot + 1, upto)
         return slot + 1
 
     def missing_upto(self, slot: Slot) -> Slot:
         """Find the last chosen slot after `slot` whose value the log lacks; 0 when there is none."""
         mark = max(self.chosen_mark, self.floor)
-        while mark > max(slot, self.floor) and (mark in self._places or mark in self.unknown):
+        while mark > max(slot, self.floor) and (mark in self._locations or mark in self.unknown):
             mark -= 1
         return mark if mark > slot else 0
 
@@ -563,9 +565,9 @@ class Log:
         it again at each start.
         """
         self.floor = max(self.floor, slot)
-        self._whole = (1, 0)
-        for held in [held for held in self._places if held <= slot]:
-            del self._places[held]
+        self._contiguous = (1, 0)
+        for held in [held for held in self._locations if held <= slot]:
+            del self._locations[held]
         self.unknown = {unknown: what for unknown, what in self.unknown.items() if unknown > slot}
 
     @property
@@ -601,11 +603,11 @@ class Log:
             segment.close()
             self._fs.unlink(segment.path, at_once=at_once)  # after a NoSpace it stays, and peers may read it
             del self._segments[0]
-            places = self._places
-            self._whole = (1, 0)
+            locations = self._locations
+            self._contiguous = (1, 0)
             for held in segment.slots:
-                if held in places and places[held].segment is segment:
-                    del places[held]
+                if held in locations and locations[held].segment is segment:
+                    del locations[held]
             yield
         if keep:
             self._fs.sync_dir(self._directory)
@@ -624,7 +626,7 @@ class Log:
     @property
     def slots(self) -> tuple[Slot, Slot] | None:
         """The lowest and the highest readable slot; None when there is none."""
-        return (min(self._places), max(self._places)) if self._places else None
+        return (min(self._locations), max(self._locations)) if self._locations else None
 
     @property
     def trimmed(self) -> bool:

@@ -48,19 +48,19 @@ class MemoryFile:
         # Faults are injected by name, and a segment is renamed while it is open.
         return self._inode.path
 
-    def _alive(self) -> None:
+    def _require_alive(self) -> None:
         if self._life != self._fs.life:
             raise StorageError(f"{self._path}: this handle is from before the crash")
 
     def pread(self, offset: int, size: int) -> bytes:
         """See `File`."""
-        self._alive()
+        self._require_alive()
         self._fs.inject("read", self._path)
         return bytes(self._inode.data[offset : offset + size])
 
     def pwrite(self, offset: int, data: bytes | bytearray) -> None:
         """See `File`."""
-        self._alive()
+        self._require_alive()
         self._fs.inject("write", self._path)
         inode = self._inode
         end = offset + len(data)
@@ -73,7 +73,7 @@ class MemoryFile:
 
     def sync(self) -> None:
         """See `File`."""
-        self._alive()
+        self._require_alive()
         inode = self._inode
         try:
             self._fs.inject("sync", self._path)
@@ -92,12 +92,12 @@ class MemoryFile:
 
     def direct(self) -> int:
         """See `File`."""
-        self._alive()
+        self._require_alive()
         return -1
 
     def uncache(self, offset: int, size: int) -> None:  # noqa: ARG002 -- memory is all there is
         """See `File`."""
-        self._alive()
+        self._require_alive()
 
     def size(self) -> int:
         """See `File`."""

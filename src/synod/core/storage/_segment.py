@@ -180,11 +180,11 @@ class Group:
     end: int
 
 
-class Torn(Exception):
+class TornGroup(Exception):
     """No group was ever completely written at this offset."""
 
 
-class Rotten(Exception):
+class CorruptGroup(Exception):
     """A group was completely written at this offset, and its head is damaged."""
 
 
@@ -283,28 +283,28 @@ def decode_group(header: SegmentHeader, data: bytes, offset: int) -> Group:
         Rotten: the head of the group is damaged. Damaged *values* do not raise: they are in `bad`.
     """
     if offset + SECTOR > len(data) or not any(data[offset : offset + SECTOR]):
-        raise Torn
+        raise TornGroup
     salt = _salt(header, offset)
     at = offset + TAG
     fixed = data[at : at + _FIXED.size]
     (fixed_crc,) = _FIXED_CRC.unpack_from(data, at + _FIXED.size)
     if crc32(fixed, salt) != fixed_crc:
-        raise Rotten
+        raise CorruptGroup
     number, durable, _previous, r, i, mark, head_bytes, body_bytes, count, peers_bytes, rest_crc = _FIXED.unpack(fixed)
     head_sectors = -(-head_bytes // HEAD_ROOM)
     body_sectors = -(-body_bytes // SECTOR)
     body_at = offset + head_sectors * SECTOR
     total = body_at + body_sectors * SECTOR
     if total > len(data):
-        raise Rotten  # no group extends past the end of the segment
+        raise CorruptGroup  # no group extends past the end of the segment
     for s in range(offset, total, SECTOR):
         # A sector with neither a tag nor zeros was written and is damaged: the checksums below find what is lost.
         if not any(data[s : s + TAG]) and not any(data[s : s + SECTOR]):
-            raise Torn
+            raise TornGroup
     head = b"".join(data[s + TAG : s + SECTOR] for s in range(offset, body_at, SECTOR))[:head_bytes]
     rest = head[HEAD_BYTES_MIN:]
     if crc32(rest, salt) != rest_crc:
-        raise Rotten
+        raise CorruptGroup
     displaced = rest[ROW_BYTES * count + peers_bytes :]
     body = restore_body(data[body_at:total], displaced)
     rows, bad = [], []

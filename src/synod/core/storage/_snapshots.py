@@ -43,7 +43,7 @@ SERVED_CHECKS_MAX: Final = 8
 """Maximum number of transfers to peers that are checked at a time. Each check keeps up to a chunk in memory."""
 
 
-class NotOurs(Corruption):
+class ForeignSnapshot(Corruption):
     """The snapshot is intact, but of another cell or a newer version. An operator must correct this, not a repair."""
 
 
@@ -154,7 +154,7 @@ class SnapshotCheck:
             if magic != _MAGIC or crc != zlib.crc32(part[:-4]):
                 raise Corruption(f"{path}: the header of this snapshot is damaged")
             if version > FORMAT_VERSION:
-                raise NotOurs(f"{path} was written by a newer synod (snapshot format {version})")
+                raise ForeignSnapshot(f"{path} was written by a newer synod (snapshot format {version})")
             self._next("head", _CHUNK.size)
         elif stage == "head":
             length, self._crc = _CHUNK.unpack(part)
@@ -200,7 +200,7 @@ class StreamCheck:
         if check.whole and rest:
             raise Corruption(f"{self.path}: the digest of this snapshot does not fit")
 
-    def demand_whole(self) -> None:
+    def require_complete(self) -> None:
         """Check that the file is complete.
 
         Raises:
@@ -265,7 +265,7 @@ def parse_snapshot(data: bytes | bytearray, cell_id: bytes, path: str) -> tuple[
     """
     view = memoryview(data)
     reader = SnapshotReader(lambda at, size: bytes(view[at : at + size]), len(data), path)
-    _demand_ours(reader.cell_id, cell_id, path)
+    _require_ours(reader.cell_id, cell_id, path)
     return reader.slot, list(reader.chunks())
 
 
@@ -302,7 +302,7 @@ class SnapshotTransfer:
         self._stream.feed(data)
         check, path = self._stream.check, self._stream.path
         if check.cell_id:
-            _demand_ours(check.cell_id, self._cell_id, path)
+            _require_ours(check.cell_id, self._cell_id, path)
             if check.slot != self.slot:
                 raise Corruption(f"{path}: the peer's snapshot is of slot {check.slot} and not of slot {self.slot}")
         self._file.pwrite(self.at, data)
@@ -311,13 +311,13 @@ class SnapshotTransfer:
             self._file.sync()
             self._synced = self.at
 
-    def demand_whole(self) -> None:
+    def require_complete(self) -> None:
         """Check that the file is complete.
 
         Raises:
             Corruption: it is not.
         """
-        self._stream.demand_whole()
+        self._stream.require_complete()
 
     def publish(self) -> None:
         """Rename the file to its final name; the caller syncs the directory. After an error, `abort` may be called."""
@@ -338,9 +338,9 @@ def _discard(fs: FileSystem, path: str, *, at_once: bool) -> None:
             fs.unlink(path, at_once=at_once)
 
 
-def _demand_ours(found: bytes, cell_id: bytes, path: str) -> None:
+def _require_ours(found: bytes, cell_id: bytes, path: str) -> None:
     if found != cell_id:
-        raise NotOurs(f"{path} belongs to the cell {found.hex()}")
+        raise ForeignSnapshot(f"{path} belongs to the cell {found.hex()}")
 
 
 class Snapshots:
@@ -394,7 +394,7 @@ class Snapshots:
         file = self._fs.open(path)
         try:
             reader = SnapshotReader(file.pread, file.size(), path)
-            _demand_ours(reader.cell_id, self._cell_id, path)
+            _require_ours(reader.cell_id, self._cell_id, path)
             if reader.slot != slot:
                 raise Corruption(f"{path} holds the snapshot of slot {reader.slot}")
             taken = uncached = 0
@@ -480,7 +480,7 @@ class Snapshots:
         transfer = self._transfer
         if transfer is None or transfer.slot != slot:
             raise Corruption(f"no part of a peer's snapshot of slot {slot} is here")
-        transfer.demand_whole()
+        transfer.require_complete()
         return transfer
 
     def install(self, slot: Slot) -> None:
@@ -539,7 +539,7 @@ class Snapshots:
             if end < size:
                 served[slot, end] = stream
             else:
-                stream.demand_whole()
+                stream.require_complete()
         if len(served) > SERVED_CHECKS_MAX:
             del served[next(iter(served))]
 

@@ -19,10 +19,10 @@ from synod.base import Ballot, Corruption, DataDirError, Entry, NoSpace, Slot, S
 
 from ._boot import Boot, read_boot, write_boot
 from ._files import FileSystem, join
-from ._identity import LOCK, Identity, demand_not_rolled_back, load_identity, write_identity
+from ._identity import LOCK, Identity, load_identity, require_not_rolled_back, write_identity
 from ._log import PREPARED_NAME, Composed, Log
-from ._snapshots import KEPT, NAME, PARTIAL, TEMPORARY, NotOurs, Snapshots
-from ._sync_reporting import WatchedFileSystem
+from ._snapshots import KEPT, NAME, PARTIAL, TEMPORARY, ForeignSnapshot, Snapshots
+from ._sync_reporting import SyncReportingFileSystem
 
 SEGMENT_BYTES: Final = 16 << 20
 """Size of a log segment. It holds about 4,000 small groups; zero-filling and syncing it takes about 10 ms."""
@@ -73,7 +73,7 @@ class Store:
     """The durable state of one replica. Create it with `open`."""
 
     def __init__(self, fs: FileSystem, directory: str, identity: Identity, options: StoreOptions) -> None:
-        self._fs = WatchedFileSystem(fs)
+        self._fs = SyncReportingFileSystem(fs)
         self._directory = directory
         self.identity = identity
         self._cell_id = bytes.fromhex(identity.cell_id)
@@ -109,13 +109,13 @@ class Store:
                 )
                 raise Corruption(f"{directory}: the log with this replica's promises is gone; {advice}")
             self._unusable: dict[Slot, str] = {}
-            self._settle_floor()
+            self._determine_floor()
             self._recover()
         except BaseException:
             self._lock.close()
             raise
 
-    def _settle_floor(self) -> None:
+    def _determine_floor(self) -> None:
         """Find the floor of the log (see `_boot`), and store it if `boot.json` did not state it."""
         alone = self.identity.began_alone and not self._log.peers
         floor = self._boot.floor_of(self._snapshots.slots(), alone=alone)
@@ -190,7 +190,7 @@ class Store:
                 f"{directory} belongs to incarnation {identity.incarnation} of replica {replica_id}, the config says "
                 f"{incarnation}; a new incarnation needs an empty directory: move the old one away, and format again"
             )
-        demand_not_rolled_back(fs, directory)
+        require_not_rolled_back(fs, directory)
         return cls(fs, directory, identity, options or StoreOptions())
 
     def watch_syncs(self, on_sync: Callable[[], None]) -> None:
@@ -229,7 +229,7 @@ class Store:
             except Corruption as damage:
                 self._snapshots.damaged.add(slot)
                 warnings.append(str(damage))
-                foreign = foreign or isinstance(damage, NotOurs)
+                foreign = foreign or isinstance(damage, ForeignSnapshot)
                 continue
             break
         else:
@@ -274,7 +274,7 @@ class Store:
                 the caller may retry.
             StorageError: the active segment failed; the store is dead.
         """
-        self._alive()
+        self._require_alive()
         try:
             try:
                 self._log.append(promised=promised, chosen_mark=chosen_mark, entries=entries, peers=peers)
@@ -299,7 +299,7 @@ class Store:
         Raises:
             StorageError: the store is dead.
         """
-        self._alive()
+        self._require_alive()
         if not self.identity.has_log:
             return None  # `sync` records in the identity that there is a log
         return self._log.compose(
@@ -324,7 +324,7 @@ class Store:
         Raises:
             StorageError: the sync failed; the store is dead, and the appended groups may be lost.
         """
-        self._alive()
+        self._require_alive()
         try:
             self._log.sync()
             self._note_log()
@@ -353,7 +353,7 @@ class Store:
             NoSpace: there is no room for it; the store still works until the active segment is full. Call `reclaim`, which
                 may make room, and then this again.
         """
-        self._alive()
+        self._require_alive()
         self._log.uncache()
         self._log.prepare()
 
@@ -381,7 +381,7 @@ class Store:
         """Size of the log on the disk."""
         return self._log.bytes
 
-    def _alive(self) -> None:
+    def _require_alive(self) -> None:
         if self._dead is not None:
             raise StorageError(f"the disk failed before ({self._dead}); the replica must stop")
 
@@ -409,13 +409,13 @@ class Store:
         Raises:
             NoSpace: there is no room, even without what only peers need. So does `snapshot_write`.
         """
-        self._with_room(lambda: self._snapshots.begin(slot))
+        self._retry_after_reclaim(lambda: self._snapshots.begin(slot))
 
     def snapshot_write(self, chunk: bytes) -> None:
         """Add a chunk."""
-        self._with_room(lambda: self._snapshots.write(chunk))
+        self._retry_after_reclaim(lambda: self._snapshots.write(chunk))
 
-    def _with_room(self, write: Callable[[], None]) -> None:
+    def _retry_after_reclaim(self, write: Callable[[], None]) -> None:
         """Write a part of a snapshot, again if it fails for want of room and there is something to delete."""
         try:
             write()
@@ -429,7 +429,7 @@ class Store:
 
         Args:
             keep: slots after which a peer needs the log, and the snapshots of these slots, if there are any. They are kept
-                only while `_has_room_for_peers`.
+                only while `_has_space_for_peers`.
         """
         for _ in self.snapshot_commit_steps(keep):
             pass
@@ -446,7 +446,7 @@ class Store:
             yield
             self.snapshot_slot = max(self.snapshot_slot, self._snapshots.publish())
             yield
-            trim_to = self._snapshots.prune(keep if keep and self._has_room_for_peers() else ())
+            trim_to = self._snapshots.prune(keep if keep and self._has_space_for_peers() else ())
             yield
             # The segments to delete may hold the only durable copy of the chosen mark and of the peers' record.
             self.sync()
@@ -454,7 +454,7 @@ class Store:
         finally:
             self._committing = False
 
-    def _has_room_for_peers(self) -> bool:
+    def _has_space_for_peers(self) -> bool:
         """Whether snapshots and log may be kept for peers that catch up.
 
         As much room must be free as this replica itself takes, which is more than it needs until it takes the next snapshot

@@ -11,7 +11,7 @@ from collections.abc import Callable
 from ._files import File, FileSystem
 
 
-class WatchedFileSystem:
+class SyncReportingFileSystem:
     """Passes every call on to another `FileSystem`."""
 
     def __init__(self, fs: FileSystem) -> None:
@@ -40,15 +40,15 @@ class WatchedFileSystem:
         """See `FileSystem`. The zeros are synced."""
         file = self._fs.create(path, size)
         self.synced()
-        return _WatchedFile(file, self)
+        return _SyncReportingFile(file, self)
 
     def open(self, path: str) -> File:
         """See `FileSystem`."""
-        return _WatchedFile(self._fs.open(path), self)
+        return _SyncReportingFile(self._fs.open(path), self)
 
     def append_new(self, path: str) -> File:
         """See `FileSystem`."""
-        return _WatchedFile(self._fs.append_new(path), self)
+        return _SyncReportingFile(self._fs.append_new(path), self)
 
     def rename(self, old: str, new: str) -> None:
         """See `FileSystem`."""
@@ -72,12 +72,12 @@ class WatchedFileSystem:
         return self._fs.lock(path)
 
 
-class _WatchedFile:
+class _SyncReportingFile:
     """Passes every call on to another `File`."""
 
     __slots__ = ("_file", "_fs")
 
-    def __init__(self, file: File, fs: WatchedFileSystem) -> None:
+    def __init__(self, file: File, fs: SyncReportingFileSystem) -> None:
         self._file = file
         self._fs = fs
 

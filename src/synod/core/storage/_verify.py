@@ -13,14 +13,14 @@ from synod.base import Corruption, DataDirError, Slot
 
 from ._boot import Boot, read_boot
 from ._files import FileSystem, join
-from ._identity import IDENTITY, LOCK, DamagedIdentity, Identity, demand_not_rolled_back, load_identity
+from ._identity import IDENTITY, LOCK, DamagedIdentity, Identity, load_identity, require_not_rolled_back
 from ._log import Log
 from ._segment import BLOCK
 from ._snapshots import NAME, SnapshotReader, Snapshots
 
 
 @dataclass(slots=True)
-class Found:
+class VerifyReport:
     """Result of `verify_directory`.
 
     Args:
@@ -40,7 +40,7 @@ class Found:
     snapshots: dict[Slot, object] = field(default_factory=dict)
 
 
-def verify_directory(fs: FileSystem, directory: str, look: Callable[[Iterator[bytes]], object]) -> Found:
+def verify_directory(fs: FileSystem, directory: str, look: Callable[[Iterator[bytes]], object]) -> VerifyReport:
     """Check everything in a data directory that has a checksum.
 
     Args:
@@ -57,26 +57,26 @@ def verify_directory(fs: FileSystem, directory: str, look: Callable[[Iterator[by
         raise DataDirError(f"{directory} is no data directory of a replica: it has no {IDENTITY}")
     lock = fs.lock(join(directory, LOCK))
     try:
-        return _look(fs, directory, look)
+        return _verify(fs, directory, look)
     finally:
         lock.close()
 
 
-def _look(fs: FileSystem, directory: str, look: Callable[[Iterator[bytes]], object]) -> Found:
-    found = Found()
+def _verify(fs: FileSystem, directory: str, look: Callable[[Iterator[bytes]], object]) -> VerifyReport:
+    report = VerifyReport()
     boot = Boot(floor=None)
     try:
-        identity = found.identity = load_identity(fs, directory)
+        identity = report.identity = load_identity(fs, directory)
         boot = read_boot(fs, directory)
     except DamagedIdentity as damage:
-        found.damage.append(str(damage))
-        if found.identity is None:
-            return found
-        identity = found.identity
+        report.damage.append(str(damage))
+        if report.identity is None:
+            return report
+        identity = report.identity
     try:
-        demand_not_rolled_back(fs, directory)
+        require_not_rolled_back(fs, directory)
     except DataDirError as mark:
-        found.damage.append(str(mark))
+        report.damage.append(str(mark))
     cell_id = bytes.fromhex(identity.cell_id)
     log = Log(
         fs,
@@ -87,10 +87,10 @@ def _look(fs: FileSystem, directory: str, look: Callable[[Iterator[bytes]], obje
         configuration=identity.configuration.digest(),
         segment_bytes=BLOCK,
         draw_nonce=bytes,
-        damage=found.damage,
+        damage=report.damage,
     )
-    found.segments, found.records, found.slots = log.segments, log.groups, log.slots
-    found.damage += log.unknown.values()
+    report.segments, report.records, report.slots = log.segments, log.groups, log.slots
+    report.damage += log.unknown.values()
     log.close()
     stored = Snapshots.stored(fs, directory)
     log.raise_floor(boot.floor_of(stored, alone=identity.began_alone and not log.peers))
@@ -100,18 +100,20 @@ def _look(fs: FileSystem, directory: str, look: Callable[[Iterator[bytes]], obje
         try:
             reader = SnapshotReader(file.pread, file.size(), path)
             if (reader.cell_id, reader.slot) != (cell_id, slot):
-                found.damage.append(f"{path} holds slot {reader.slot} of the cell {reader.cell_id.hex()}")
+                report.damage.append(f"{path} holds slot {reader.slot} of the cell {reader.cell_id.hex()}")
                 continue
-            found.snapshots[slot] = look(reader.chunks())
+            report.snapshots[slot] = look(reader.chunks())
         except Corruption as damage:
             text = str(damage)
-            found.damage.append(text if path in text else f"{path}: {text}")
+            report.damage.append(text if path in text else f"{path}: {text}")
         finally:
             file.close()
     if log.empty and (identity.has_log or (stored and stored[-1] > identity.configuration.begins_at)):
-        found.damage.append(f"{directory}: the log with this replica's promises is gone")
-    elif found.snapshots and log.missing_upto(max(found.snapshots)):
-        found.damage.append(f"{directory}: the log does not reach back to the snapshot of slot {max(found.snapshots)}")
+        report.damage.append(f"{directory}: the log with this replica's promises is gone")
+    elif report.snapshots and log.missing_upto(max(report.snapshots)):
+        report.damage.append(
+            f"{directory}: the log does not reach back to the snapshot of slot {max(report.snapshots)}"
+        )
     if not stored and (log.trimmed or log.floor or identity.needs_snapshot):
-        found.damage.append(f"{directory}: the log continues a snapshot, and there is none")
-    return found
+        report.damage.append(f"{directory}: the log continues a snapshot, and there is none")
+    return report

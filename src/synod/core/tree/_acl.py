@@ -103,7 +103,7 @@ OPEN_WIRE: Final = OPEN_ACL.wire
 OPEN_AS_SENT: Final = list(OPEN_ENTRIES)
 
 
-class Acls:
+class AclCache:
     """The ACLs in use. Equal ones are the same object."""
 
     __slots__ = ("_shared",)

@@ -42,7 +42,7 @@ FEATURE_LEVEL_FIRST: Final = 1
 FEATURE_LEVEL: Final = 2
 """The highest feature level that `apply` supports.
 
-Every change of its behaviour needs a new level, and takes effect only where `State.feature_level` is at least that
+Every change of its behaviour needs a new level, and takes effect only where `TreeState.feature_level` is at least that
 level: see docs/decisions/upgrades.md."""
 
 PASSWORD_HASH_BYTES: Final = 16
@@ -430,18 +430,18 @@ def _parse_command(data: bytes, at: i64, end: i64) -> Command:
     if kind == COMMAND_OPENING:
         return Opening(_parse_ballot(data, at, end))
     if kind in (COMMAND_EXPIRE, COMMAND_AWAKE):
-        _demand(end - at == _EXPIRE.size, "expiry")
+        _require(end - at == _EXPIRE.size, "expiry")
         _, session, attach_epoch, round_, replica = _EXPIRE.unpack_from(data, at)
         return Liveness(kind, session, attach_epoch, Ballot(round_, replica), 0)
     if kind == COMMAND_SILENT:
-        _demand(end - at == _SILENT.size, "silence")
+        _require(end - at == _SILENT.size, "silence")
         _, session, attach_epoch, round_, replica, since = _SILENT.unpack_from(data, at)
         return Liveness(kind, session, attach_epoch, Ballot(round_, replica), since)
     if kind == COMMAND_DIGEST_NOW:
-        _demand(end - at == _KIND.size, "digest")
+        _require(end - at == _KIND.size, "digest")
         return DigestNow()
     if kind == COMMAND_RAISE:
-        _demand(end - at == _RAISE.size, "raise")
+        _require(end - at == _RAISE.size, "raise")
         return Raise(_RAISE.unpack_from(data, at)[1])
     if kind == COMMAND_ADDRESSES:
         return _parse_addresses(data, at, end)
@@ -449,33 +449,33 @@ def _parse_command(data: bytes, at: i64, end: i64) -> Command:
 
 
 def _parse_ballot(data: bytes, at: i64, end: i64) -> Ballot:
-    _demand(end - at == _OPENING.size, "ballot")
+    _require(end - at == _OPENING.size, "ballot")
     _, round_, replica = _OPENING.unpack_from(data, at)
     return Ballot(round_, replica)
 
 
 def _parse_addresses(data: bytes, at: i64, end: i64) -> AddressesOf:
-    _demand(end - at >= _ADDRESSES.size, "addresses")
+    _require(end - at >= _ADDRESSES.size, "addresses")
     count = data[at + 1]
     at += _ADDRESSES.size
     found: Addresses = {}
     for _replica in range(count):
-        _demand(end - at >= _ADDRESS.size, "addresses")
+        _require(end - at >= _ADDRESS.size, "addresses")
         id_: int
         client: int
         http: int
         id_, client, http = _ADDRESS.unpack_from(data, at)
         at += _ADDRESS.size
-        _demand(client + http <= end - at, "addresses")
+        _require(client + http <= end - at, "addresses")
         middle = at + client
         found[id_] = (data[at:middle].decode(errors="replace"), data[middle : middle + http].decode(errors="replace"))
         at = middle + http
-    _demand(at == end, "addresses")
+    _require(at == end, "addresses")
     return AddressesOf(found)
 
 
 def _parse_group(data: bytes, at: i64, end: i64) -> Group:
-    _demand(end - at >= _GROUP_BYTES, "group")
+    _require(end - at >= _GROUP_BYTES, "group")
     origin: int
     boot: int
     seq: int
@@ -484,38 +484,38 @@ def _parse_group(data: bytes, at: i64, end: i64) -> Group:
     at += _GROUP_BYTES
     items: list[Item] = []
     for _item in range(count):
-        _demand(end - at >= _ITEM_BYTES, "item")
+        _require(end - at >= _ITEM_BYTES, "item")
         kind, item_end = data[at], at + _ITEM_BYTES + uint32_at(data, at + 1)
-        _demand(item_end <= end, "item")
+        _require(item_end <= end, "item")
         items.append(_parse_item(kind, data, at + _ITEM_BYTES, item_end))
         at = item_end
-    _demand(at == end, "group")
+    _require(at == end, "group")
     return Group(origin, boot, seq, items)
 
 
 def _parse_item(kind: int, data: bytes, at: i64, end: i64) -> Item:
     if kind == ITEM_SLICE:
-        _demand(end - at >= _SLICE_BODY_BYTES, "slice")
+        _require(end - at >= _SLICE_BODY_BYTES, "slice")
         return Slice(int64_at(data, at), uint32_at(data, at + 8), at + _SLICE_BODY_BYTES, end)
     if kind == ITEM_CREATE_SESSION:
-        _demand(end - at == _CREATE_SESSION_BODY.size, "session")
+        _require(end - at == _CREATE_SESSION_BODY.size, "session")
         return CreateSession(*_CREATE_SESSION_BODY.unpack_from(data, at))
     if kind == ITEM_ATTACH:
-        _demand(end - at == _ATTACH_BODY.size, "attach")
+        _require(end - at == _ATTACH_BODY.size, "attach")
         return Attach(*_ATTACH_BODY.unpack_from(data, at))
     if kind == ITEM_AUTH:
-        _demand(end - at >= _AUTH_BODY.size, "auth")
+        _require(end - at >= _AUTH_BODY.size, "auth")
         session: int
         attach_epoch: int
         xid: int
         scheme_bytes: int
         session, attach_epoch, xid, scheme_bytes = _AUTH_BODY.unpack_from(data, at)
         at += _AUTH_BODY.size
-        _demand(scheme_bytes <= end - at, "auth")
+        _require(scheme_bytes <= end - at, "auth")
         return Auth(session, attach_epoch, xid, data[at : at + scheme_bytes], data[at + scheme_bytes : end])
     raise UnknownCommand(f"a group has an item of the unknown kind {kind}")
 
 
-def _demand(holds: bool, what: str) -> None:
+def _require(holds: bool, what: str) -> None:
     if not holds:
         raise UnknownCommand(f"the layout of a batch is broken in a command or item: {what}")

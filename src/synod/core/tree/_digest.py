@@ -131,14 +131,14 @@ class Digest:
         return self._slot
 
     @property
-    def crowded(self) -> bool:
+    def backlogged(self) -> bool:
         """Whether so much of the last digest is left that another freeze would have to hash too much at once."""
         if len(self._frozen) > FROZEN_LEFT_MAX:
             return True
         cost = sum([self._cost_left(entity) for entity in self._frozen])
         return cost + sum([_cost_of_kept(head, data) for _, head, data in self._kept]) > FROZEN_LEFT_MAX
 
-    def let_go(self) -> Iterator[int]:
+    def release(self) -> Iterator[int]:
         """Free the entities one by one, after the state was dropped. Yields the cost of each."""
         for entities in (self._dirty, self._frozen):
             while entities:

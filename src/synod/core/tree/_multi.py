@@ -121,7 +121,7 @@ def run(operations: list[Operation], writer: Writer, sink: Outputs, *, answered:
     writer.forget_acl()
     for done, operation in enumerate(operations):
         result = _run_one(operation, writer)
-        if writer.names_too_many:
+        if writer.exceeds_acl_limit:
             result = ERR_INVALID_ACL
         if isinstance(result, Znode):
             if answered:
@@ -131,7 +131,7 @@ def run(operations: list[Operation], writer: Writer, sink: Outputs, *, answered:
             return _failure(result, done, len(operations))
         elif answered:
             parts.append(_DELETE_OK if operation.op == OP_DELETE else _CHECK_OK)
-    writer.settle(sink)
+    writer.commit(sink)
     if not answered:
         return b""
     parts.append(END)
@@ -229,7 +229,7 @@ def set_all(scanner: Scanner, writer: Writer, sink: Outputs, *, answered: bool) 
             )
         else:
             _add_result(OP_SET_DATA, node, parts)
-    writer.tell_changed(nodes, sink)
+    writer.notify_changed(nodes, sink)
     parts.append(END)
     return b"".join(parts)
 

@@ -22,8 +22,8 @@ from ._paths import parent_path
 from ._znode import Znode
 
 RESERVED: Final = b"/zookeeper/"
-ROOM: Final = b"/zookeeper/quota"
-BELOW: Final = b"/zookeeper/quota/"
+QUOTA_ROOT: Final = b"/zookeeper/quota"
+QUOTA_PREFIX: Final = b"/zookeeper/quota/"
 _LIMITS: Final = b"/zookeeper_limits"
 _STATISTICS: Final = b"/zookeeper_stats"
 
@@ -32,15 +32,19 @@ _COUNTED_PER_STEP: Final = 1_000
 
 def limited_by(path: bytes) -> bytes:
     """The path to which a znode gives a quota; empty for all other znodes. The reserved znodes never have one."""
-    if not path.startswith(BELOW) or not path.endswith(_LIMITS):
+    if not path.startswith(QUOTA_PREFIX) or not path.endswith(_LIMITS):
         return b""
-    limited = path[len(ROOM) : -len(_LIMITS)]
+    limited = path[len(QUOTA_ROOT) : -len(_LIMITS)]
     return b"" if (limited + b"/").startswith(RESERVED) else limited
 
 
 def described_by(path: bytes) -> bytes:
     """The path whose statistics a znode shows; empty for all other znodes."""
-    return path[len(ROOM) : -len(_STATISTICS)] if path.startswith(BELOW) and path.endswith(_STATISTICS) else b""
+    return (
+        path[len(QUOTA_ROOT) : -len(_STATISTICS)]
+        if path.startswith(QUOTA_PREFIX) and path.endswith(_STATISTICS)
+        else b""
+    )
 
 
 def limits_in(value: bytes | None) -> dict[bytes, int]:
@@ -184,7 +188,7 @@ class Quotas:
     def begin_all(self) -> Iterator[None]:
         """Find all quotas, and count what there is, in steps of about a third of a millisecond."""
         self.table.clear()
-        for number, node in enumerate(self._below(ROOM)):
+        for number, node in enumerate(self._below(QUOTA_ROOT)):
             path = limited_by(node.path)
             if path:
                 self.table[path] = Quota(path, limits_in(node.data))

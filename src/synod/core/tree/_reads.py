@@ -51,7 +51,7 @@ from ._limits import MULTI_OPS_MAX, WATCHES_PER_CONNECTION_MAX
 from ._multi import END, HEADER
 from ._paths import ROOT
 from ._scanner import INT, Scanner, int32_at, int64_at
-from ._state import FEATURES, State
+from ._state import FEATURES, TreeState
 from ._watches import CHILD, DATA, NO_ZXID, PERSISTENT, RECURSIVE, Outputs, Watches, event_frame
 from ._znode import DATA_LENGTH_AT, Znode, data_bytes, names_bytes, stat_bytes
 
@@ -88,7 +88,7 @@ class Reader:
 
     __slots__ = ("_handlers", "_state", "_watches")
 
-    def __init__(self, state: State, watches: Watches) -> None:
+    def __init__(self, state: TreeState, watches: Watches) -> None:
         self._state = state
         self._watches = watches
 

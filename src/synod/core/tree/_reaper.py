@@ -21,16 +21,16 @@ from ._limits import (
 from ._znode import TtlZnode, Znode
 
 if TYPE_CHECKING:
-    from ._state import State
+    from ._state import TreeState
 
 
-def due(state: State, since_ms: int, now_ms: int) -> list[Znode]:
+def due(state: TreeState, since_ms: int, now_ms: int) -> list[Znode]:
     """The znodes that are deleted when the cell time goes on from `since_ms` to `now_ms`, in the order of deletion."""
     found: list[Znode] = []
     if state.idle:
         interval = CONTAINER_REAP_FIRST_MS if state.feature_level < ZOOKEEPER_LEVEL else CONTAINER_REAP_MS
         if now_ms // interval > since_ms // interval:
-            found = [node for path in state.idle if _is_spent(node := state.nodes[path], state.feature_level)]
+            found = [node for path in state.idle if _is_reapable(node := state.nodes[path], state.feature_level)]
             found.sort(key=_path)
             del found[REAPED_MAX:]
     if state.ttls.count and now_ms // TTL_REAP_MS > since_ms // TTL_REAP_MS:
@@ -44,14 +44,14 @@ def _path(node: Znode) -> bytes:
     return node.path
 
 
-def _is_spent(container: Znode, level: int) -> bool:
+def _is_reapable(container: Znode, level: int) -> bool:
     """Whether a container can be deleted: it has lost its last child, and its value and ACL were never set."""
     if container.children is not None or container.creates == 0:
         return False
     return (container.version == 0 and container.aversion == 0) or level < VALUES_STAY_LEVEL
 
 
-class Ttls:
+class TtlIndex:
     """The znodes with a time to live, by the second of cell time in which each may be due.
 
     A write makes its znode due later. The znode is moved here only when its second comes, so that the write does not

@@ -43,7 +43,7 @@ KIND_END: Final = 4
 RECORD_BYTES_MAX: Final = 16 << 20
 """Maximum length of a record, far above that of the largest znode: a larger length in the file is damage."""
 
-LOOKS_PER_STEP: Final = 5_000
+VISITS_PER_STEP: Final = 5_000
 """Maximum number of znodes that one step visits: if all of them are newer than the snapshot, this takes 1 to 2 ms."""
 
 PIECE_BYTES: Final = 64 * 1024
@@ -108,10 +108,10 @@ class Head:
         Raises:
             Corruption: the lengths do not fit.
         """
-        _demand(len(data) >= _HEAD.size, "its head is cut off")
+        _require(len(data) >= _HEAD.size, "its head is cut off")
         slot, zxid, cell_time_ms, round_, replica, level, origins, configuration_bytes = _HEAD.unpack_from(data)
         at = _HEAD.size
-        _demand(len(data) == at + origins * _ORIGIN.size + configuration_bytes, "the lengths in its head do not fit")
+        _require(len(data) == at + origins * _ORIGIN.size + configuration_bytes, "the lengths in its head do not fit")
         known: dict[int, tuple[int, int]] = {}
         for _ in range(origins):
             origin, boot, seq = _ORIGIN.unpack_from(data, at)
@@ -201,8 +201,8 @@ class SnapshotWalk:
         """
         if self._done and not self._waiting:
             return None
-        looks = LOOKS_PER_STEP
-        while self._waiting_bytes < bytes_max and looks and self._go_on():
+        looks = VISITS_PER_STEP
+        while self._waiting_bytes < bytes_max and looks and self._advance():
             looks -= 1
         # The END record has the hash of everything before it, so it is made when all of that was taken.
         if self._paths or self._wide or self._live or self._done or self._waiting_bytes > bytes_max:
@@ -215,7 +215,7 @@ class SnapshotWalk:
         end_record = _END.pack(self._sessions, self._znodes, self._hash.digest())
         return chunk + _RECORD.pack(KIND_END, len(end_record)) + end_record
 
-    def _go_on(self) -> bool:
+    def _advance(self) -> bool:
         """Write one more entity. Returns False when there is none."""
         if self._live:
             self.pre_image(self._live.pop())
@@ -294,9 +294,9 @@ def read_records(chunks: Iterable[bytes], supported_level: int) -> Iterator[tupl
     """
     stream = _Stream(chunks)
     magic, layout, level = _FILE.unpack(stream.take(_FILE.size))
-    _demand(magic == MAGIC, "it does not begin like one")
+    _require(magic == MAGIC, "it does not begin like one")
     if layout != LAYOUT or not FEATURE_LEVEL_FIRST <= level <= supported_level:
-        _demand(not _is_damaged(stream), "its checksum does not fit its bytes")
+        _require(not _is_damaged(stream), "its checksum does not fit its bytes")
     if layout != LAYOUT:
         raise UnknownCommand(f"the snapshot of the tree has layout version {layout}; this replica reads {LAYOUT}")
     check_level(level, supported_level)
@@ -304,18 +304,18 @@ def read_records(chunks: Iterable[bytes], supported_level: int) -> Iterator[tupl
     first = True
     while True:
         kind, length = _RECORD.unpack(stream.take(_RECORD.size))
-        _demand(length <= RECORD_BYTES_MAX, f"a record claims {length} bytes")
+        _require(length <= RECORD_BYTES_MAX, f"a record claims {length} bytes")
         if kind == KIND_END:
-            _demand(length == _END.size, "its end has a wrong length")
+            _require(length == _END.size, "its end has a wrong length")
             seen = stream.digest_before(_RECORD.size)
             said_sessions, said_znodes, digest = _END.unpack(stream.take(length))
-            _demand(digest == seen, "its checksum does not fit its bytes")
-            _demand((said_sessions, said_znodes) == (sessions, znodes), "records are missing")
-            _demand(stream.at_end(), "bytes follow its end")
+            _require(digest == seen, "its checksum does not fit its bytes")
+            _require((said_sessions, said_znodes) == (sessions, znodes), "records are missing")
+            _require(stream.at_end(), "bytes follow its end")
             return
         record = stream.take(length)
         if first:
-            _demand(kind == KIND_HEAD, "its head is not its first record")
+            _require(kind == KIND_HEAD, "its head is not its first record")
             first = False
         elif kind == KIND_ZNODE:
             znodes += 1
@@ -395,7 +395,7 @@ class _Stream:
         return all(not chunk for chunk in self._chunks)
 
 
-def _demand(holds: bool, fault: str) -> None:
+def _require(holds: bool, fault: str) -> None:
     if not holds:
         raise Corruption(f"the snapshot of the tree is unusable: {fault}")
 

@@ -1,6 +1,6 @@
 """The replicated state, and the one place through which every change goes.
 
-Read `State.touch` first: every caller must call it *before* it changes a znode. It drops the cached encodings of the
+Read `TreeState.touch` first: every caller must call it *before* it changes a znode. It drops the cached encodings of the
 znode, and lets the snapshot and the digest use its old content.
 
 Only `attach` and `detach` add and remove znodes. They also update everything that must agree with the set of znodes:
@@ -14,7 +14,7 @@ from typing import Final
 
 from synod.base import BALLOT_ZERO, Ballot, ConfigError, Configuration, Corruption, invariant
 
-from ._acl import OPEN_ACL, OPEN_WIRE, READ_ONLY_ACL, Acl, Acls, Identity, permits, scan_entries
+from ._acl import OPEN_ACL, OPEN_WIRE, READ_ONLY_ACL, Acl, AclCache, Identity, permits, scan_entries
 from ._batch import FEATURE_LEVEL, FEATURE_LEVEL_FIRST, PASSWORD_HASH_BYTES
 from ._digest import BYTES_PER_COST, Digest, Entity, cost_of, entity_hash, hash_of
 from ._limits import ACL_ENTRIES_STORED_MAX, ZOOKEEPER_LEVEL
@@ -22,7 +22,7 @@ from ._lost_locks import Losses
 from ._members import Addresses, addresses_in, config_value, features_value
 from ._paths import ROOT, parent_path
 from ._quotas import Quotas, limited_by
-from ._reaper import Ttls
+from ._reaper import TtlIndex
 from ._scanner import Scanner
 from ._session import Session, session_of_record
 from ._snapshot import KIND_HEAD, KIND_SESSION, Head, SnapshotWalk, read_records
@@ -50,11 +50,11 @@ NO_PASSWORD: Final = bytes(PASSWORD_HASH_BYTES)
 ZXID_MAX: Final = 1 << 62
 """Maximum first zxid. It leaves room for every write in the life of a cell."""
 
-WHOLE: Final = 1 << 60
+UNLIMITED_WORK: Final = 1 << 60
 """More work than any slot has, so that `apply` does not stop before its end."""
 
 
-class State:
+class TreeState:
     """Znodes, sessions, and the counters that are equal on every replica.
 
     Args:
@@ -114,24 +114,24 @@ class State:
         self.visitors: dict[int, list[Identity]] = {}  # identities of sessions that only this replica knows
         self.containers: dict[bytes, None] = {}
         self.idle: dict[bytes, None] = {}
-        self.ttls = Ttls()
+        self.ttls = TtlIndex()
         self.quotas = Quotas(self.nodes)
         self.ephemerals = 0
         self.data_bytes = 0
         self.era = 1
-        self._acls = Acls()
+        self._acls = AclCache()
         self.losses = Losses()
         self.effort = 0  # effort of the reads, beyond the bytes that `read` returned; the replica resets it
         self.work = 0  # work of `apply`, beyond the bytes of the requests; see `Tree.apply`
-        self.work_max = WHOLE  # where `apply` stops
+        self.work_max = UNLIMITED_WORK  # where `apply` stops
         self.shares = False  # whether `read` may leave the large parts of an answer in `rest`
         self.rest: tuple[bytes, ...] = ()
         self._digest = Digest()
         self._snapshot_epoch = 1
         self._walk: SnapshotWalk | None = None
-        self._plant()
+        self._create_reserved_znodes()
 
-    def _plant(self) -> None:
+    def _create_reserved_znodes(self) -> None:
         """Create the reserved znodes. As with ZooKeeper, their stats are zero, and count no created children."""
         for path, data, acl in (
             (ROOT, b"", OPEN_ACL),
@@ -262,9 +262,9 @@ class State:
         node.era = self.era
         self.nodes[node.path] = node
         self._enter(node, parent)
-        self.look_for_quota(node)
+        self.begin_quota_if_defined(node)
 
-    def look_for_quota(self, node: Znode) -> None:
+    def begin_quota_if_defined(self, node: Znode) -> None:
         """Begin the quota that a new znode gives, if it gives one."""
         if self.feature_level >= ZOOKEEPER_LEVEL and limited_by(node.path):
             self.quotas.begin(node)
@@ -386,7 +386,7 @@ class State:
         self.nodes.clear()
         self.containers.clear()
         self.idle.clear()
-        self.ttls = Ttls()
+        self.ttls = TtlIndex()
         self.data_bytes = 0
         self._digest = Digest()
         left = ENTITIES_PER_STEP
@@ -402,7 +402,7 @@ class State:
                 self._digest.added(session)
             else:
                 node = self._load_znode(record)
-                if not self._settled(node):
+                if not self._link_loaded(node):
                     early.append(node)
             left -= 1 + len(record) // BYTES_PER_COST
             if left <= 0:
@@ -411,7 +411,7 @@ class State:
         if not all(path in self.nodes for path in sorted(SPECIAL)):
             raise _corruption("a reserved znode is missing")
         for node in early:
-            if not self._settled(node):
+            if not self._link_loaded(node):
                 raise _corruption(f"{node.path!r} has no parent, or an owner that is gone")
             left -= 1
             if left <= 0:
@@ -442,7 +442,7 @@ class State:
             if left <= 0:
                 left = ENTITIES_PER_STEP
                 yield
-        for cost in self._digest.let_go():
+        for cost in self._digest.release():
             left -= cost
             if left <= 0:
                 left = ENTITIES_PER_STEP
@@ -461,16 +461,16 @@ class State:
         self.opening_ballot = BALLOT_ZERO
         self.origins = {}
         self.configuration = configuration
-        self.show(CONFIG, self.config({}, self.nodes[CONFIG].mzxid))
+        self.set_reserved_value(CONFIG, self.config({}, self.nodes[CONFIG].mzxid))
         if self.feature_level >= ZOOKEEPER_LEVEL:
-            self.show(FEATURES, self.features({}))
+            self.set_reserved_value(FEATURES, self.features({}))
         for session in self.sessions.values():
             self.touch_session(session)
             session.password_hash = NO_PASSWORD
             session.identities = []
             session.silent_since_ms = None  # the client may have been heard after the backup
 
-    def show(self, path: bytes, value: bytes) -> None:
+    def set_reserved_value(self, path: bytes, value: bytes) -> None:
         """Replace the value of a reserved znode. Its version stays."""
         node = self.nodes[path]
         self.touch(node)
@@ -492,7 +492,7 @@ class State:
         self.origins = head.origins
         self.configuration = head.configuration
 
-    def _settled(self, node: Znode) -> bool:
+    def _link_loaded(self, node: Znode) -> bool:
         """Connect a loaded znode with its parent and owner. Returns False if one of them is not loaded yet."""
         path, owner = node.path, node.owner
         parent = None

@@ -78,12 +78,12 @@ from ._members import Addresses, moved
 from ._multi import parse as parse_multi
 from ._multi import run as run_multi
 from ._paths import parent_path
-from ._quotas import ROOM, described_by
+from ._quotas import QUOTA_ROOT, described_by
 from ._reads import Reader, reply
 from ._reaper import due
 from ._scanner import Scanner, int32_at, three_int32_at
 from ._session import Session
-from ._state import CONFIG, FEATURES, WHOLE, ZXID_MAX, State
+from ._state import CONFIG, FEATURES, UNLIMITED_WORK, ZXID_MAX, TreeState
 from ._watches import Outputs, Watches
 from ._writes import NO_TTL, Writer
 from ._znode import Znode, stat_bytes
@@ -92,7 +92,7 @@ if TYPE_CHECKING:
     from mypy_extensions import i64
 
 
-_STATED: Final = frozenset((IP, SUPER, X509))
+_CONNECTION_SCHEMES: Final = frozenset((IP, SUPER, X509))
 """Identity schemes that the origin states from what the connection shows; a client proves identities of the others
 itself."""
 
@@ -160,7 +160,7 @@ _WRITES: Final = WRITE_OPS - {OP_CHECK, OP_CLOSE_SESSION}
 """The requests of `PlainTree._write`. OP_CHECK exists only within a multi."""
 
 
-class _Place:
+class _ResumePoint:
     """The position at which `apply` has stopped, and the part of the old state that the next call needs.
 
     `command` is the number of the next command. `item` and `at` are the position in a group, and 0 at its start.
@@ -177,20 +177,20 @@ class _Place:
         self.ballot = BALLOT_ZERO
 
 
-class PlainTree(State):
+class PlainTree(TreeState):
     """The replicated state machine of one replica, without fast paths.
 
     Args:
-        zxid: first zxid of a new cell; see `State`.
+        zxid: first zxid of a new cell; see `TreeState`.
         configuration: the cell's configuration as its canonical bytes; readable at `/zookeeper/config`.
-        supported_level: see `State`.
+        supported_level: see `TreeState`.
     """
 
-    __slots__ = ("_place", "_reader", "_reply", "_writer", "watches")
+    __slots__ = ("_reader", "_reply", "_resume_point", "_writer", "watches")
 
     def __init__(self, *, zxid: int = 0, configuration: bytes = b"", supported_level: int = FEATURE_LEVEL) -> None:
         super().__init__(zxid=zxid, configuration=configuration, supported_level=supported_level)
-        self._place: _Place | None = None
+        self._resume_point: _ResumePoint | None = None
         self._reply = b""  # to the request whose changes are told in parts: its client hears of them first
         self.watches = Watches(self)
         self._writer = Writer(self, self.watches)
@@ -216,9 +216,9 @@ class PlainTree(State):
     @property
     def is_applying(self) -> bool:
         """Whether only a part of the next slot is applied, so that this is not the state at any slot."""
-        return self._place is not None
+        return self._resume_point is not None
 
-    def apply(self, slot: int, batch: bytes, sink: Sink, work_max: int = WHOLE) -> bool:
+    def apply(self, slot: int, batch: bytes, sink: Sink, work_max: int = UNLIMITED_WORK) -> bool:
         """Apply the value of one slot. Returns False if it must be called again with the same value.
 
         A short request may be much work: it may have a long ACL, many operations or many watchers. `work` counts this
@@ -234,32 +234,32 @@ class PlainTree(State):
             raise InvariantViolation(f"slot {slot} is applied right after slot {slot - 1}, not {self.slot}")
         digest_now = slot % DIGEST_SLOTS == 0
         zxid_before, ballot_before = self.zxid, self.opening_ballot
-        place, self._place = self._place, None
+        resume, self._resume_point = self._resume_point, None
         done = 0
         self.work, self.work_max = 0, work_max
-        if self._writer.untold:
-            self._writer.tell_on(sink)
-            if self._writer.untold:
-                self._place = place
+        if self._writer.unnotified:
+            self._writer.resume_notifying(sink)
+            if self._writer.unnotified:
+                self._resume_point = resume
                 return False
         if batch and batch[0] != BATCH_VERSION and is_change(batch):
-            if place is None:
+            if resume is None:
                 self._apply_change(slot, batch, sink)
-            if self._writer.untold:
-                self._stop_at(_Place(0, 0, []), 0, zxid_before, ballot_before)
+            if self._writer.unnotified:
+                self._stop_at(_ResumePoint(0, 0, []), 0, zxid_before, ballot_before)
                 return False
         elif batch:
             parsed = parse_batch(batch, self.supported_level)
             self.slot = slot
-            left: _Place | None = None
-            if place is not None:
-                done, zxid_before, ballot_before = place.command, place.zxid, place.ballot
+            left: _ResumePoint | None = None
+            if resume is not None:
+                done, zxid_before, ballot_before = resume.command, resume.zxid, resume.ballot
             elif parsed.proposer is not None and parsed.proposer != self.opening_ballot:
                 parsed.commands = []  # its origins have sent their groups to a later leader
             else:
-                self._pass_time(parsed, sink)
-                if self._writer.untold:
-                    self._stop_at(_Place(0, 0, []), 0, zxid_before, ballot_before)
+                self._advance_time(parsed, sink)
+                if self._writer.unnotified:
+                    self._stop_at(_ResumePoint(0, 0, []), 0, zxid_before, ballot_before)
                     return False
             for number, command in enumerate(parsed.commands):
                 left = None
@@ -268,8 +268,8 @@ class PlainTree(State):
                 elif number < done:
                     continue
                 elif isinstance(command, Group):
-                    left = self._apply_group(command, batch, place, sink)
-                    place = None
+                    left = self._apply_group(command, batch, resume, sink)
+                    resume = None
                 elif isinstance(command, Liveness):
                     self._apply_liveness(command, sink)
                 elif isinstance(command, Opening):
@@ -278,37 +278,37 @@ class PlainTree(State):
                         # The state comes from another cell, which may have continued since the backup. Clients and
                         # stores may have seen higher zxids of that cell, so the new cell must start above them.
                         self.zxid = max(self.zxid + 1, min(parsed.wall_ms * ZXIDS_PER_MILLISECOND, ZXID_MAX >> 1))
-                        self._note_beginning()
+                        self._record_restore_zxid()
                 elif isinstance(command, Raise):
                     self._raise_level(command.level, sink)
                 elif isinstance(command, AddressesOf):
-                    self._take_addresses(command.addresses, sink)
+                    self._apply_addresses(command.addresses, sink)
                 following = number
                 is_last = number + 1 == len(parsed.commands)
-                if left is None and (self._writer.untold or (self.work >= work_max and not is_last)):
+                if left is None and (self._writer.unnotified or (self.work >= work_max and not is_last)):
                     following = number + 1
-                    left = _Place(0, 0, [])
+                    left = _ResumePoint(0, 0, [])
                 if left is not None:
                     self._stop_at(left, following, zxid_before, ballot_before)
                     return False
         self.slot = slot
         # If much of an earlier digest is still to be hashed, as after a start, this replica skips this one. The other
         # replicas compute it, and this one takes part in the next.
-        if digest_now and not self._digest.crowded:
+        if digest_now and not self._digest.backlogged:
             self.freeze()
         return True
 
-    def _note_beginning(self) -> None:
+    def _record_restore_zxid(self) -> None:
         """Keep the first zxid of a restored cell, as the czxid of a reserved znode: see `Reader._set_watches`."""
         if self.feature_level >= ZOOKEEPER_LEVEL:
             node = self.nodes[FEATURES]
             self.touch(node)
             node.czxid = node.mzxid = self.zxid
 
-    def _stop_at(self, place: _Place, command: int, zxid_before: int, ballot_before: Ballot) -> None:
+    def _stop_at(self, resume: _ResumePoint, command: int, zxid_before: int, ballot_before: Ballot) -> None:
         """Remember where the next call of `apply` goes on: at this command, or at a position in it."""
-        place.command, place.zxid, place.ballot = command, zxid_before, ballot_before
-        self._place = place
+        resume.command, resume.zxid, resume.ballot = command, zxid_before, ballot_before
+        self._resume_point = resume
         self.slot -= 1
 
     def _apply_change(self, slot: int, value: bytes, sink: Sink) -> None:
@@ -324,16 +324,16 @@ class PlainTree(State):
             self.configuration = after.encode()
             self.zxid += 1
             self._writer.zxid = self.zxid
-            self._show_members(addresses, sink)
+            self._publish_members(addresses, sink)
 
-    def _show_members(self, addresses: Addresses, sink: Sink) -> None:
+    def _publish_members(self, addresses: Addresses, sink: Sink) -> None:
         """Show other members, or other addresses, in the reserved znodes."""
         self._writer.configure(CONFIG, self.config(addresses, self.zxid))
         if self.feature_level >= ZOOKEEPER_LEVEL:
             self._writer.configure(FEATURES, self.features(addresses))
-        self._writer.settle(sink)
+        self._writer.commit(sink)
 
-    def _take_addresses(self, told: Addresses, sink: Sink) -> None:
+    def _apply_addresses(self, told: Addresses, sink: Sink) -> None:
         """Note where members serve clients. Without an effect it is no write."""
         members = [member.id for member in Configuration.decode(self.configuration).members]
         known = self.addresses
@@ -341,9 +341,9 @@ class PlainTree(State):
         if after != known and self.feature_level >= ZOOKEEPER_LEVEL:
             self.zxid += 1
             self._writer.zxid = self.zxid
-            self._show_members(after, sink)
+            self._publish_members(after, sink)
 
-    def _pass_time(self, batch: Batch, sink: Sink) -> None:
+    def _advance_time(self, batch: Batch, sink: Sink) -> None:
         """Advance the cell time, which never goes back, and delete what is due."""
         writer = self._writer
         writer.wall_ms = batch.wall_ms
@@ -355,7 +355,7 @@ class PlainTree(State):
                 self.zxid += 1
                 writer.zxid = self.zxid
                 writer.remove(node, self.nodes[parent_path(node.path)])
-            writer.settle(sink)
+            writer.commit(sink)
 
     def would_reap(self, since_ms: int, now_ms: int) -> bool:
         """Whether something is deleted when a batch advances the cell time to `now_ms`.
@@ -375,11 +375,11 @@ class PlainTree(State):
             if before < ZOOKEEPER_LEVEL <= level:
                 writer.configure(CONFIG, self.config({}, self.zxid))
                 self._begin_quotas()
-            writer.settle(sink)
+            writer.commit(sink)
 
     def _begin_quotas(self) -> None:
         """Begin the quotas that clients have set at a lower feature level, where they had no effect."""
-        waiting = [ROOM]
+        waiting = [QUOTA_ROOT]
         while waiting:
             node = self.nodes[waiting.pop()]
             waiting.extend(node.children or ())
@@ -390,7 +390,7 @@ class PlainTree(State):
         for _ in self.quotas.begin_all():
             pass
 
-    def _apply_group(self, group: Group, batch: bytes, place: _Place | None, sink: Sink) -> _Place | None:
+    def _apply_group(self, group: Group, batch: bytes, resume: _ResumePoint | None, sink: Sink) -> _ResumePoint | None:
         """Apply the items that an origin forwarded, or skip them all if the group is out of order or a repeat.
 
         Returns the position at which it stopped, if there was too much work; else None.
@@ -398,12 +398,12 @@ class PlainTree(State):
         boot, seq = group.boot, group.seq
         items = group.items
         touched: list[int] = []
-        if place is not None and (place.item or place.at):
-            items, touched = items[place.item :], place.touched
-            if place.at:
+        if resume is not None and (resume.item or resume.at):
+            items, touched = items[resume.item :], resume.touched
+            if resume.at:
                 first = items[0]
                 assert isinstance(first, Slice)
-                first.start = place.at
+                first.start = resume.at
         else:
             known_boot, known_seq = self.origins.get(group.origin, (0, 0))
             if not (seq == known_seq + 1 if boot == known_boot else boot > known_boot and seq == 1):
@@ -423,12 +423,12 @@ class PlainTree(State):
                             out.append(self._reply)
                         self._reply = b""
                     at = self._apply_slice(session, batch, item.start, item.end, out, sink)
-                    if self._writer.untold and session.id not in self.sessions:
-                        return _Place(group.items.index(item) + 1, 0, touched)  # it has closed itself
-                    if at < item.end or self._writer.untold:
+                    if self._writer.unnotified and session.id not in self.sessions:
+                        return _ResumePoint(group.items.index(item) + 1, 0, touched)  # it has closed itself
+                    if at < item.end or self._writer.unnotified:
                         if out is not None:
                             sink.interrupted(item.session, item.attach_epoch)
-                        return _Place(group.items.index(item), at, touched[:-1])
+                        return _ResumePoint(group.items.index(item), at, touched[:-1])
                 elif out is not None:
                     self._refuse_slice(ERR_SESSION_EXPIRED if session is None else ERR_SESSION_MOVED, batch, item, out)
             elif isinstance(item, CreateSession):
@@ -438,7 +438,7 @@ class PlainTree(State):
             elif isinstance(item, Auth):
                 self._authenticate(item, local, touched, sink)
             if self.work >= self.work_max and item is not items[-1]:
-                return _Place(group.items.index(item) + 1, 0, touched)
+                return _ResumePoint(group.items.index(item) + 1, 0, touched)
         if touched:
             sink.sessions_touched(touched)
         sink.group_applied(group.origin, boot, seq)
@@ -483,7 +483,7 @@ class PlainTree(State):
 
     def _authenticate(self, item: Auth, local: bool, touched: list[int], sink: Sink) -> None:
         out = sink.output(item.session, item.attach_epoch) if local else None
-        if item.scheme in _STATED:  # stated by the origin, so there is no request to answer
+        if item.scheme in _CONNECTION_SCHEMES:  # stated by the origin, so there is no request to answer
             out = None
         session = self.sessions.get(item.session)
         if session is None or session.attach_epoch != item.attach_epoch:
@@ -491,7 +491,7 @@ class PlainTree(State):
                 code = ERR_SESSION_EXPIRED if session is None else ERR_SESSION_MOVED
                 out.append(reply(item.xid, 0, code))
             return
-        if item.scheme not in _STATED:  # a statement by the origin is no sign of life from the client
+        if item.scheme not in _CONNECTION_SCHEMES:  # a statement by the origin is no sign of life from the client
             self._revive(session)
             touched.append(session.id)
         elif self.feature_level < SILENCE_STAYS_LEVEL:
@@ -541,7 +541,7 @@ class PlainTree(State):
         self.work += len(session.ephemerals) * ENDING_WORK
         for path in sorted(session.ephemerals):
             writer.remove(self.nodes[path], self.nodes[parent_path(path)])
-        writer.settle(sink)
+        writer.commit(sink)
         self.remove_session(session)
 
     # -- frames ----------------------------------------------------------------------------------------
@@ -585,7 +585,7 @@ class PlainTree(State):
         if out is not None:
             if isinstance(body, int):
                 out.append(reply(xid, self.zxid, body))
-            elif self._writer.untold:
+            elif self._writer.unnotified:
                 self._reply = PACK_REPLY(16 + len(body), xid, self.zxid) + body
             else:
                 out.append(PACK_REPLY(16 + len(body), xid, self.zxid) + body)
@@ -629,9 +629,9 @@ class PlainTree(State):
         if isinstance(result, int):
             if result != OK:
                 return result
-            writer.settle(sink)
+            writer.commit(sink)
             return b""
-        writer.settle(sink)
+        writer.commit(sink)
         if op == OP_SET_ACL:
             self.watches.revealed(result.path, result.acl, self.zxid, sink)
         if not answered:

@@ -238,21 +238,21 @@ class Watches:
                         continue
                     acl = node.acl
                     if acl not in hears:
-                        hears[acl] = self._may_hear(session, acl)
+                        hears[acl] = self._may_notify(session, acl)
                     if hears[acl]:
                         self._reveal(conn, path, acl, zxid, sink)
 
     def _reveal(self, conn: int, path: bytes, acl: Acl, zxid: int, sink: Outputs) -> None:
         missed = self.table[path][conn] >> _MISSED & ONE_SHOT
         session = self._watchers[conn].session
-        if missed and self._may_hear(session, acl):
+        if missed and self._may_notify(session, acl):
             self.remove(conn, path, missed)
             if missed & DATA:
-                self._tell({conn: session}, event_frame(EVENT_DATA_CHANGED, path, zxid), acl, sink)
+                self._send_event({conn: session}, event_frame(EVENT_DATA_CHANGED, path, zxid), acl, sink)
             if missed & CHILD:
-                self._tell({conn: session}, event_frame(EVENT_CHILDREN_CHANGED, path, zxid), acl, sink)
+                self._send_event({conn: session}, event_frame(EVENT_CHILDREN_CHANGED, path, zxid), acl, sink)
 
-    def _may_hear(self, session: int, acl: Acl) -> bool:
+    def _may_notify(self, session: int, acl: Acl) -> bool:
         return bool(acl.world & PERM_READ) or permits(acl, PERM_READ, self._who.identities(session))
 
     def _notify(self, event: int, path: bytes, one_shot: int, lasting: int, acl: Acl, zxid: int, sink: Outputs) -> None:
@@ -265,7 +265,7 @@ class Watches:
                 if kinds & (one_shot | lasting) and (audience is None or conn in audience):
                     told[conn] = self._watchers[conn].session
             for conn, session in told.items():
-                if self._may_hear(session, acl):
+                if self._may_notify(session, acl):
                     self.remove(conn, path, one_shot)
                 else:
                     self.miss(conn, path, one_shot)
@@ -273,7 +273,7 @@ class Watches:
             self._add_recursive(path, told)
         if told:
             self._who.work += len(told) * EVENT_WORK
-            self._tell(told, event_frame(event, path, zxid), acl, sink)
+            self._send_event(told, event_frame(event, path, zxid), acl, sink)
 
     def _add_recursive(self, path: bytes, told: dict[int, int]) -> None:
         """Add the connections with a recursive watch on this path or an ancestor."""
@@ -289,13 +289,13 @@ class Watches:
                 return
             above = above[: above.rfind(b"/")] or b"/"
 
-    def _tell(self, told: dict[int, int], frame: bytes, acl: Acl, sink: Outputs) -> None:
+    def _send_event(self, told: dict[int, int], frame: bytes, acl: Acl, sink: Outputs) -> None:
         """Send an event to these connections, whose sessions are the values, as far as the client may read the znode."""
         is_open = acl.world & PERM_READ
         head = frame[4:16]  # the xid of notifications, and the zxid
         is_known = head[4:] != _NO_ZXID_BYTES
         for conn, session in told.items():
-            if not is_open and not self._may_hear(session, acl):
+            if not is_open and not self._may_notify(session, acl):
                 continue
             out = sink.watcher(conn)
             if out is None:

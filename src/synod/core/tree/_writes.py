@@ -43,9 +43,9 @@ from ._limits import (
 )
 from ._lost_locks import Loss, loss_of
 from ._paths import SLASH, is_valid_path, parent_path
-from ._quotas import BELOW, RESERVED, described_by, limited_by
+from ._quotas import QUOTA_PREFIX, RESERVED, described_by, limited_by
 from ._session import Session
-from ._state import CONFIG, FEATURES, SPECIAL, State
+from ._state import CONFIG, FEATURES, SPECIAL, TreeState
 from ._watches import NO_ZXID, Outputs, Watches
 from ._znode import CONTAINER, TTL, TTL_MS_MAX, TtlZnode, Znode, next_version
 
@@ -63,7 +63,7 @@ _CHANGED: Final = 3
 
 
 class _Change:
-    """A recorded change: what `settle` needs to notify the watches, and `roll_back` to undo it."""
+    """A recorded change: what `commit` needs to notify the watches, and `roll_back` to undo it."""
 
     __slots__ = (
         "creates",
@@ -97,7 +97,7 @@ class Writer:
     """Applies single operations to the state. `zxid`, `wall_ms` and `session` are those of the request.
 
     Invariant: between requests `_changes` and `_losses` are empty.
-    Invariant: `untold` has the changes, in reverse order, that the watches are still to be told of. While there are any,
+    Invariant: `unnotified` has the changes, in reverse order, that the watches are still to be told of. While there are any,
         `work` has reached its limit, and nothing else is applied.
     """
 
@@ -111,13 +111,13 @@ class Writer:
         "_resolved",
         "session",
         "state",
-        "untold",
+        "unnotified",
         "wall_ms",
         "watches",
         "zxid",
     )
 
-    def __init__(self, state: State, watches: Watches) -> None:
+    def __init__(self, state: TreeState, watches: Watches) -> None:
         self.state = state
         self.watches = watches
         self.session = Session(0, 0, b"", 0, 0)
@@ -125,7 +125,7 @@ class Writer:
         self.wall_ms = 0
         self._changes: list[_Change] = []
         self._losses: list[Loss] = []  # they count when the request is not refused
-        self.untold: list[_Change] = []
+        self.unnotified: list[_Change] = []
         self.forget_acl()
 
     def forget_acl(self) -> None:
@@ -159,7 +159,7 @@ class Writer:
         return self._acl
 
     @property
-    def names_too_many(self) -> bool:
+    def exceeds_acl_limit(self) -> bool:
         """Whether the different ACLs since `forget_acl` have more entries than one request may have."""
         return self._resolved > MULTI_ACL_ENTRIES_MAX and self.state.feature_level >= X509_LEVEL
 
@@ -211,7 +211,7 @@ class Writer:
             return ERR_BAD_ARGUMENTS
         if state.quotas.table and state.quotas.refuses(path, 1, len(data or b"")):
             return ERR_QUOTA_EXCEEDED
-        if path.startswith(BELOW) and state.feature_level >= ZOOKEEPER_LEVEL:
+        if path.startswith(QUOTA_PREFIX) and state.feature_level >= ZOOKEEPER_LEVEL:
             limited = limited_by(path)
             if limited and not state.quotas.may_begin(limited):
                 state.quotas.notices.append(f"{limited.decode()} gets no quota: there are too many znodes to count")
@@ -226,13 +226,13 @@ class Writer:
         elif flags in (EPHEMERAL, SEQUENTIAL | EPHEMERAL):
             owner = session.id
         node = state.new_znode(path, data, access, self.zxid, self.wall_ms, owner)
-        self._note(_CREATED, node, parent)
+        self._record(_CREATED, node, parent)
         state.touch(parent)
         parent.creates += 1
         parent.pzxid = self.zxid
         state.attach(node, parent)
-        if path.startswith(BELOW):
-            state.look_for_quota(node)
+        if path.startswith(QUOTA_PREFIX):
+            state.begin_quota_if_defined(node)
             quota = state.quotas.table.get(limited_by(path))
             state.work += 0 if quota is None else quota.znodes * COUNT_WORK
         return node
@@ -263,7 +263,7 @@ class Writer:
 
     def remove(self, node: Znode, parent: Znode) -> None:
         """Remove a znode without children, without any check."""
-        self._note(_DELETED, node, parent)
+        self._record(_DELETED, node, parent)
         state = self.state
         state.touch(node)
         state.touch(parent)
@@ -294,7 +294,7 @@ class Writer:
 
     def replace(self, node: Znode, data: bytes | None) -> None:
         """Set the value of a znode, without any check."""
-        self._note(_CHANGED, node, None)
+        self._record(_CHANGED, node, None)
         self.assign(node, data)
 
     def assign(self, node: Znode, data: bytes | None) -> None:
@@ -316,8 +316,8 @@ class Writer:
     def configure(self, path: bytes, data: bytes) -> None:
         """Show new members in a reserved znode. The mtime stays, since a change of the members has no wall stamp."""
         node = self.state.nodes[path]
-        self._note(_CHANGED, node, None)
-        self.state.show(path, data)
+        self._record(_CHANGED, node, None)
+        self.state.set_reserved_value(path, data)
         node.version = next_version(node.version)
         node.mzxid = self.zxid
 
@@ -385,7 +385,7 @@ class Writer:
             parent.creates = change.creates
             parent.pzxid = change.pzxid
 
-    def settle(self, sink: Outputs) -> None:
+    def commit(self, sink: Outputs) -> None:
         """Make the changes of this request final, and notify the watches in the order of the changes."""
         changes, self._changes = self._changes, []
         if self._losses:
@@ -394,44 +394,44 @@ class Writer:
             self._losses.clear()
         if not self.watches.table:
             return
-        if self._has_many_followers(len(changes)):
-            self._tell_in_parts(changes, sink)
+        if self._has_many_watchers(len(changes)):
+            self._notify_in_parts(changes, sink)
         else:
             for change in changes:
-                self._tell(change, change.zxid, sink)
+                self._notify(change, change.zxid, sink)
 
-    def tell_changed(self, nodes: list[Znode], sink: Outputs) -> None:
+    def notify_changed(self, nodes: list[Znode], sink: Outputs) -> None:
         """Notify the watches of znodes that were changed by `assign`."""
         if not self.watches.table:
             return
-        if self._has_many_followers(len(nodes)):
-            self._tell_in_parts([_Change(_CHANGED, node, None, self.zxid) for node in nodes], sink)
+        if self._has_many_watchers(len(nodes)):
+            self._notify_in_parts([_Change(_CHANGED, node, None, self.zxid) for node in nodes], sink)
         else:
             for node in nodes:
                 self.watches.changed(node.path, node.acl, self.zxid, sink)
 
-    def _has_many_followers(self, changes: int) -> bool:
+    def _has_many_watchers(self, changes: int) -> bool:
         return changes > 1 and changes * self.watches.connections > EVENTS_AT_ONCE_MAX
 
-    def _tell_in_parts(self, changes: list[_Change], sink: Outputs) -> None:
+    def _notify_in_parts(self, changes: list[_Change], sink: Outputs) -> None:
         changes.reverse()
-        self.untold = changes
+        self.unnotified = changes
         self.watches.begin_parts()
-        self.tell_on(sink)
+        self.resume_notifying(sink)
 
-    def tell_on(self, sink: Outputs) -> None:
-        """Notify the watches of the changes in `untold`, until the work has reached its limit.
+    def resume_notifying(self, sink: Outputs) -> None:
+        """Notify the watches of the changes in `unnotified`, until the work has reached its limit.
 
         These events have no zxid. A client takes that of an event for what it has seen, and more may follow.
         """
-        untold, state = self.untold, self.state
-        while untold and state.work < state.work_max:
+        unnotified, state = self.unnotified, self.state
+        while unnotified and state.work < state.work_max:
             state.work += EVENT_WORK
-            self._tell(untold.pop(), NO_ZXID, sink)
-        if not untold:
+            self._notify(unnotified.pop(), NO_ZXID, sink)
+        if not unnotified:
             self.watches.audience = None
 
-    def _tell(self, change: _Change, zxid: int, sink: Outputs) -> None:
+    def _notify(self, change: _Change, zxid: int, sink: Outputs) -> None:
         watches, node, parent = self.watches, change.node, change.parent
         if parent is None:
             watches.changed(node.path, node.acl, zxid, sink)
@@ -440,5 +440,5 @@ class Writer:
         else:
             watches.deleted(node.path, node.acl, parent.path, parent.acl, zxid, sink)
 
-    def _note(self, kind: int, node: Znode, parent: Znode | None) -> None:
+    def _record(self, kind: int, node: Znode, parent: Znode | None) -> None:
         self._changes.append(_Change(kind, node, parent, self.zxid))

@@ -60,7 +60,7 @@ class Znode:
     Invariant: `children` is None or not empty, and its keys are the path objects of the children.
     Invariant: `owner` is 0, `CONTAINER`, or the id of a session whose `ephemerals` has `path`; for a `TtlZnode` see `TTL`.
     Invariant: `creates` is the number of children ever created here; sequential names use it.
-    Invariant: `stat` and `listing` are None or the encoding of the current fields; `State.touch` drops them.
+    Invariant: `stat` and `listing` are None or the encoding of the current fields; `TreeState.touch` drops them.
     Invariant: `birth` is None or the encoding of czxid and ctime, which never change.
 
     `era` is the state's era at the last change, or -1 - era once the znode is deleted. `snap` is the last snapshot that
@@ -157,7 +157,7 @@ class TtlZnode(Znode):
         written_ms: cell time of the last write of the value. Time without a quorum does not count, nor does a wall clock
             that jumps.
 
-    `second` is for `Ttls`.
+    `second` is for `TtlIndex`.
     """
 
     __slots__ = ("second", "written_ms")
