@@ -49,7 +49,7 @@ from ._leftover import Leftover
 from ._record import JobRecord
 from ._sweep import KEEP_S as KEEP_S
 from ._sweep import sweep_sometimes
-from ._waiting import PASSING, ask_again, child_of, parent_of, watch_over
+from ._waiting import TRANSIENT_ERRORS, backoff, child_of, parent_of, watch_for_deletion
 
 if TYPE_CHECKING:
     from ._cell import Cell
@@ -266,9 +266,9 @@ class _Attempt:
                 pass  # another client has written or deleted the record
             except SessionExpired:
                 await self._cell.wait_connected()
-            except PASSING as error:
+            except TRANSIENT_ERRORS as error:
                 self.trouble, is_doubtful = f" ({error})", self._sent
-                await ask_again(self._cell, error)
+                await backoff(self._cell, error)
 
     @property
     def _by(self) -> bytes:
@@ -326,7 +326,7 @@ class _Attempt:
                 continue
             except SynodError as error:
                 try:
-                    await ask_again(self._cell, error)
+                    await backoff(self._cell, error)
                 except SynodError:
                     return  # the client is closed: the end of the session ends the run
             else:
@@ -368,7 +368,7 @@ class Claim:
         self._lease = cell.lease(f"the run of the job {path}", session_id=session_id)
         self._leftover = Leftover(cell, self._lease, partial(delete_made, cell, [child_of(path, RUN)], token))
         self._watching = asyncio.get_running_loop().create_task(
-            watch_over(cell, child_of(path, RUN), token, self._lease)
+            watch_for_deletion(cell, child_of(path, RUN), token, self._lease)
         )
 
     @property
@@ -488,7 +488,7 @@ class Claim:
             except SessionExpired:
                 await self._cell.wait_connected()
             except SynodError as error:
-                await ask_again(self._cell, error)
+                await backoff(self._cell, error)
             else:
                 assert isinstance(stat, Stat)
                 self._known = Known(record, stat.version)

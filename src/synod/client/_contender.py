@@ -19,9 +19,9 @@ from typing import TYPE_CHECKING, cast
 from synod.base import NoNode, NotApplied, OutcomeUnknown, QuotaExceeded, SessionExpired, SynodError
 from synod.wire import Stat
 
-from ._directory import NUMBER_RENEW, Leavings, missing_containers, number_of, renew_directory
+from ._directory import NUMBER_RENEW, EmptyDirectories, missing_containers, number_of, renew_directory
 from ._errors import Unavailable
-from ._waiting import PASSING, ask_again, child_of
+from ._waiting import TRANSIENT_ERRORS, backoff, child_of
 
 if TYPE_CHECKING:
     from ._cell import Cell
@@ -82,7 +82,7 @@ class Contender:
                 return_exceptions=True,
             )
             if made and isinstance(made[-1], tuple):
-                Leavings.of(self._cell).made(self.directory, made[-1][1].czxid)
+                EmptyDirectories.of(self._cell).made(self.directory, made[-1][1].czxid)
             if isinstance(created, NoNode):
                 try:
                     missing = await missing_containers(self._cell, self.directory, made)
@@ -90,8 +90,8 @@ class Contender:
                     self._sent = False
                     await self._delete_unused(missing, made)
                     raise  # the caller would wait for room, and not know it
-                except PASSING as error:
-                    await ask_again(self._cell, error)
+                except TRANSIENT_ERRORS as error:
+                    await backoff(self._cell, error)
             elif isinstance(created, Unavailable):
                 self._sent = False
             elif isinstance(created, OutcomeUnknown):
@@ -116,7 +116,7 @@ class Contender:
     async def _delete_unused(self, directories: Sequence[str], made: Sequence[object]) -> None:
         """Delete those of these directories that were just created: the cell deletes none that never had a child."""
         created = [(path, one[1].czxid) for path, one in zip(directories, made, strict=True) if isinstance(one, tuple)]
-        await Leavings.of(self._cell).unused(created)
+        await EmptyDirectories.of(self._cell).unused(created)
 
     def _take(self, path: str, stat: Stat) -> None:
         self.name = path.rpartition("/")[2]
@@ -129,8 +129,8 @@ class Contender:
                 return await self._cell.children(self.directory)
             except NoNode:
                 return []
-            except PASSING as error:
-                await ask_again(self._cell, error)
+            except TRANSIENT_ERRORS as error:
+                await backoff(self._cell, error)
 
     async def has_joined(self) -> bool:
         """Find out whether the znode was created, if `join` was interrupted."""
@@ -157,8 +157,8 @@ class Contender:
                             return path, stat
             except NoNode:
                 return None
-            except PASSING as error:
-                await ask_again(self._cell, error)
+            except TRANSIENT_ERRORS as error:
+                await backoff(self._cell, error)
             else:
                 return None
 
@@ -212,12 +212,12 @@ class Contender:
                 break
             except SynodError as error:
                 try:
-                    await ask_again(self._cell, error)
+                    await backoff(self._cell, error)
                 except SynodError:
                     return  # the client is closed: the end of the session deletes the znode
             else:
                 break
         self._sent = False
-        Leavings.of(self._cell).used(self.directory)
+        EmptyDirectories.of(self._cell).used(self.directory)
         if number_of(self.name) >= NUMBER_RENEW:
             await renew_directory(self._cell, self.directory)

@@ -5,10 +5,10 @@ no znodes behind, and a key in use needs no extra request. A contender that find
 again. A directory that another program has created stays as it is.
 
 The cell deletes a limited number of containers at a time. So a client that keeps locking new keys deletes the
-directories itself that it has created for them (`Leavings`). The cell only has to delete those of clients that have
+directories itself that it has created for them (`EmptyDirectories`). The cell only has to delete those of clients that have
 ended.
 
-Read `make_directory`, `missing_containers`, `Leavings`, then `renew_directory`.
+Read `make_directory`, `missing_containers`, `EmptyDirectories`, then `renew_directory`.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from weakref import WeakKeyDictionary, ref
 from synod.base import NodeExists, NoNode, SynodError, Unimplemented
 from synod.wire import Create, Delete, Stat
 
-from ._waiting import ANSWER_PATIENCE_S, parent_of
+from ._waiting import REPLY_GRACE_S, parent_of
 
 if TYPE_CHECKING:
     from ._cell import Cell
@@ -114,7 +114,7 @@ async def missing_containers(cell: Cell, path: str, made: Sequence[object]) -> l
     raise refused[-1]  # those above it may exist: the cell refuses to create these as well, for the ACL of their parent
 
 
-class Leavings:
+class EmptyDirectories:
     """The directories that one client has created for its contenders, and deletes when they are no longer used.
 
     Args:
@@ -128,11 +128,11 @@ class Leavings:
         self._never_used: dict[str, int] = {}  # and their czxids
 
     @classmethod
-    def of(cls, cell: Cell) -> Leavings:
+    def of(cls, cell: Cell) -> EmptyDirectories:
         """Return the object of this client."""
-        found = _leavings.get(cell)
+        found = _by_client.get(cell)
         if found is None:
-            found = _leavings[cell] = cls(cell)
+            found = _by_client[cell] = cls(cell)
         return found
 
     def made(self, path: str, czxid: int) -> None:
@@ -153,7 +153,7 @@ class Leavings:
         self._never_used.clear()
         if cell is not None and cell.state == "connected" and left:
             with contextlib.suppress(TimeoutError):
-                async with asyncio.timeout(ANSWER_PATIENCE_S):
+                async with asyncio.timeout(REPLY_GRACE_S):
                     await _delete_idle(cell, left)
 
     def used(self, path: str) -> None:
@@ -169,7 +169,7 @@ class Leavings:
         """
         cell = self._cell()
         if cell is not None and directories:
-            await asyncio.wait({cell.run_in_background(_delete_idle(cell, directories))}, timeout=ANSWER_PATIENCE_S)
+            await asyncio.wait({cell.run_in_background(_delete_idle(cell, directories))}, timeout=REPLY_GRACE_S)
 
     def _wait(self, seconds: float) -> None:
         self._timer = asyncio.get_running_loop().call_later(seconds, self._sweep)
@@ -194,7 +194,7 @@ class Leavings:
             cell.run_in_background(_delete_idle(cell, due))
 
 
-_leavings: WeakKeyDictionary[Cell, Leavings] = WeakKeyDictionary()
+_by_client: WeakKeyDictionary[Cell, EmptyDirectories] = WeakKeyDictionary()
 
 
 async def _delete_idle(cell: Cell, directories: list[tuple[str, int]]) -> None:
@@ -243,3 +243,6 @@ async def renew_directory(cell: Cell, path: str, *, after_refusal: bool = False)
 def _has_no_number_left(stat: Stat) -> bool:
     """Whether 2^31 children were created in an empty directory. Its cversion has 32 bits, and counts them and their deletions."""
     return stat.cversion == 0 and stat.pzxid != stat.czxid
+
+
+Leavings = EmptyDirectories  # the released name in `synod.client.directories`

@@ -30,16 +30,16 @@ from synod.wire import validate_path
 from . import _arguments as arguments
 from . import _threads as threads
 from ._contender import Contender, queue_of
+from ._contender_name import contender_name
 from ._directory import number_of
 from ._lease import Lease
 from ._leftover import Leftover
-from ._naming import telling_name
-from ._waiting import FIRST_ANSWER_S, child_of, parent_of, wait_changed, watch_over
+from ._waiting import FIRST_REPLY_S, child_of, parent_of, wait_changed, watch_for_deletion
 
 if TYPE_CHECKING:
     from ._cell import Cell
 
-LEAVE_PATIENCE_S: Final = 0.25
+LEAVE_TIMEOUT_S: Final = 0.25
 """How long an `acquire` that has timed out waits until its contender's znode is deleted."""
 
 _NEXT_NUMBER: Final = "9999999999"
@@ -342,7 +342,7 @@ class Lock:
                 blocking = False
             until = None if timeout is None else asyncio.get_running_loop().time() + timeout
             # A timeout shorter than the round trip must still get a lock that is free.
-            async with asyncio.timeout(None if timeout is None else max(timeout, FIRST_ANSWER_S)) as limit:
+            async with asyncio.timeout(None if timeout is None else max(timeout, FIRST_REPLY_S)) as limit:
                 if blocking:
                     await self._contend(limit, until)
                 else:
@@ -359,7 +359,7 @@ class Lock:
         if hook.sink is not None:
             self._measure_wait(asyncio.get_running_loop().time() - began)
         if self._lease is None:
-            await self._withdraw(patience=LEAVE_PATIENCE_S)
+            await self._withdraw(patience=LEAVE_TIMEOUT_S)
             return False
         task = asyncio.current_task()
         if (body := self._body_here()) is not None:
@@ -373,7 +373,7 @@ class Lock:
         forever = until is None
         while self._lease is None:
             contender = self._contender = Contender(
-                self._cell, self.path, self.MARK, self._data, name=telling_name(self._cell)
+                self._cell, self.path, self.MARK, self._data, name=contender_name(self._cell)
             )
             try:
                 names = await contender.join()
@@ -404,7 +404,7 @@ class Lock:
         await self._cell._wait_clean(queue_of(self.path), None)  # noqa: SLF001 -- an earlier `acquire` may be leaving it
         while self._lease is None:
             contender = self._contender = Contender(
-                self._cell, self.path, self.MARK, self._data, name=telling_name(self._cell)
+                self._cell, self.path, self.MARK, self._data, name=contender_name(self._cell)
             )
             try:
                 if self._blocker_of(contender, await contender.join()) is None:
@@ -435,7 +435,7 @@ class Lock:
         if self.STAYS_WITH_CALLER:
             self.stay_with(threads.caller())
         self._watching = asyncio.get_running_loop().create_task(
-            watch_over(self._cell, contender.path, contender.czxid, lease)
+            watch_for_deletion(self._cell, contender.path, contender.czxid, lease)
         )
 
     def _measure_wait(self, seconds: float) -> None:

@@ -11,233 +11,35 @@ Read `LoopThread.call`, then `_serve`.
 from __future__ import annotations
 
 import asyncio
-import atexit
 import contextlib
-import inspect
-import os
-import sys
 import threading
-import weakref
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
-from contextvars import ContextVar
-from pathlib import Path
-from types import CodeType, FrameType
-from typing import Any, Final, Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
 from synod.base import SynodError, UserError
 
+from ._lock_owner import ThreadCaller, caller, generators, has_owner, needs_owner, run_for, this_caller
+from ._process_exit import close_at_end, leave_at_end
+
+__all__ = [
+    "Call",
+    "LoopEnded",
+    "LoopThread",
+    "ThreadCaller",
+    "caller",
+    "close_at_end",
+    "enter_block",
+    "generators",
+    "has_owner",
+    "leave_at_end",
+    "leave_block",
+    "must_not_wait",
+    "runs_event_loop",
+    "this_caller",
+]
+
 T = TypeVar("T")
-Function = TypeVar("Function", bound=Callable[..., Any])
-
-
-class ThreadCaller:
-    """One piece of work in a thread: the owner of the locks that it acquires, which must not wait for these.
-
-    The thread itself is not the owner. Web frameworks run each plain function of a request in any free thread of a
-    pool, and the thread serves other requests while the first one still holds its lock.
-
-    Attributes:
-        thread: identifies the thread.
-        is_job: whether this is one job of several, and not the whole thread.
-    """
-
-    __slots__ = ("__weakref__", "is_job", "thread")
-
-    def __init__(self, thread: object, *, is_job: bool) -> None:
-        self.thread = thread
-        self.is_job = is_job
-
-
-class _Callers(threading.local):
-    """The callers of one thread: there is one object for each piece of work."""
-
-    def __init__(self) -> None:
-        thread = object()  # unique, while a later thread may get the same ident
-        self.whole = ThreadCaller(thread, is_job=False)
-        self.jobs: weakref.WeakKeyDictionary[object, ThreadCaller] = weakref.WeakKeyDictionary()
-        self.numbered: tuple[object, _Job] = None, _Job()  # the last job that only has a number, and its object
-
-
-class _Job:
-    """Identifies a request, as two may have equal values in their `environ`; or a job that only has a number."""
-
-
-_callers: Final = _Callers()
-
-
-def this_caller() -> ThreadCaller:
-    """Return the present piece of work of the calling thread: in a pool one function, elsewhere the whole thread.
-
-    The tasks of an event loop are one piece of work, because none of them runs while one makes the thread wait.
-    """
-    job = _job_of_pool()
-    if job is None:
-        return _callers.whole
-    if isinstance(job, tuple):
-        if _callers.numbered[0] != job:
-            _callers.numbered = job, _Job()
-        job = _callers.numbered[1]
-    return _callers.jobs.setdefault(job, ThreadCaller(_callers.whole.thread, is_job=True))
-
-
-_JOBS: Final = (
-    ("concurrent.futures.thread", "_WorkItem", "run", ("self",)),
-    ("anyio._backends._asyncio", "WorkerThread", "run", ("future",)),  # FastAPI and Starlette
-    ("trio._core._thread_cache", "WorkerThread", "_handle_job", ("fn",)),
-    ("multiprocessing.pool", "worker", "", ("job", "i")),
-)
-"""Functions in which the threads of a pool run their jobs, and the variables that identify a job there."""
-
-_WSGI: Final = frozenset({"start_response", "get_environment", "make_environ", "wsgi_app", "get_script_name"})
-"""Names that a function with the `environ` of a WSGI request uses: in wsgiref, gunicorn and cheroot, in waitress, in
-werkzeug, in Flask and in Django. The last two are for servers in C."""
-
-_REQUEST: Final = "synod.job"
-"""The key of a WSGI request's `environ` with its `_Job`."""
-
-
-def _job_of_pool() -> object:
-    """Return what identifies the present job of a thread that runs one job after the other, else None.
-
-    A context variable cannot tell two jobs apart, because most pools run all jobs of a thread in one context. So this
-    looks at the functions that the thread is in: those of the known pools, and a WSGI server, which has the `environ` of a
-    request.
-    """
-    codes = {}
-    for module, name, method, variables in _JOBS:
-        run = getattr(sys.modules.get(module), name, None)
-        run = getattr(run, method, None) if method else run
-        if run is not None:
-            codes[id(run.__code__)] = variables
-    request: object = None
-    frame: FrameType | None = sys._getframe()  # noqa: SLF001 -- there is no other way to tell two jobs apart
-    while frame is not None:
-        code = frame.f_code
-        if id(code) in codes:
-            found = tuple(frame.f_locals.get(name) for name in codes[id(code)])
-            return request or (found if len(found) > 1 else found[0])
-        if not _WSGI.isdisjoint(code.co_names):
-            known = frame.f_locals
-            server = known.get("self")
-            of_server = (getattr(server, name, None) for name in ("environ", "env"))  # in wsgiref and cheroot
-            for value in (*known.values(), *of_server):
-                if type(value) is dict and "wsgi.version" in value:
-                    request = value.setdefault(_REQUEST, _Job())  # the outermost one, as inner ones may be copies
-                    break
-        frame = frame.f_back
-    return request
-
-
-def generators() -> tuple[FrameType, ...]:
-    """Return the generators that the calling code runs in.
-
-    Web frameworks run the beginning and the end of a dependency with `yield` as two jobs, often in two threads.
-    """
-    found = []
-    frame: FrameType | None = sys._getframe()  # noqa: SLF001 -- as above
-    while frame is not None:
-        if frame.f_code.co_flags & inspect.CO_GENERATOR:
-            found.append(frame)
-        frame = frame.f_back
-    return tuple(found)
-
-
-_for_thread: ContextVar[tuple[object, ThreadCaller] | None] = ContextVar("synod_for_thread", default=None)
-"""A task that a thread waits for, and the `ThreadCaller` that waits. Tasks that it starts inherit this value."""
-
-
-def caller() -> object:
-    """Return the present owner of locks: the `ThreadCaller` that waits for the present task, else the task itself."""
-    task, thread = asyncio.current_task(), _for_thread.get()
-    return thread[1] if thread is not None and thread[0] is task else task
-
-
-_with_owner: Final[set[CodeType]] = set()
-_OWN: Final = this_caller.__code__.co_filename.removesuffix(str(Path("client", "_threads.py")))
-"""The folder of this package."""
-
-
-def has_owner(function: Function) -> Function:
-    """Mark a coroutine function of this package that asks for `caller`.
-
-    A thread that calls it finds out what it is doing. That takes 10 to 100 us, which other calls need not spend.
-    """
-    _with_owner.add(function.__code__)
-    return function
-
-
-def _may_ask(work: Coroutine[Any, Any, object]) -> bool:
-    """Whether a coroutine may ask for `caller`: a marked one, or any of the program, which may take locks itself."""
-    code = getattr(work, "cr_code", None)
-    return code is None or code in _with_owner or not code.co_filename.startswith(_OWN)
-
-
-_program_ends: Final = threading.Event()
-_children: Final[set[int]] = set()
-"""Process ids of this process, if `multiprocessing` has forked it and it has something to close, and of its
-ancestors."""
-
-_to_close: Final[weakref.WeakKeyDictionary[object, Callable[[], object]]] = weakref.WeakKeyDictionary()
-"""What `_end_child` closes, with the function that does it."""
-
-
-def close_at_end(owner: object, close: Callable[[], object]) -> None:
-    """Call `close` at the end of a process that `multiprocessing` has forked, if `owner` still exists.
-
-    In other processes `atexit` and `weakref.finalize` do it. A forked one runs no inherited `atexit` handlers, and up
-    to Python 3.12 none at all. It runs the finalizers of `multiprocessing`, but before it waits for its threads, which
-    may still work under a lock: so `close` waits for them.
-    """
-    processes = sys.modules.get("multiprocessing.process")
-    is_forked = (
-        processes is not None
-        and processes.parent_process() is not None
-        and getattr(processes.current_process(), "_start_method", "")
-        != "spawn"  # a spawned process ends like any program
-    )
-    atexit.unregister(_program_ends.set)
-    atexit.register(_program_ends.set)  # registered last, so it runs first, before anything is closed
-    if is_forked:
-        _to_close[owner] = close
-        if os.getpid() not in _children:
-            from multiprocessing.util import Finalize  # only here: it takes a while to load
-
-            _children.add(os.getpid())
-            Finalize(None, _end_child, exitpriority=0)
-
-
-def _end_child() -> None:
-    """Close everything when all threads that Python waits for have ended."""
-    _program_ends.set()
-    if _to_close and _threads_to_wait_for():
-        threading.Thread(target=_close_after_threads, name="synod-last", daemon=False).start()
-    else:
-        _close_after_threads()
-
-
-def _threads_to_wait_for() -> list[threading.Thread]:
-    known = (threading.main_thread(), threading.current_thread())
-    return [thread for thread in threading.enumerate() if not (thread.daemon or thread in known)]
-
-
-def _close_after_threads() -> None:
-    while _to_close and (others := _threads_to_wait_for()):
-        others[0].join()
-    with contextlib.ExitStack() as closing, contextlib.suppress(KeyError):  # calls each, even if one raises
-        while True:
-            owner, close = _to_close.popitem()
-            closing.callback(lambda _owner, close: close(), owner, close)  # the owner must exist until then
-
-
-def leave_at_end() -> None:
-    """End the calling thread silently if it is a daemon thread and the program is ending.
-
-    Called before an error is raised that says that the client is closed. The thread's code does not expect that error,
-    and would print a traceback at the end of the program. SystemExit prints none.
-    """
-    if _program_ends.is_set() and threading.current_thread().daemon:
-        raise SystemExit
 
 
 def runs_event_loop() -> bool:
@@ -283,8 +85,8 @@ class Call(Generic[T]):
 
     def __init__(self, work: Coroutine[Any, Any, T], give_back: Callable[[T], Awaitable[object]] | None) -> None:
         self._work = work
-        self._caller = this_caller() if _may_ask(work) else None
-        self._give_back = give_back
+        self._caller = this_caller() if needs_owner(work) else None
+        self._undo_result = give_back
         self._task: asyncio.Task[Any] | None = None
         self._results: list[T] = []
         self._is_undone = False
@@ -294,7 +96,7 @@ class Call(Generic[T]):
         """Do the work."""
         self._task = asyncio.current_task()
         if self._caller is not None:
-            _for_thread.set((self._task, self._caller))
+            run_for(self._caller)
         try:
             self._results.append(await self._work)
         except BaseException as error:
@@ -313,9 +115,9 @@ class Call(Generic[T]):
             self._task.cancel()
             await asyncio.wait({self._task})
         for result in self._results:
-            if self._give_back is not None:
+            if self._undo_result is not None:
                 with contextlib.suppress(SynodError):  # the end of the session cleans up
-                    await self._give_back(result)
+                    await self._undo_result(result)
 
 
 class _Outcome(Generic[T]):

@@ -2,7 +2,7 @@
 
 Read `wait_changed`: the same request reads the znode and sets the watch, so that no change between the two is missed.
 The request is a `get`, which sets no watch if the znode does not exist. A watch on a path that is never created again
-would stay until the connection ends, and a replica accepts a limited number of watches. Then read `ask_again`, which
+would stay until the connection ends, and a replica accepts a limited number of watches. Then read `backoff`, which
 decides after which errors to retry.
 """
 
@@ -39,47 +39,49 @@ WATCH_AFTER_S: Final = 0.1
 """Seconds after which a held lock's znode is watched, in case an operator deletes it. A lock that is held for a shorter
 time saves that request; until then the fencing token protects the resource."""
 
-ANSWER_PATIENCE_S: Final = 1.0
+REPLY_GRACE_S: Final = 1.0
 """Maximum time in seconds that a call takes beyond its timeout, to ask the cell whether it has succeeded."""
 
-FIRST_ANSWER_S: Final = 0.25
+FIRST_REPLY_S: Final = 0.25
 """Minimum time in seconds that `acquire` and `take` wait for the cell's first answer, also with a shorter timeout."""
 
-PASSING: Final = (OutcomeUnknown, Unavailable, NotReadOnly, QuotaExceeded)
-"""Errors after which a retry may succeed. The exception is a QuotaExceeded for a permanent limit: see `ask_again`."""
+TRANSIENT_ERRORS: Final = (OutcomeUnknown, Unavailable, NotReadOnly, QuotaExceeded)
+"""Errors after which a retry may succeed. The exception is a QuotaExceeded for a permanent limit: see `backoff`."""
 
 
-class Bell:
+class EventQueue:
     """A watcher that collects events."""
 
-    __slots__ = ("_heard", "_rung")
+    __slots__ = ("_events", "_has_events")
 
     def __init__(self) -> None:
-        self._heard: list[WatcherEvent] = []
-        self._rung = asyncio.Event()
+        self._events: list[WatcherEvent] = []
+        self._has_events = asyncio.Event()
 
-    def ring(self, event: WatcherEvent) -> None:
+    def put(self, event: WatcherEvent) -> None:
         """Add an event: a change, or the end of the session."""
-        self._heard.append(event)
-        self._rung.set()
+        self._events.append(event)
+        self._has_events.set()
+
+    ring = put  # the released name
 
     async def wait(self) -> list[WatcherEvent]:
         """Wait for an event; returns all events since the last call."""
-        await self._rung.wait()
-        self._rung.clear()
-        heard, self._heard = self._heard, []
-        return heard
+        await self._has_events.wait()
+        self._has_events.clear()
+        events, self._events = self._events, []
+        return events
 
 
 @contextlib.contextmanager
-def bell_at(cell: Cell, *paths: str) -> Iterator[Bell]:
-    """Return a bell to use as the watcher of reads at these paths; its watches are removed at the end."""
-    bell = Bell()
+def event_queue(cell: Cell, *paths: str) -> Iterator[EventQueue]:
+    """Return a events to use as the watcher of reads at these paths; its watches are removed at the end."""
+    events = EventQueue()
     try:
-        yield bell
+        yield events
     finally:
         for path in paths:
-            cell.unwatch(path, bell.ring)
+            cell.unwatch(path, events.put)
 
 
 def child_of(directory: str, name: str) -> str:
@@ -92,21 +94,21 @@ def parent_of(path: str) -> str:
     return path.rpartition("/")[0] or "/"
 
 
-_closing: Final[set[asyncio.Task[None]]] = set()
+_shielded: Final[set[asyncio.Task[None]]] = set()
 
 
-async def to_its_end(closing: Coroutine[Any, Any, None]) -> None:
+async def shielded(closing: Coroutine[Any, Any, None]) -> None:
     """Run the steps that close something. If the caller is cancelled, they go on in the background.
 
     `finally` is not enough: anyio, and so Starlette and FastAPI, cancel every further `await` of a cancelled task.
     """
     task = asyncio.get_running_loop().create_task(closing)
-    _closing.add(task)
-    task.add_done_callback(_closing.discard)
+    _shielded.add(task)
+    task.add_done_callback(_shielded.discard)
     await asyncio.shield(task)
 
 
-async def ask_again(cell: Cell, error: SynodError) -> None:
+async def backoff(cell: Cell, error: SynodError) -> None:
     """Return when a request that failed with `error` may be sent again.
 
     Raises:
@@ -131,19 +133,19 @@ async def wait_changed(cell: Cell, path: str) -> bool:
         NotApplied: the cell refuses to show both the znode and its siblings, or the client was closed.
     """
     parent = parent_of(path)
-    with bell_at(cell, path, parent) as bell:
+    with event_queue(cell, path, parent) as events:
         try:
             try:
-                await cell.get(path, watch=bell.ring)
+                await cell.get(path, watch=events.put)
             except NoAuth:  # an ACL hides the znode and its deletion: watch the parent instead
-                names = await cell.children(parent, watch=bell.ring)
+                names = await cell.children(parent, watch=events.put)
                 if path.rpartition("/")[2] not in names:
                     return True
-            await bell.wait()
+            await events.wait()
         except NoNode:
             return True
-        except PASSING as error:
-            await ask_again(cell, error)
+        except TRANSIENT_ERRORS as error:
+            await backoff(cell, error)
     return False
 
 
@@ -161,7 +163,7 @@ async def wait_gone(cell: Cell, path: str) -> None:
             await cell.wait_connected()
 
 
-async def watch_over(cell: Cell, path: str, czxid: int, lease: Lease) -> None:
+async def watch_for_deletion(cell: Cell, path: str, czxid: int, lease: Lease) -> None:
     """End the lease when another client deletes the znode of the lock or item; runs in a task of its own.
 
     Args:
@@ -173,15 +175,26 @@ async def watch_over(cell: Cell, path: str, czxid: int, lease: Lease) -> None:
     await asyncio.sleep(WATCH_AFTER_S)
     with contextlib.suppress(NotApplied):  # the session is over or the client closed: that ends the lease by itself
         while not lease.lost.is_set():
-            with bell_at(cell, path) as bell:
+            with event_queue(cell, path) as events:
                 try:
-                    _, stat = await cell.get(path, watch=bell.ring)
+                    _, stat = await cell.get(path, watch=events.put)
                     if stat.czxid == czxid:
-                        await bell.wait()
+                        await events.wait()
                         continue
                 except NoNode:
                     pass
-                except PASSING as error:
-                    await ask_again(cell, error)
+                except TRANSIENT_ERRORS as error:
+                    await backoff(cell, error)
                     continue
             lease.lose("its znode was deleted, by an operator or another client")
+
+
+# Released names of `synod.client.waiting`.
+ANSWER_PATIENCE_S: Final = REPLY_GRACE_S
+FIRST_ANSWER_S: Final = FIRST_REPLY_S
+PASSING: Final = TRANSIENT_ERRORS
+Bell = EventQueue
+ask_again = backoff
+bell_at = event_queue
+to_its_end = shielded
+watch_over = watch_for_deletion

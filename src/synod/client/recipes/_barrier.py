@@ -119,7 +119,7 @@ class Barrier:
                     await waiting.wait_gone(self._cell, self.path)
                     return True
         try:
-            return await self._cell.exists(self.path, timeout=waiting.ANSWER_PATIENCE_S) is None
+            return await self._cell.exists(self.path, timeout=waiting.REPLY_GRACE_S) is None
         except Unavailable as away:
             raise Unavailable(f"the barrier {self.path} may exist or not, as the cell did not answer: {away}") from None
 
@@ -189,7 +189,7 @@ class DoubleBarrier:
         try:
             try:
                 until = None if timeout is None else asyncio.get_running_loop().time() + timeout
-                async with asyncio.timeout(None if timeout is None else max(timeout, waiting.FIRST_ANSWER_S)) as limit:
+                async with asyncio.timeout(None if timeout is None else max(timeout, waiting.FIRST_REPLY_S)) as limit:
                     # An earlier attempt would count as a member, and its clean-up could delete the next round's `ready`.
                     await contender.wait_for_earlier()
                     await contender.join()
@@ -197,7 +197,7 @@ class DoubleBarrier:
             except TimeoutError:
                 if not await self._was_let_in(contender, session_id):
                     self._contender = None
-                    await contender.leave(patience=waiting.ANSWER_PATIENCE_S)
+                    await contender.leave(patience=waiting.REPLY_GRACE_S)
                     return False
             self._check_open()
         except BaseException:
@@ -214,14 +214,14 @@ class DoubleBarrier:
             The names of the round; None when a kazoo client has begun it.
         """
         ready = waiting.child_of(self.path, READY)
-        with waiting.bell_at(self._cell, ready, self.path) as bell:
+        with waiting.event_queue(self._cell, ready, self.path) as events:
             while True:
                 try:
                     # Set the watch before reading the list: a member that arrives later finds this one in its own list.
-                    stat = await self._cell.exists(ready, watch=bell.ring)
+                    stat = await self._cell.exists(ready, watch=events.put)
                     # A member with an identifier reads the list again when others arrive: one may have the same
                     # identifier.
-                    names = frozenset(await self._names(bell.ring if self._data else None))
+                    names = frozenset(await self._names(events.put if self._data else None))
                     if me.name not in names:
                         raise SessionExpired
                     earlier: frozenset[str] = frozenset()
@@ -241,15 +241,15 @@ class DoubleBarrier:
                             await self._let_in(ready, present, version)
                             return frozenset(present)
                     before_wait()
-                    heard = await bell.wait()
+                    received = await events.wait()
                 except SessionExpired:
                     raise self._gone() from None
                 except (NoNode, NodeExists, BadVersion):
                     continue  # another member was faster: read again
-                except waiting.PASSING as error:
-                    await waiting.ask_again(self._cell, error)
+                except waiting.TRANSIENT_ERRORS as error:
+                    await waiting.backoff(self._cell, error)
                     continue
-                if any(event.type == EVENT_CREATED for event in heard) and await self._is_gone(ready):
+                if any(event.type == EVENT_CREATED for event in received) and await self._is_gone(ready):
                     if me.session_id != self._cell.session_id:
                         raise self._gone()
                     return None  # kazoo's members delete it as soon as the first of them leaves
@@ -263,9 +263,9 @@ class DoubleBarrier:
             "not inside: enter again"
         )
 
-    async def _names(self, ring: Watcher | None) -> list[str]:
+    async def _names(self, watcher: Watcher | None) -> list[str]:
         try:
-            return await self._cell.children(self.path, watch=ring)
+            return await self._cell.children(self.path, watch=watcher)
         except NoNode:
             return []
 
@@ -276,7 +276,7 @@ class DoubleBarrier:
         znodes with the same identifier, only the latest certainly belongs to a living member. A member with an earlier
         one confirms it by setting its data once, which raises the version.
         """
-        found = [one for one in await asyncio.gather(*map(self._look_at, sorted(names))) if one is not None]
+        found = [one for one in await asyncio.gather(*map(self._read_member, sorted(names))) if one is not None]
         present: dict[str, int] = {}
         known: set[bytes] = set()
         for name, data, stat in sorted(found, key=lambda one: one[2].czxid, reverse=True):
@@ -292,7 +292,7 @@ class DoubleBarrier:
             present[name] = stat.version
         return present
 
-    async def _look_at(self, name: str) -> tuple[str, bytes, Stat] | None:
+    async def _read_member(self, name: str) -> tuple[str, bytes, Stat] | None:
         """Return a member's name, data and stat; None when its znode is gone."""
         path = waiting.child_of(self.path, name)
         try:
@@ -318,8 +318,8 @@ class DoubleBarrier:
         while True:
             try:
                 return await self._cell.exists(path) is None
-            except waiting.PASSING as error:
-                await waiting.ask_again(self._cell, error)
+            except waiting.TRANSIENT_ERRORS as error:
+                await waiting.backoff(self._cell, error)
 
     async def _was_let_in(self, me: Contender, session_id: int) -> bool:
         """Give up, and return whether a round had begun with this member before that.
@@ -333,7 +333,7 @@ class DoubleBarrier:
             OperationTimeout: the cell did not answer in time.
         """
         try:
-            async with asyncio.timeout(waiting.ANSWER_PATIENCE_S):
+            async with asyncio.timeout(waiting.REPLY_GRACE_S):
                 while True:
                     try:
                         if not await me.has_joined():
@@ -345,14 +345,14 @@ class DoubleBarrier:
                     except (NoNode, SessionExpired):
                         raise self._gone() from None
                     except SynodError as error:
-                        await waiting.ask_again(self._cell, error)
+                        await waiting.backoff(self._cell, error)
                 while True:
                     try:
                         written, _ = await self._cell.get(waiting.child_of(self.path, READY))
                     except NoNode:
                         return False
                     except SynodError as error:
-                        await waiting.ask_again(self._cell, error)
+                        await waiting.backoff(self._cell, error)
                     else:
                         if me.session_id != self._cell.session_id:
                             raise self._gone()
@@ -389,7 +389,7 @@ class DoubleBarrier:
         looks_once = timeout is not None and timeout <= 0
         others, is_over = self._round, False
         try:
-            async with asyncio.timeout(waiting.ANSWER_PATIENCE_S if looks_once else timeout):
+            async with asyncio.timeout(waiting.REPLY_GRACE_S if looks_once else timeout):
                 # Read the names before leaving: as long as this member is there, no other can have entered the next
                 # round.
                 if others is None:
@@ -417,9 +417,9 @@ class DoubleBarrier:
                 names = _names((await self._cell.get(waiting.child_of(self.path, READY)))[0])
                 if me.name in names and names.isdisjoint(await me.list()):
                     await self._delete_ready(me.name)
-            except waiting.PASSING as error:
+            except waiting.TRANSIENT_ERRORS as error:
                 with contextlib.suppress(SynodError):
-                    await waiting.ask_again(self._cell, error)
+                    await waiting.backoff(self._cell, error)
                     continue
             except SynodError:
                 pass  # there is none, or it stays: the next round overwrites it
@@ -442,8 +442,8 @@ class DoubleBarrier:
                 return
             except SessionExpired:
                 await self._cell.wait_connected()
-            except waiting.PASSING as error:
-                await waiting.ask_again(self._cell, error)
+            except waiting.TRANSIENT_ERRORS as error:
+                await waiting.backoff(self._cell, error)
             except NotApplied:
                 return  # it stays: the next round overwrites it
             else:

@@ -51,9 +51,9 @@ class BlockingDoubleBarrier(WithBlock):
         return self._barrier.inside
 
     def enter(self, *, timeout: float | None = None) -> bool:
-        return self._cell.run(self._barrier.enter(timeout=timeout), give_back=self._give_back)
+        return self._cell.run(self._barrier.enter(timeout=timeout), give_back=self._undo_enter)
 
-    async def _give_back(self, entered: bool) -> None:
+    async def _undo_enter(self, entered: bool) -> None:
         if entered:
             await self._barrier.leave(timeout=0)
 
@@ -67,7 +67,7 @@ class BlockingDoubleBarrier(WithBlock):
         except SynodError:
             raise
         except BaseException:
-            self._cell.finish(self._leave_at_once)
+            self._cell.finish(self._abort)
             raise
         return self
 
@@ -76,7 +76,7 @@ class BlockingDoubleBarrier(WithBlock):
     ) -> None:
         try:
             if threads.must_not_wait(kind):
-                self._cell.finish(self._leave_at_once)
+                self._cell.finish(self._abort)
             elif not self._cell.is_foreign:
                 self._cell.run(self._barrier.__aexit__(kind, error, trace))
             self._running.clear()
@@ -84,7 +84,7 @@ class BlockingDoubleBarrier(WithBlock):
             self._running.clear()
             raise
         except BaseException:  # a signal handler raised
-            self._cell.finish(self._leave_at_once)
+            self._cell.finish(self._abort)
             self._running.clear()
             raise
 
@@ -95,9 +95,9 @@ class BlockingDoubleBarrier(WithBlock):
 
     def _release_soon(self, acquired: object = None) -> None:  # noqa: ARG002 -- held at most once
         if self._barrier.inside:
-            self._cell.finish(self._leave_at_once)
+            self._cell.finish(self._abort)
 
-    async def _leave_at_once(self) -> None:
+    async def _abort(self) -> None:
         await self._barrier.leave(timeout=0)
 
 

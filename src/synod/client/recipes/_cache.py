@@ -253,7 +253,7 @@ class Cache:
                     return
                 too_large = isinstance(error, QuotaExceeded) and (not error.passes or len(self._known) > _ZNODES_MAX)
                 if not self._first.is_set() and (
-                    too_large or not isinstance(error, (*waiting.PASSING, SessionExpired))
+                    too_large or not isinstance(error, (*waiting.TRANSIENT_ERRORS, SessionExpired))
                 ):
                     raise
                 if too_large or isinstance(error, NoAuth):
@@ -262,7 +262,7 @@ class Cache:
                 else:
                     self._marked.set()
                     with contextlib.suppress(Unavailable):
-                        await waiting.ask_again(self._cell, error)
+                        await waiting.backoff(self._cell, error)
 
     async def _catch_up(self) -> None:
         """After a reconnect, wait until the replica has sent the events that the watches have missed.

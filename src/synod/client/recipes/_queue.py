@@ -93,7 +93,7 @@ class Queue:
         self._cell = arguments.asyncio_client(cell, "Queue", "BlockingQueue")
         self._entries = f"{path.rstrip('/')}/entries"
         self._taken = f"{path.rstrip('/')}/taken"
-        self._given_back: dict[str, _GivenBack] = {}
+        self._requeued: dict[str, _Requeued] = {}
         self._late = 0  # how often other consumers were faster recently
         self._made: dict[str, int] = {}  # directories that this object has created, and their czxids
 
@@ -172,7 +172,7 @@ class Queue:
         """Have the client delete unused directories, after a while or at its end: the cell deletes only those that had an item."""
         with contextlib.suppress(RuntimeError):  # the event loop has ended before this call
             while self._made:
-                directories.Leavings.of(self._cell).made_in_vain(*self._made.popitem())
+                directories.EmptyDirectories.of(self._cell).made_in_vain(*self._made.popitem())
 
     async def size(self) -> int:
         """Return the number of items, claimed ones included."""
@@ -202,7 +202,7 @@ class Queue:
         try:
             until = asyncio.get_running_loop().time() + timeout if timeout is not None and waits else None
             seconds = (
-                self._cell.timeout if not waits else None if timeout is None else max(timeout, waiting.FIRST_ANSWER_S)
+                self._cell.timeout if not waits else None if timeout is None else max(timeout, waiting.FIRST_REPLY_S)
             )
             async with asyncio.timeout(seconds) as limit:
                 return await self._take(claims, limit, until, waits=waits)
@@ -225,15 +225,15 @@ class Queue:
         is_last_look = not waits
         patience = limit.when()
         while True:
-            with waiting.bell_at(self._cell, self._entries, self._taken) as bell:
+            with waiting.event_queue(self._cell, self._entries, self._taken) as events:
                 try:
-                    free = await self._free(bell.ring)
-                    ready = [name for name in free if is_last_look or self._rests_until(name) <= now()]
+                    free = await self._free(events.put)
+                    ready = [name for name in free if is_last_look or self._backoff_until(name) <= now()]
                     if ready:
                         name = self._choice(ready)
                         claims.trouble = f"the claim of {name} was not confirmed in time"
                         if patience is not None:  # wait for the answer to a claim that was sent in time
-                            end = min(now(), patience) + waiting.ANSWER_PATIENCE_S
+                            end = min(now(), patience) + waiting.REPLY_GRACE_S
                             limit.reschedule(max(limit.when() or 0.0, end))
                         item = await self._claim(name, claims)
                         claims.trouble = ""
@@ -243,35 +243,35 @@ class Queue:
                     claims.trouble = ""
                     if is_last_look:
                         return None
-                    next_at = min(map(self._rests_until, free), default=None)
+                    next_at = min(map(self._backoff_until, free), default=None)
                     if next_at is None:
                         self._late = 0  # the queue is empty, so there was no competition
                         limit.reschedule(until)
-                        await bell.wait()
+                        await events.wait()
                     elif until is None or next_at < until:
                         limit.reschedule(until)
-                        await _wait_until(next_at, bell)
+                        await _wait_until(next_at, events)
                     else:  # the caller's timeout ends first: then return an item before its backoff is over
                         limit.reschedule(until + self._cell.timeout)
-                        is_last_look = not await _wait_until(until, bell)
+                        is_last_look = not await _wait_until(until, events)
                 except NoNode:
                     try:
                         if not waits and not await self.size():
                             return None  # and create nothing: the caller may close its client next
                         await self._make_directories()
-                    except waiting.PASSING as error:
+                    except waiting.TRANSIENT_ERRORS as error:
                         claims.trouble = str(error)
-                        await waiting.ask_again(self._cell, error)
+                        await waiting.backoff(self._cell, error)
                 except SessionExpired:
                     await self._cell.wait_connected()
                     await claims.wait_settled()
-                except waiting.PASSING as error:
+                except waiting.TRANSIENT_ERRORS as error:
                     claims.trouble = str(error)
-                    await waiting.ask_again(self._cell, error)
+                    await waiting.backoff(self._cell, error)
                     await claims.wait_settled()
 
-    def _rests_until(self, name: str) -> float:
-        return self._given_back[name].rests_until if name in self._given_back else 0.0
+    def _backoff_until(self, name: str) -> float:
+        return self._requeued[name].backoff_until if name in self._requeued else 0.0
 
     def _choice(self, ready: Sequence[str]) -> str:
         """Return the item to claim next: the first one, or a random one near it if other consumers were faster.
@@ -281,43 +281,43 @@ class Queue:
         chooses from fewer again.
         """
         first = ready[0]
-        if not self._late or first in self._given_back:
+        if not self._late or first in self._requeued:
             return first
         priority = first.rpartition("-")[0]
-        near = [name for name in ready[: 1 << self._late] if name.startswith(priority) and name not in self._given_back]
+        near = [name for name in ready[: 1 << self._late] if name.startswith(priority) and name not in self._requeued]
         return near[int(self._cell.draw_name(), 16) % len(near)]
 
-    async def _free(self, ring: Watcher) -> list[str]:
+    async def _free(self, watcher: Watcher) -> list[str]:
         """Return the items that no consumer has claimed, in order."""
         listed = await asyncio.gather(
-            self._cell.children(self._entries, watch=ring),
-            self._cell.children(self._taken, watch=ring),
+            self._cell.children(self._entries, watch=watcher),
+            self._cell.children(self._taken, watch=watcher),
             return_exceptions=True,  # so that both are answered before the watches are removed
         )
         for names in listed:
             if isinstance(names, BaseException):
                 raise names
         entries, taken = (set[str](names) for names in listed)  # type: ignore[arg-type]  # the errors were raised
-        if not self._given_back:
+        if not self._requeued:
             return sorted(entries - taken)
-        self._given_back = {name: back for name, back in self._given_back.items() if name in entries}
+        self._requeued = {name: back for name, back in self._requeued.items() if name in entries}
         now = asyncio.get_running_loop().time()
-        passed_over = {name for name, back in self._given_back.items() if now < back.passed_over_until}
-        return sorted(entries - taken, key=lambda name: (name in passed_over, name))
+        deprioritized = {name for name, back in self._requeued.items() if now < back.deprioritized_until}
+        return sorted(entries - taken, key=lambda name: (name in deprioritized, name))
 
     def consumed(self, name: str) -> None:
         """Forget the failures of an item: a later one may get its name."""
-        self._given_back.pop(name, None)
+        self._requeued.pop(name, None)
 
     def given_back(self, name: str, *, has_failed: bool) -> None:
         """Prefer other items to this one for some time; called when the item is given back.
 
         An item that was released only once, without an error, keeps its place: its consumer may just have had no time.
         """
-        times = self._given_back[name].times if name in self._given_back else 0
+        times = self._requeued[name].times if name in self._requeued else 0
         pause = PASS_OVER_MIN_S * 2.0 ** min(times, 30) if times or has_failed else 0.0
         now = asyncio.get_running_loop().time()
-        self._given_back[name] = _GivenBack(
+        self._requeued[name] = _Requeued(
             times + 1, now + min(pause, PASS_OVER_MAX_S), now + min(pause, RETRY_PAUSE_MAX_S)
         )
 
@@ -370,22 +370,22 @@ class Queue:
         return f"{self._entries}/{name}"
 
 
-class _GivenBack(NamedTuple):
+class _Requeued(NamedTuple):
     """An item that this consumer has given back, with times of the event loop's clock."""
 
     times: int
     """How often it was given back."""
-    passed_over_until: float
+    deprioritized_until: float
     """Other items are preferred until then."""
-    rests_until: float
+    backoff_until: float
     """The end of the backoff: `take` does not return the item before that, unless its own timeout is over."""
 
 
-async def _wait_until(when: float, bell: waiting.Bell) -> bool:
+async def _wait_until(when: float, events: waiting.EventQueue) -> bool:
     """Wait for an event until that time; return whether there was one."""
     try:
         async with asyncio.timeout_at(when):
-            await bell.wait()
+            await events.wait()
     except TimeoutError:
         return False
     return True
@@ -429,7 +429,7 @@ class _Claims:
     async def wait_settled(self) -> None:
         """Delete the znodes of all open claims; waits for the cell without limit."""
         while self._open:
-            await _give_back(self._cell, self._open[-1])
+            await _delete_claim(self._cell, self._open[-1])
             self._open.pop()
 
     def settle(self) -> None:
@@ -442,7 +442,7 @@ class _Claims:
             await self.wait_settled()
 
 
-async def _give_back(cell: Cell, claim: _Claim) -> None:
+async def _delete_claim(cell: Cell, claim: _Claim) -> None:
     """Delete the znode of a claim, unless it belongs to another claim; retry until it is gone.
 
     Raises:
@@ -460,7 +460,7 @@ async def _give_back(cell: Cell, claim: _Claim) -> None:
         except (NoNode, SessionExpired):
             return
         except SynodError as error:
-            await waiting.ask_again(cell, error)
+            await waiting.backoff(cell, error)
         else:
             return
 
@@ -489,9 +489,9 @@ class QueueItem:
         self._over = False  # a caller has got the result of the ending
         self._trouble = ""
         self._lease: Lease = cell.lease(f"the item {name} of the queue {queue.path}", session_id=self._session_id)
-        self._leftover = Leftover(cell, self._lease, partial(_give_back, cell, claim))
+        self._leftover = Leftover(cell, self._lease, partial(_delete_claim, cell, claim))
         self._watching = asyncio.get_running_loop().create_task(
-            waiting.watch_over(cell, claim.path, self.fencing_token, self._lease)
+            waiting.watch_for_deletion(cell, claim.path, self.fencing_token, self._lease)
         )
 
     @property
@@ -555,7 +555,7 @@ class QueueItem:
                             raise NoNode(f"the claim of the item {self.name} was deleted; the item was not removed")
                         if entry is None or entry.czxid != self._entry_czxid:
                             # It was deleted, and a later item may get its name.
-                            await _give_back(self._cell, self._claim)
+                            await _delete_claim(self._cell, self._claim)
                             return
                 if self._session_id != self._cell.session_id:
                     if asked and await self._entry_is_gone():
@@ -566,7 +566,7 @@ class QueueItem:
                 await self._cell.multi([Delete(self._claim.path), Delete(self._entry)])
             except NoNode:
                 if asked and await self._entry_is_gone():
-                    await _give_back(
+                    await _delete_claim(
                         self._cell, self._claim
                     )  # if another client has deleted the item, its claim is left
                     return
@@ -577,7 +577,7 @@ class QueueItem:
                 await self._cell.wait_connected()
             except SynodError as error:
                 self._trouble = str(error)
-                await waiting.ask_again(self._cell, error)
+                await waiting.backoff(self._cell, error)
             else:
                 return
             doubtful = True
@@ -593,7 +593,7 @@ class QueueItem:
             except SessionExpired:
                 await self._cell.wait_connected()
             except SynodError as error:
-                await waiting.ask_again(self._cell, error)
+                await waiting.backoff(self._cell, error)
             else:
                 return stat is None or stat.czxid != self._entry_czxid
 
@@ -612,10 +612,10 @@ class QueueItem:
     async def _release(self, *, has_failed: bool) -> None:
         if self._ending is None:
             self._queue.given_back(self.name, has_failed=has_failed)
-        await self._end("given back", self._give_back)
+        await self._end("given back", self._requeue)
 
-    async def _give_back(self) -> None:
-        await _give_back(self._cell, self._claim)
+    async def _requeue(self) -> None:
+        await _delete_claim(self._cell, self._claim)
 
     async def _end(self, how: Literal["consumed", "given back"], work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Consume the item or give it back, in the background.

@@ -98,13 +98,13 @@ class Semaphore(Lock):
 
     async def _wait_gone(self, name: str) -> None:  # noqa: ARG002 - any earlier contender may leave first
         """Wait for any change of the directory, unless this contender may hold the lock already."""
-        with waiting.bell_at(self._cell, self.path) as bell:
+        with waiting.event_queue(self._cell, self.path) as events:
             try:
-                names = await self._cell.children(self.path, watch=bell.ring)
+                names = await self._cell.children(self.path, watch=events.put)
                 me = "" if self._contender is None else self._contender.name
                 if me in names and self._blocker(me, names) is not None:
-                    await bell.wait()
+                    await events.wait()
             except NoNode:
                 return
-            except waiting.PASSING as error:
-                await waiting.ask_again(self._cell, error)
+            except waiting.TRANSIENT_ERRORS as error:
+                await waiting.backoff(self._cell, error)

@@ -30,7 +30,7 @@ _log = logging.getLogger("synod.service._locks")
 TRY_S: Final = 1.0
 """Maximum wait of a caller that tries once. It covers the reply of a healthy cell, not the release by another holder."""
 
-GIVE_BACK_S: Final = 0.5
+RELEASE_S: Final = 0.5
 """Maximum wait for the cell to confirm the release of a lock, or of a place in its queue: many round trips. After that the
 release continues in the background."""
 
@@ -40,7 +40,7 @@ _NUMBER: Final = re.compile(r"-?\d{10}$", re.ASCII)
 async def acquire_in_time(lock: Lock, seconds: float) -> bool:
     """Try to acquire a lock for some seconds; 0 tries once. If this returns False, nothing is held."""
     try:
-        async with asyncio.timeout((seconds or TRY_S) + GIVE_BACK_S):
+        async with asyncio.timeout((seconds or TRY_S) + RELEASE_S):
             return await lock.acquire(timeout=seconds, blocking=seconds > 0)
     except TimeoutError:  # the client deletes the place in the queue as soon as the cell answers
         return False
@@ -49,7 +49,7 @@ async def acquire_in_time(lock: Lock, seconds: float) -> bool:
 async def release_in_time(lock: Lock) -> None:
     """Release a lock; if the cell does not answer in time, in the background."""
     with contextlib.suppress(TimeoutError, SynodError):  # a closed client has ended its session, and the lock with it
-        async with asyncio.timeout(GIVE_BACK_S):
+        async with asyncio.timeout(RELEASE_S):
             await lock.release()
 
 
@@ -359,7 +359,7 @@ class Locks:
         """Release a lock after its last due release; True if it was still held."""
         was_held = lock.is_held
         if not lock.dues and not lock.is_requests:
-            await self.give_back(lock)
+            await self.force_release(lock)
         return was_held
 
     def release_soon(self, lock: KeyLock, due: list[object]) -> None:
@@ -373,7 +373,7 @@ class Locks:
             with contextlib.suppress(RuntimeError):  # the loop is closed, and the session with it
                 self._loop.call_soon_threadsafe(lambda: self._cell.run_in_background(release()))
 
-    async def give_back(self, lock: KeyLock) -> None:
+    async def force_release(self, lock: KeyLock) -> None:
         """Release a lock, even if more releases are due."""
         lock.generators = ()  # they refer to the variables of the program
         key = key_bytes(lock.key)
@@ -383,6 +383,8 @@ class Locks:
         else:
             self._held.pop(key, None)
         await lock.release()
+
+    give_back = force_release  # TEMPORARY
 
     async def close(self) -> None:
         """Release all locks."""

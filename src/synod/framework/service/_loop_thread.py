@@ -28,7 +28,7 @@ the loop; the others are cancelled."""
 STOP_S: Final = 5.0  # maximum time to close a system if its cell does not answer
 
 
-class LoopThread:
+class SystemLoop:
     """A thread with an event loop, from the construction to `stop`."""
 
     def __init__(self) -> None:
@@ -136,3 +136,6 @@ class LoopThread:
 def _forget(task: asyncio.Task[object]) -> None:
     if not task.cancelled():
         task.exception()  # marks it as seen; the end of the session releases whatever is left
+
+
+LoopThread = SystemLoop  # TEMPORARY

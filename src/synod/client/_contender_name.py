@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from ._clock import is_simulated
-from ._threads import caller
+from ._lock_owner import caller
 
 if TYPE_CHECKING:
     from ._cell import Cell
@@ -29,7 +29,7 @@ _numbers: Final[weakref.WeakKeyDictionary[object, int]] = weakref.WeakKeyDiction
 _next: Final = itertools.count(1)
 
 
-def telling_name(cell: Cell) -> str:
+def contender_name(cell: Cell) -> str:
     """Return a unique name for a contender of the present task or thread."""
     digits = cell.draw_name()[:16]
     if is_simulated():  # the same in every process that simulates
