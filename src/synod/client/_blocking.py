@@ -6,7 +6,6 @@ Read `_cell.Cell` for what each operation does. This module only shows how a thr
 
 from __future__ import annotations
 
-import asyncio
 import atexit
 import contextlib
 import inspect
@@ -37,14 +36,10 @@ from ._ephemerals import Doubt, delete_made, ephemerals_of
 from ._limit import BlockingLimit, WithoutCell
 from ._pending import State
 from ._session import DEFAULT_SESSION_TIMEOUT_MS, DEFAULT_TIMEOUT_S
-from ._threads import Call, LoopEnded, LoopThread, close_at_end, leave_at_end, must_not_wait
+from ._threads import LoopEnded, LoopThread, close_at_end, end_other_tasks, leave_at_end, must_not_wait
 from ._watch import Change, Changes
 
 T = TypeVar("T")
-
-_GRACE_S: Final = 0.5
-"""Seconds that `close` gives waiting tasks to fail by themselves, which takes a few turns of the loop. After that they
-are cancelled."""
 
 _CLOSE_S: Final = 5.0
 """Maximum time in seconds that `close`, or the end of the program, waits for an event loop that a watcher blocks."""
@@ -144,41 +139,20 @@ class BlockingCell:
             if self._closed:
                 leave_at_end()
                 raise UserError(_CLOSED)
-            call = Call(work, give_back or _release)
         except BaseException:
             work.close()
             raise
         try:
-            return self._runner.call(call.run)
+            return self._runner.run(work, give_back or _release, undo_wait_s=_UNDO_S)
         except LoopEnded as ended:
             if not ended.has_begun:
-                work.close()
-                leave_at_end()
                 raise UserError(_CLOSED) from None
-            leave_at_end()
             raise ConnectionLoss("the client was closed during this call; it may or may not have happened") from None
-        except BaseException as error:
-            is_interrupted = error is not call.error and not self._closed
-            try:
-                self._leave_at_end()
-                if is_interrupted:
-                    with contextlib.suppress(Exception):
-                        self._runner.call(call.undo, timeout=_UNDO_S)
-                elif self._runner.is_over:
-                    work.close()  # the interrupting signal handler has closed the client before the work began
-            finally:
-                if is_interrupted:
-                    self.finish(call.undo)  # a second interrupt may have come before the loop was told
-            raise
 
     def finish(self, function: Callable[[], Coroutine[Any, Any, object]]) -> None:
         """Call a coroutine function on the client's loop without waiting; for recipes whose thread was interrupted."""
         if not self.is_foreign:
             self._runner.finish(function)
-
-    def _leave_at_end(self) -> None:
-        if self._closed:
-            leave_at_end()
 
     @property
     def is_foreign(self) -> bool:
@@ -358,15 +332,7 @@ class BlockingCell:
 async def _end(cell: Cell) -> None:
     """Close a client, and end all other tasks on its loop."""
     await cell.close()
-    # End every task that a thread may wait for, if necessary by cancelling it: a stopped loop would never wake the
-    # thread.
-    waiting = asyncio.all_tasks() - {asyncio.current_task()}
-    if waiting:
-        _, waiting = await asyncio.wait(waiting, timeout=_GRACE_S)
-    for task in waiting:
-        task.cancel()
-    await asyncio.gather(*waiting, return_exceptions=True)
-    await asyncio.get_running_loop().shutdown_asyncgens()
+    await end_other_tasks()
 
 
 def _forgotten(runner: LoopThread, cell: Cell, pid: int) -> None:

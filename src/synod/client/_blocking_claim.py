@@ -6,19 +6,16 @@ Read `_claim.Claim` for what a claim promises. A thread cannot be cancelled: it 
 from __future__ import annotations
 
 from types import TracebackType
-from typing import TYPE_CHECKING, ClassVar, Literal, Self
+from typing import TYPE_CHECKING, ClassVar, Literal
 
-from synod.base import SynodError
-
-from . import _threads as threads
 from ._claim import Claim
-from ._with_block import Exit, WithBlock
+from ._with_block import BlockingContext
 
 if TYPE_CHECKING:
     from ._blocking import BlockingCell
 
 
-class BlockingClaim(WithBlock):
+class BlockingClaim(BlockingContext):
     """See `Claim`. A thread cannot be cancelled: call `check` before each step that must not be done twice.
 
     If the claim was lost while the body ran, `with` raises LockLost at its end.
@@ -27,12 +24,11 @@ class BlockingClaim(WithBlock):
     IS_HELD_BEFORE: ClassVar[bool] = True
 
     def __init__(self, cell: BlockingCell, claim: Claim) -> None:
-        super().__init__()
+        super().__init__(cell)
         self.path = claim.path
         self.due = claim.due
         self.fencing_token = claim.fencing_token
         self.start = claim.start
-        self._cell = cell
         self._claim = claim
 
     @property
@@ -59,38 +55,13 @@ class BlockingClaim(WithBlock):
         """See `Claim.release`."""
         self._cell.run(self._claim.release())
 
-    def __enter__(self) -> Self:
-        try:
-            self._cell.run(self._begin())
-            self._begin_block()
-        except SynodError:
-            raise
-        except BaseException:  # a signal handler raised
-            self._release_soon()
-            raise
-        return self
+    def _enter(self) -> None:
+        self._cell.run(self._begin())
 
-    def _exit(
-        self, kind: type[BaseException] | None, error: BaseException | None, _: TracebackType | None, **__: object
+    async def _leave(
+        self, kind: type[BaseException] | None, error: BaseException | None, _trace: TracebackType | None
     ) -> None:
-        try:
-            if threads.must_not_wait(kind):
-                self._release_soon()
-            elif not self._cell.is_foreign:
-                self._cell.run(self._claim.leave(kind, error))
-            self._running.clear()
-        except SynodError:
-            self._running.clear()
-            raise
-        except BaseException:  # a signal handler raised; this does nothing if the outcome is written
-            self._release_soon()
-            self._running.clear()
-            raise
+        await self._claim.leave(kind, error)
 
-    if TYPE_CHECKING:
-        __exit__ = _exit
-    else:
-        __exit__ = Exit(_exit)
-
-    def _release_soon(self, acquired: object = None) -> None:  # noqa: ARG002 -- held at most once
-        self._cell.finish(self._claim.interrupt)
+    async def _abort(self) -> None:
+        await self._claim.interrupt()

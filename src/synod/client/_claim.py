@@ -45,11 +45,11 @@ from ._clock import clock_here, is_simulated
 from ._environment import current_environment, wrong_environment
 from ._ephemerals import delete_made
 from ._errors import Unavailable
-from ._leftover import Leftover
+from ._hold import Hold
 from ._record import JobRecord
 from ._sweep import KEEP_S as KEEP_S
 from ._sweep import sweep_sometimes
-from ._waiting import TRANSIENT_ERRORS, backoff, child_of, parent_of, watch_for_deletion
+from ._waiting import TRANSIENT_ERRORS, backoff, child_of, parent_of
 
 if TYPE_CHECKING:
     from ._cell import Cell
@@ -366,10 +366,8 @@ class Claim:
         self._ending: asyncio.Task[None] | None = None
         self._limit: asyncio.Timeout | None = None
         self._lease = cell.lease(f"the run of the job {path}", session_id=session_id)
-        self._leftover = Leftover(cell, self._lease, partial(delete_made, cell, [child_of(path, RUN)], token))
-        self._watching = asyncio.get_running_loop().create_task(
-            watch_for_deletion(cell, child_of(path, RUN), token, self._lease)
-        )
+        run = child_of(path, RUN)
+        self._hold = Hold(cell, self._lease, run, token, partial(delete_made, cell, [run], token))
 
     @property
     def known(self) -> Known:
@@ -384,16 +382,12 @@ class Claim:
     @property
     def is_valid(self) -> bool:
         """Whether no other client can run this job at this moment."""
-        if self._ending is None and self._lease.left > 0:
-            return True
-        self._leftover.noticed()
-        return False
+        return self._hold.is_valid
 
     @property
     def lost(self) -> asyncio.Event:
         """Set when the claim was lost, before another client could run the job."""
-        self._leftover.noticed()
-        return self._lease.lost
+        return self._hold.lost
 
     def check(self) -> None:
         """Raise an error unless this client may run the job.
@@ -404,8 +398,7 @@ class Claim:
         """
         if self._ending is not None:
             raise self._has_ended()
-        if not self.is_valid:
-            self._lease.check()
+        self._hold.check()
 
     def _has_ended(self) -> LocalProtocolError:
         return LocalProtocolError(f"this run of the job {self.path} has ended already: claim its next tick")
@@ -443,17 +436,7 @@ class Claim:
         self._end_as(self._known.record.end(outcome, took=took, error=error, by_stop=by_stop))
 
     def _end_as(self, record: JobRecord) -> None:
-        self._ending = self._cell.run_in_background(self._write(record))
-        self._ending.add_done_callback(_was_heard)
-        self._watching.cancel()
-        self._leftover.released()
-        self._lease.let_go()
-
-    def __del__(self) -> None:
-        """Let other clients run the job if the claim was lost, and the program has dropped it without an end."""
-        leftover = getattr(self, "_leftover", None)  # None if `__init__` has raised
-        if leftover is not None:
-            leftover.dropped()
+        self._ending = self._hold.close_with(partial(self._write, record))
 
     async def _wait_ended(self) -> None:
         assert self._ending is not None
@@ -467,7 +450,6 @@ class Claim:
 
     async def _write(self, record: JobRecord) -> None:
         """Write the outcome, unless another client has written the record since."""
-        await self._leftover.wait_deleted()
         version = self._known.version
         run: list[Change] = [Delete(child_of(self.path, RUN))]
         is_refused = False
@@ -584,9 +566,3 @@ def error_text(error: BaseException | None) -> str:
         return f"{type(error).__name__}: {error}"
     except Exception:  # noqa: BLE001 -- the error's own
         return f"{type(error).__name__}, whose text cannot be made"
-
-
-def _was_heard(task: asyncio.Task[None]) -> None:
-    """Retrieve the task's error, so that asyncio does not log it: the caller knows that the outcome is open."""
-    if not task.cancelled():
-        task.exception()

@@ -19,22 +19,22 @@ import asyncio
 import contextlib
 import functools
 import re
-from contextvars import ContextVar
 from types import TracebackType
 from typing import TYPE_CHECKING, ClassVar, Final, Self
-from weakref import WeakKeyDictionary, WeakValueDictionary
 
 from synod.base import LocalProtocolError, LockLost, LockNotAcquired, NoNode, SessionExpired, hook, measure
 from synod.wire import validate_path
 
 from . import _arguments as arguments
-from . import _threads as threads
 from ._contender import Contender, queue_of
 from ._contender_name import contender_name
 from ._directory import number_of
+from ._hold import Hold
 from ._lease import Lease
-from ._leftover import Leftover
-from ._waiting import FIRST_REPLY_S, child_of, parent_of, wait_changed, watch_for_deletion
+from ._lock_blocks import LockBlocks, enclosing_locks
+from ._lock_owner import caller, has_owner
+from ._self_deadlock import ALREADY_HELD, Ownership, would_deadlock
+from ._waiting import FIRST_REPLY_S, child_of, parent_of, wait_changed
 
 if TYPE_CHECKING:
     from ._cell import Cell
@@ -44,116 +44,6 @@ LEAVE_TIMEOUT_S: Final = 0.25
 
 _NEXT_NUMBER: Final = "9999999999"
 """Sorts after every contender: stands for one that has not joined yet."""
-
-_ITSELF: Final = "this {} holds the {} already with another object, and it is not re-entrant"
-
-_THROUGH_WRITER: Final = "this {} holds the {} already with another object; a writer waits for that one, and this one would wait for the writer"
-
-
-class _Body:
-    """The body of one `async with`.
-
-    Attributes:
-        lock: the lock that it is under.
-        task: the task that runs it.
-        lease: of the acquisition that the end of the body releases. None if another task has released the lock for
-            the body: then the next acquisition is the body's.
-        acquired_by: the task that has acquired it: a child in `wait_for`, if the body had released the lock before.
-        released_by: the task that has released it last. If a helper acquires what it has released, it does so for the body.
-        has_ended: whether its `async with` has ended. That of an async generator may end in another context, so that the
-            context in which it began still has it.
-        cancelling: number of requests to cancel the task when the body began.
-        cancelling_before: number of requests before the lock's own; None while the lock has sent none.
-        is_cancelled_twice: whether another request had not reached the task yet when the lock sent its own.
-        loss: of the acquisition for whose loss the lock has cancelled the body, or that was released after a loss of
-            which the program knew nothing.
-        message: with which the lock has cancelled the body.
-    """
-
-    __slots__ = (
-        "acquired_by",
-        "cancelling",
-        "cancelling_before",
-        "has_ended",
-        "is_cancelled_twice",
-        "lease",
-        "lock",
-        "loss",
-        "message",
-        "released_by",
-        "task",
-    )
-
-    def __init__(self, lock: Lock, task: asyncio.Task[object]) -> None:
-        self.lock = lock
-        self.has_ended = False
-        self.lease: Lease | None = None
-        self.task = self.acquired_by = task
-        self.released_by: asyncio.Task[object] | None = None
-        self.cancelling = task.cancelling()
-        self.cancelling_before: int | None = None
-        self.is_cancelled_twice = False
-        self.message = ""
-        self.loss: LockLost | None = None
-
-    def hold(self, lease: Lease, acquired_by: asyncio.Task[object]) -> None:
-        """Let this acquisition protect the body: its loss cancels the body, and the end of the body releases it."""
-        self.lease, self.acquired_by, self.released_by = lease, acquired_by, None
-        lease.on_lost(self._cancel)
-
-    def must_release(self, lease: Lease | None) -> bool:
-        """Whether the end of this body releases this acquisition, and no other task that still runs will do it."""
-        return lease is self.lease and (self.acquired_by is self.task or self.acquired_by.done())
-
-    def _cancel(self) -> None:
-        if self.lease is None or self.task.done() or not self.must_release(self.lease):
-            return
-        if self.cancelling_before is not None:
-            self.task.uncancel()  # of an earlier acquisition in the same body: its end takes back one request
-        self.cancelling_before = self.task.cancelling()
-        self.is_cancelled_twice = _has_cancellation_pending(self.task)
-        self.loss = self.lease.error()
-        self.message = self.message or self.lock.loss
-        self.task.cancel(self.message)
-
-    def is_cancelled_only_by_loss(self, error: BaseException | None) -> bool:
-        """Whether only the lock has cancelled the body, and nothing else did so before.
-
-        The task's count of cancellation requests is not reliable: before Python 3.13 a TaskGroup that has failed may
-        leave it one too high. But a body that was cancelled before still handles that CancelledError when the lock's
-        own is raised. So the earlier one is in the chain of exceptions.
-        """
-        if self.is_cancelled_twice or error is None or not self._has_message(error):
-            return False
-        while error is not None:
-            if isinstance(error, asyncio.CancelledError) and not self._has_message(error):
-                return False
-            error = error.__cause__ or (None if error.__suppress_context__ else error.__context__)
-        return True
-
-    def _has_message(self, error: BaseException) -> bool:
-        """Compare by identity: the message of another holder at the same path has the same words."""
-        return bool(error.args) and error.args[0] is self.message
-
-
-def _has_cancellation_pending(task: asyncio.Future[object]) -> bool:
-    """Whether a request to cancel the task is on its way to it, or to a task or future that it awaits.
-
-    A second request merges with such a one into one CancelledError, and may replace its message. asyncio has no public
-    way to ask this; anyio reads `_must_cancel` and `_fut_waiter` as well.
-    """
-    if task.cancelled() or getattr(task, "_must_cancel", False) or getattr(task, "_cancel_requested", False):
-        return True
-    waiter = getattr(task, "_fut_waiter", None)
-    return waiter is not None and _has_cancellation_pending(waiter)
-
-
-_bodies: ContextVar[tuple[_Body, ...]] = ContextVar("synod_locks", default=())
-"""The bodies around the present code, or around the code that has started its task."""
-
-
-_held_by: Final[WeakKeyDictionary[object, WeakValueDictionary[str, Lease]]] = WeakKeyDictionary()
-"""For each task or thread: the names of the contenders with which it holds locks, and their leases."""
 
 
 class Lock:
@@ -195,20 +85,23 @@ class Lock:
         self._cell = arguments.asyncio_client(cell, type(self).__name__, self.FOR_THREADS)
         self._data = arguments.text(identifier, "an identifier").encode(errors="surrogatepass")
         self._contender: Contender | None = None
-        self._lease: Lease | None = None
-        self._leftover: Leftover | None = None
+        self._hold: Hold | None = None  # set from a successful `acquire` until the release, even after a loss
         self._acquiring = False
-        self._among: WeakValueDictionary[str, Lease] | None = None  # the entry of `_held_by` that has this lock
+        self._ownership: Ownership | None = None
         self._blocking = _marks(self.BLOCKING_MARKS)
         self._lost_next = asyncio.Event()  # for callers that ask for `lost` before the lock is acquired
         self._is_next_followed = False  # a caller has asked for `_lost_next`
         self._never_in_jeopardy = asyncio.Event()
-        self._watching: asyncio.Task[None] | None = None
-        self._body: _Body | None = None
+        self._blocks = LockBlocks()
         self.has_waited = False
         self._held_since = 0.0  # as all times for the telemetry, only if there is one
 
     # -- state, for the holder ------------------------------------------------------------------------
+
+    @property
+    def _lease(self) -> Lease | None:
+        hold = self._hold  # read once: other threads call this while the event loop may release the lock
+        return None if hold is None else hold.lease
 
     @property
     def fencing_token(self) -> int:
@@ -217,9 +110,9 @@ class Lock:
         Raises:
             LocalProtocolError: the lock is not held.
         """
-        if self._contender is None or self._lease is None:
+        if self._hold is None:
             raise LocalProtocolError(f"the {self._what} is not held, so it has no fencing token: acquire it first")
-        return self._contender.czxid
+        return self._hold.fencing_token
 
     @property
     def acquisition(self) -> object:
@@ -229,16 +122,16 @@ class Lock:
     @property
     def held(self) -> bool:
         """Whether this contender got the lock, and has neither released nor lost it."""
-        return self._answer(self._is_held)
+        return self._report(self._is_held)
 
     @property
     def _is_held(self) -> bool:
-        return self._lease is not None and not self._lease.lost.is_set()
+        return (lease := self._lease) is not None and not lease.lost.is_set()
 
     @property
     def is_valid(self) -> bool:
         """Whether no other client can hold the lock at this moment."""
-        return self._answer(self._lease is not None and self._lease.left > 0)
+        return self._report((lease := self._lease) is not None and lease.left > 0)
 
     @property
     def lost(self) -> asyncio.Event:
@@ -246,7 +139,7 @@ class Lock:
         if self._lease is None:
             self._is_next_followed = True
             return self._lost_next
-        self._notice()
+        self._report_loss()
         return self._lease.lost
 
     @property
@@ -274,16 +167,16 @@ class Lock:
         if not self.is_valid:
             self._lease.check()
 
-    def _answer(self, is_held: bool) -> bool:
+    def _report(self, is_held: bool) -> bool:
         """Return the answer to the program's question whether it still holds the lock, and remember a No."""
         if not is_held:
-            self._notice()
+            self._report_loss()
         return is_held
 
-    def _notice(self) -> None:
-        leftover = self._leftover
-        if leftover is not None and not self.is_always_released:
-            leftover.noticed()
+    def _report_loss(self) -> None:
+        hold = self._hold
+        if hold is not None and not self.is_always_released:
+            hold.report_loss()
 
     async def contenders(self) -> list[str]:
         """Return the identifiers of all contenders, the holder's first."""
@@ -300,7 +193,7 @@ class Lock:
 
     # -- acquire --------------------------------------------------------------------------------------
 
-    @threads.has_owner
+    @has_owner
     async def acquire(self, *, timeout: float | None = None, blocking: bool = True) -> bool:  # noqa: ASYNC109 -- a limit
         """Wait for the lock.
 
@@ -326,7 +219,7 @@ class Lock:
             raise LocalProtocolError(
                 f"this object holds or awaits the {self._what} already; it is not re-entrant: use another Lock object"
             )
-        if self._lease is not None and self._is_of_others_body():
+        if self._hold is not None and self._blocks.is_held_elsewhere(self._lease):
             raise LocalProtocolError(
                 f"the {self._what} was lost, and the `async with` of this object that held it has not ended: wait for its "
                 f"end, or use another Lock object"
@@ -358,32 +251,24 @@ class Lock:
             self._acquiring = False
         if hook.sink is not None:
             self._measure_wait(asyncio.get_running_loop().time() - began)
-        if self._lease is None:
+        if self._hold is None:
             await self._withdraw(patience=LEAVE_TIMEOUT_S)
             return False
-        task = asyncio.current_task()
-        if (body := self._body_here()) is not None:
-            body.hold(self._lease, body.task if task is None or task is body.released_by else task)
-        elif self._body is not None and self._body.lease is None:
-            self._body.hold(self._lease, self._body.task)
+        self._blocks.acquired(self._hold.lease)
         return True
+
+    def _new_contender(self) -> Contender:
+        self._contender = Contender(self._cell, self.path, self.MARK, self._data, name=contender_name(self._cell))
+        return self._contender
 
     async def _contend(self, limit: asyncio.Timeout, until: float | None) -> None:
         """Join the queue and wait until that time; join again if the session expires."""
-        forever = until is None
-        while self._lease is None:
-            contender = self._contender = Contender(
-                self._cell, self.path, self.MARK, self._data, name=contender_name(self._cell)
-            )
+        while self._hold is None:
+            contender = self._new_contender()
             try:
                 names = await contender.join()
-                is_alone = len(names) == 1
-                if not is_alone and self._waits_for_itself(contender, names):
-                    if forever:
-                        raise LocalProtocolError(f"{_ITSELF.format('task', self._what)}: use the lock that is held")
+                if len(names) > 1 and self._would_deadlock(contender.name, names, has_timeout=until is not None):
                     return
-                if not is_alone and forever:
-                    self._check_caller(contender, names)
                 while (blocker := self._blocker_of(contender, names)) is not None:
                     limit.reschedule(until)
                     self.has_waited = True
@@ -392,7 +277,7 @@ class Lock:
             except SessionExpired:
                 await self._cell.wait_connected()
             else:
-                await self._hold(contender)
+                await self._start_holding(contender)
 
     async def _try(self) -> None:
         """Take the lock if it is free.
@@ -402,13 +287,11 @@ class Lock:
         takes it.
         """
         await self._cell._wait_clean(queue_of(self.path), None)  # noqa: SLF001 -- an earlier `acquire` may be leaving it
-        while self._lease is None:
-            contender = self._contender = Contender(
-                self._cell, self.path, self.MARK, self._data, name=contender_name(self._cell)
-            )
+        while self._hold is None:
+            contender = self._new_contender()
             try:
                 if self._blocker_of(contender, await contender.join()) is None:
-                    await self._hold(contender)
+                    await self._start_holding(contender)
                     continue
             except SessionExpired:
                 await self._cell.wait_connected()
@@ -417,26 +300,37 @@ class Lock:
             if self._blocker(_NEXT_NUMBER, [name for name in names if name != contender.name]) is not None:
                 return
 
-    async def _hold(self, contender: Contender) -> None:
+    async def _start_holding(self, contender: Contender) -> None:
         """Note that this contender holds the lock, unless its session has ended."""
         self._cell.check_open(f"the {self._what}")
         lease = self._cell.lease(f"the {self._what}", session_id=contender.session_id)
         if lease.lost.is_set():
             await contender.leave()
             return
-        self._lease = lease
-        self._leftover = Leftover(self._cell, lease, contender.leave)
+        self._hold = Hold(self._cell, lease, contender.path, contender.czxid, contender.leave)
         lease.on_lost(self._lost_next.set)
         if self._is_next_followed:
-            self._notice()
+            self._report_loss()
         if hook.sink is not None:
             self._held_since = asyncio.get_running_loop().time()
             lease.on_lost(lambda: measure("lock.lost", namespace=parent_of(self.path)))
         if self.STAYS_WITH_CALLER:
-            self.stay_with(threads.caller())
-        self._watching = asyncio.get_running_loop().create_task(
-            watch_for_deletion(self._cell, contender.path, contender.czxid, lease)
-        )
+            self.stay_with(caller())
+
+    def _blocker_of(self, contender: Contender, names: list[str]) -> str | None:
+        if contender.name not in names:
+            raise SessionExpired(f"the contender for the {self._what} is gone: nothing is held")
+        return self._blocker(contender.name, names)
+
+    def _blocker(self, me: str, names: list[str]) -> str | None:
+        """Return the nearest earlier contender that keeps this one from holding the lock; None when it may hold it."""
+        mine = number_of(me)
+        before = [name for name in names if self._blocking.search(name) and number_of(name) < mine]
+        return max(before, key=number_of, default=None)
+
+    async def _wait_gone(self, name: str) -> None:
+        """Wait until a znode was changed or deleted, or the session is over."""
+        await wait_changed(self._cell, child_of(self.path, name))
 
     def _measure_wait(self, seconds: float) -> None:
         """Tell the telemetry how long `acquire` took; it is a span only if there was another holder."""
@@ -448,66 +342,6 @@ class Lock:
         hook.sink.measure("lock.wait", seconds, attributes)
         if self.has_waited:
             hook.sink.waited("wait for lock", seconds, attributes)
-
-    def _blocker_of(self, contender: Contender, names: list[str]) -> str | None:
-        if contender.name not in names:
-            raise SessionExpired(f"the contender for the {self._what} is gone: nothing is held")
-        return self._blocker(contender.name, names)
-
-    def _waits_for_itself(self, contender: Contender, names: list[str]) -> bool:
-        """Whether the calling task would wait for a lock that only it can release."""
-        own = {lock._contender.name for lock in self._own() if lock._contender}  # noqa: SLF001 -- of its own class
-        return self._blocker(contender.name, [name for name in names if name in own]) is not None
-
-    def _check_caller(self, contender: Contender, names: list[str]) -> None:
-        """Refuse to wait without limit for a lock that the calling task or thread holds itself.
-
-        Raises:
-            LocalProtocolError: it does hold it.
-        """
-        caller = threads.caller()
-        held = {name for name, lease in _held_by.get(caller, {}).items() if not lease.lost.is_set()}
-        kind = "task" if isinstance(caller, asyncio.Task) else "thread"
-        if held and self._blocker(contender.name, [name for name in names if name in held]) is not None:
-            raise LocalProtocolError(
-                f"{_ITSELF.format(kind, self._what)}: use the lock that is held, or a timeout where others release it"
-            )
-        if held and self._waits_through_others(contender.name, names, held):
-            raise LocalProtocolError(
-                f"{_THROUGH_WRITER.format(kind, self._what)}: use the lock that is held, or a timeout where the writer has one"
-            )
-
-    def _waits_through_others(self, me: str, names: list[str], held: set[str]) -> bool:  # noqa: ARG002 -- for `ReadLock`
-        """Whether this contender would wait for another one that waits for a lock of the caller."""
-        return False
-
-    def stay_with(self, caller: object) -> None:
-        """Note the task or thread that holds this lock and will release it, so that it does not wait for itself."""
-        if self._contender is not None and self._lease is not None:
-            self._among = _held_by.get(caller)
-            if self._among is None:
-                self._among = _held_by[caller] = WeakValueDictionary()
-            self._among[self._contender.name] = self._lease
-
-    def is_with(self, caller: object) -> bool:
-        """Whether `stay_with` has noted this task or thread."""
-        return self._among is not None and _held_by.get(caller) is self._among
-
-    def _own(self) -> list[Lock]:
-        """Return the locks at this path whose `async with` is around the present code of this task."""
-        here = self._cell, self.path, asyncio.current_task()
-        bodies = [body for body in _bodies.get() if not body.has_ended]
-        return [body.lock for body in bodies if (body.lock._cell, body.lock.path, body.task) == here]  # noqa: SLF001 -- of its own class
-
-    def _blocker(self, me: str, names: list[str]) -> str | None:
-        """Return the nearest earlier contender that keeps this one from holding the lock; None when it may hold it."""
-        mine = number_of(me)
-        before = [name for name in names if self._blocking.search(name) and number_of(name) < mine]
-        return max(before, key=number_of, default=None)
-
-    async def _wait_gone(self, name: str) -> None:
-        """Wait until a znode was changed or deleted, or the session is over."""
-        await wait_changed(self._cell, child_of(self.path, name))
 
     # -- release --------------------------------------------------------------------------------------
 
@@ -526,19 +360,14 @@ class Lock:
             self._cell.check_owner()
         if self._acquiring:
             raise LocalProtocolError(f"the {self._what} is being acquired: cancel that instead of releasing it")
-        if self._body is not None and self._body.must_release(self._lease):
-            self._body.loss = self.untold_loss() or self._body.loss
-        if self._is_held and self._body is not None and self._is_of_others_body():
-            self._body.lease = None  # a helper of the body releases it, perhaps for a while
-        elif self._is_held and (body := self._body_here()) is not None and body.must_release(self._lease):
-            body.released_by = asyncio.current_task()
+        self._blocks.releasing(self._lease, self.untold_loss)
         await self._withdraw()
 
     def untold_loss(self) -> LockLost | None:
         """Return the error for a lost lock if the program has not asked for it; call this just before a release."""
-        lease = self._lease
-        if lease is None or self._leftover is None or self._leftover.is_noticed or lease.left > 0:
+        if self._hold is None or self._hold.is_loss_reported or self._hold.lease.left > 0:
             return None
+        lease = self._hold.lease
         if not lease.lost.is_set():  # the event loop has not noticed it; a body that releases need not be cancelled
             lease.leave("the cell did not answer in time")
         return lease.error()
@@ -558,68 +387,40 @@ class Lock:
             await contender.leave(patience=patience)
 
     def _forget(self) -> None:
-        if self._among is not None and self._contender is not None:
-            self._among.pop(self._contender.name, None)
-        self._among = self._contender = None
-        if self._watching is not None:
-            self._watching.cancel()
-            self._watching = None
-        if self._leftover is not None:
-            self._leftover.released()
-            self._leftover = None
-        if self._lease is not None:
-            self._lease.let_go()
-            self._lease = None
+        if self._ownership is not None:
+            self._ownership.end()
+        self._ownership = self._contender = None
+        if self._hold is not None:
+            self._hold.close()
+            self._hold = None
             if hook.sink is not None and self._held_since:
                 held = asyncio.get_running_loop().time() - self._held_since
                 hook.sink.measure("lock.hold", held, {"namespace": parent_of(self.path)})
         if self._lost_next.is_set():
             self._lost_next, self._is_next_followed = asyncio.Event(), False
 
-    def __del__(self) -> None:
-        """Give up the place of a lock that was lost, and that the program has dropped without a release."""
-        leftover = getattr(self, "_leftover", None)  # None also if `__init__` has raised
-        if leftover is not None:
-            leftover.dropped()
-
     # -- async with -----------------------------------------------------------------------------------
 
-    @threads.has_owner
+    @has_owner
     async def __aenter__(self) -> Self:
         """Wait for the lock.
 
         Raises:
             LockNotAcquired: another client still holds it after `timeout`; nothing is held.
         """
-        if (outer := self._body_here()) is not None:
-            outer.released_by = None  # this acquisition is for the new body
+        self._blocks.entering()
         if not await self.acquire(timeout=self.timeout):
-            if self._own():
+            if self._enclosing():
                 raise LockNotAcquired(
-                    f"{_ITSELF.format('task', self._what)}; nothing more is held: use the lock that is held"
+                    f"{ALREADY_HELD.format('task', self._what)}; nothing more is held: use the lock that is held"
                 )
             raise LockNotAcquired(
                 f"the {self._what} was not acquired within {self.timeout:g} s; nothing is held: wait longer, or call "
                 "contenders() to see who holds it"
             )
-        task = asyncio.current_task()
-        assert task is not None
-        assert self._lease is not None
-        if self._body is not None and self._is_of_others_body():
-            self._body.lease = None  # `acquire` was for this body, and not for one whose lock a helper has released
-        body = self._body = _Body(self, task)
-        _bodies.set((*(other for other in _bodies.get() if not other.has_ended), body))
-        body.hold(self._lease, task)
+        assert self._hold is not None
+        self._blocks.enter(self, self._hold.lease)
         return self
-
-    def _is_of_others_body(self) -> bool:
-        """Whether the end of an `async with` that runs elsewhere must release the present acquisition."""
-        body = self._body
-        return body is not None and self._lease is body.lease and not body.task.done() and body not in _bodies.get()
-
-    def _body_here(self) -> _Body | None:
-        """Return the innermost `async with` of this object around the present code."""
-        return next((body for body in reversed(_bodies.get()) if body.lock is self and not body.has_ended), None)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -629,42 +430,12 @@ class Lock:
         Raises:
             LockLost: it was lost while the body ran.
         """
-        # An async generator may end the block in another context than the one in which it began.
-        body = self._body_here() or self._body
-        _bodies.set(tuple(other for other in _bodies.get() if other is not body))
-        if body is self._body:
-            self._body = None
-        # The body may have released the lock, and another task have acquired it with the same object.
-        lease = self._lease if body is None or body.must_release(self._lease) else None
-        if body is not None:
-            body.lease = None  # nothing cancels a body that has ended
-            body.has_ended = True
-        ours = False
-        others: asyncio.CancelledError | None = None
-        if body is not None and body.cancelling_before is not None:
-            if kind is None or not issubclass(kind, asyncio.CancelledError):
-                try:
-                    await asyncio.sleep(0)  # receive the cancellation here, as the body has ended before it came
-                except asyncio.CancelledError as cancelled:
-                    others = cancelled
-            requests = body.task.uncancel()  # a lock inside may have taken back its own request, too
-            if requests <= body.cancelling_before:
-                if requests <= body.cancelling or not body.is_cancelled_twice:
-                    others = None
-                ours = requests <= body.cancelling or body.is_cancelled_only_by_loss(error)
-        if lease is not None:
+        block_exit = await self._blocks.exit(self._lease, kind, error)
+        if block_exit.lease is not None:
             with contextlib.suppress(LockLost):
-                lease.check()  # the event loop has not noticed the end of the lease if the body never let it run
-        if lease is not None:
+                block_exit.lease.check()  # the lease may have ended unnoticed, if the block never yielded to the loop
             await self._withdraw()
-        if others is not None and (kind is None or issubclass(kind, Exception)):
-            raise others  # another request to cancel the task came together with the lock's own
-        if lease is not None and lease.lost.is_set() and (kind is None or (ours and kind is asyncio.CancelledError)):
-            raise lease.error() from error
-        if body is not None and body.loss is not None:  # it has released what it had lost
-            is_untold = kind is None and body.cancelling_before is None
-            if is_untold or (ours and kind is asyncio.CancelledError):
-                raise body.loss from error
+        block_exit.raise_errors(kind, error)
 
     @property
     def loss(self) -> str:
@@ -674,6 +445,34 @@ class Lock:
     @property
     def _what(self) -> str:
         return f"{type(self).__name__.lower()} {self.path}"
+
+    # -- a caller that would wait for itself (see `_self_deadlock`) -----------------------------------
+
+    def stay_with(self, caller: object) -> None:
+        """Record the task or thread that holds this lock and will release it, so that it never waits for itself."""
+        if self._contender is not None and self._hold is not None:
+            self._ownership = Ownership(caller, self._contender.name, self._hold.lease)
+
+    def is_with(self, caller: object) -> bool:
+        """Whether `stay_with` has recorded this task or thread."""
+        return self._ownership is not None and self._ownership.is_of(caller)
+
+    def _enclosing(self) -> list[Lock]:
+        """Return the locks on this path whose `async with` the current task is inside."""
+        return [lock for lock in enclosing_locks() if (lock._cell, lock.path) == (self._cell, self.path)]  # noqa: SLF001 -- same class
+
+    def _would_deadlock(self, me: str, names: list[str], *, has_timeout: bool) -> bool:
+        return would_deadlock(
+            self._what,
+            {lock._contender.name for lock in self._enclosing() if lock._contender},  # noqa: SLF001 -- same class
+            waits_for=lambda held: self._blocker(me, [name for name in names if name in held]) is not None,
+            waits_through_others=lambda held: self._waits_through_others(me, names, held),
+            has_timeout=has_timeout,
+        )
+
+    def _waits_through_others(self, me: str, names: list[str], held: set[str]) -> bool:  # noqa: ARG002 -- for `ReadLock`
+        """Whether this contender would wait for another contender that waits for one of the caller's locks."""
+        return False
 
 
 class Election(Lock):

@@ -15,7 +15,7 @@ import contextlib
 import threading
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import AbstractAsyncContextManager
-from typing import Any, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from synod.base import SynodError, UserError
 
@@ -29,6 +29,7 @@ __all__ = [
     "ThreadCaller",
     "caller",
     "close_at_end",
+    "end_other_tasks",
     "enter_block",
     "generators",
     "has_owner",
@@ -40,6 +41,10 @@ __all__ = [
 ]
 
 T = TypeVar("T")
+
+GRACE_S: Final = 0.5
+"""Seconds that `end_other_tasks` waits before it cancels. Tasks that wait on a closed client fail within a few iterations
+of the loop."""
 
 
 def runs_event_loop() -> bool:
@@ -181,6 +186,7 @@ class LoopThread:
 
     def __init__(self, name: str, make_loop: Callable[[], asyncio.AbstractEventLoop] | None = None) -> None:
         self.loop = asyncio.new_event_loop() if make_loop is None else make_loop()
+        self.is_closing = False
         self.is_over = False
         self._open: set[_Outcome[Any]] = set()
         self._ending: asyncio.Task[None] | None = None
@@ -206,6 +212,54 @@ class LoopThread:
     def is_current(self) -> bool:
         """Whether this is the loop's own thread, which must not wait for the loop."""
         return threading.current_thread() is self.thread
+
+    def run(
+        self,
+        work: Coroutine[Any, Any, T],
+        undo: Callable[[T], Awaitable[object]] | None = None,
+        *,
+        undo_wait_s: float = 0.0,
+    ) -> T:
+        """Run a coroutine on the loop and wait for its result. If the thread is interrupted, undo the work.
+
+        Args:
+            work: the coroutine. It is canceled if a signal handler raises in the waiting thread.
+            undo: called on the loop with the result, if the coroutine completed but the interrupted thread never got it.
+            undo_wait_s: how long an interrupted thread waits for the undo, which then continues in the background.
+
+        Raises:
+            LoopEnded: the loop was closed before or during the call.
+        """
+        try:
+            call = Call(work, undo)
+        except BaseException:
+            work.close()
+            raise
+        try:
+            if self.is_closing:
+                raise LoopEnded(has_begun=False)
+            return self.call(call.run)
+        except LoopEnded as ended:
+            if not ended.has_begun:
+                work.close()
+            leave_at_end()
+            raise
+        except BaseException as error:
+            is_interrupted = error is not call.error and not self.is_closing
+            try:
+                if self.is_over:
+                    work.close()  # the signal handler closed the loop before the work started
+                if self.is_closing:
+                    leave_at_end()
+                if is_interrupted and undo_wait_s:
+                    with contextlib.suppress(Exception):
+                        self.call(call.undo, timeout=undo_wait_s)
+                elif is_interrupted:
+                    self.finish(call.undo)
+            finally:
+                if is_interrupted:
+                    self.finish(call.undo)  # a second interrupt may have arrived before the undo was scheduled
+            raise
 
     def call(self, function: Callable[[], Coroutine[Any, Any, T]], *, timeout: float | None = None) -> T:
         """Call a coroutine function on the loop, and wait for what it returns.
@@ -250,6 +304,7 @@ class LoopThread:
 
     def end(self, last: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run `last`, which ends every other task, and then end the thread. Only the first call has an effect."""
+        self.is_closing = True
         self.soon(self._end, last)
 
     def _end(self, last: Callable[[], Coroutine[Any, Any, None]]) -> None:
@@ -289,6 +344,17 @@ class LoopThread:
         self.is_over = True
         for outcome in tuple(self._open):
             outcome.fail(LoopEnded(has_begun=False))
+
+
+async def end_other_tasks() -> None:
+    """Wait briefly for the loop's other tasks, then cancel them: a stopped loop would never wake a waiting thread."""
+    waiting = asyncio.all_tasks() - {asyncio.current_task()}
+    if waiting:
+        _, waiting = await asyncio.wait(waiting, timeout=GRACE_S)
+    for task in waiting:
+        task.cancel()
+    await asyncio.gather(*waiting, return_exceptions=True)
+    await asyncio.get_running_loop().shutdown_asyncgens()
 
 
 def enter_block(name: str, block: AbstractAsyncContextManager[object]) -> LoopThread:

@@ -12,7 +12,15 @@ from __future__ import annotations
 import threading
 from collections.abc import Callable
 from functools import partial
-from typing import ClassVar
+from types import TracebackType
+from typing import TYPE_CHECKING, ClassVar, Self
+
+from synod.base import SynodError
+
+from ._threads import must_not_wait
+
+if TYPE_CHECKING:
+    from ._blocking import BlockingCell
 
 Block = tuple[int, int]
 """A `with` block: its thread, and its number among those of this thread with this object."""
@@ -105,3 +113,64 @@ class WithBlock:
         """Release it if an `ExitStack` was interrupted before it called `__exit__`."""
         for block in tuple(vars(self).get("_running", ())):
             self._release_block(block)
+
+
+class BlockingContext(WithBlock):
+    """Base class of a blocking context manager that has at most one open block: a claim, a queue item or a barrier.
+
+    A subclass supplies three steps: `_enter`, `_leave` and `_abort`. Locks derive from `WithBlock` directly, because one
+    lock object can be in several blocks.
+    """
+
+    def __init__(self, cell: BlockingCell) -> None:
+        super().__init__()
+        self._cell = cell
+
+    def _enter(self) -> None:
+        """Do the blocking work at the start of the block, if there is any."""
+
+    async def _leave(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        """Finish the block according to its outcome. Runs on the client's event loop while the thread waits."""
+        raise NotImplementedError
+
+    async def _abort(self) -> None:
+        """Release the resource for a thread that cannot wait. This may run more than once, even after `_leave`."""
+        raise NotImplementedError
+
+    def __enter__(self) -> Self:
+        try:
+            self._enter()
+            self._begin_block()
+        except SynodError:
+            raise
+        except BaseException:  # a signal handler raised
+            self._cell.finish(self._abort)
+            raise
+        return self
+
+    def _exit(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None, **_: object
+    ) -> None:
+        try:
+            if must_not_wait(kind):
+                self._cell.finish(self._abort)
+            elif not self._cell.is_foreign:
+                self._cell.run(self._leave(kind, error, trace))
+            self._running.clear()
+        except SynodError:
+            self._running.clear()
+            raise
+        except BaseException:  # a signal handler raised
+            self._cell.finish(self._abort)
+            self._running.clear()
+            raise
+
+    if TYPE_CHECKING:
+        __exit__ = _exit
+    else:
+        __exit__ = Exit(_exit)
+
+    def _release_soon(self, acquired: object = None) -> None:  # noqa: ARG002 -- held at most once
+        self._cell.finish(self._abort)

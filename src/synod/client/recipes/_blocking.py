@@ -8,10 +8,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from types import TracebackType
-from typing import TYPE_CHECKING, ClassVar, Self
+from typing import TYPE_CHECKING, ClassVar
 
-from synod.base import SynodError
-from synod.client import Exit, WithBlock, arguments, threads
+from synod.client import arguments
+from synod.client._with_block import BlockingContext
 
 from ._barrier import Barrier, DoubleBarrier
 from ._counter import Counter
@@ -38,12 +38,11 @@ class BlockingBarrier:
         return self._cell.run(self._barrier.wait(timeout=timeout))
 
 
-class BlockingDoubleBarrier(WithBlock):
+class BlockingDoubleBarrier(BlockingContext):
     """See `DoubleBarrier`; a context manager as well."""
 
     def __init__(self, cell: BlockingCell, path: str, members: int, *, identifier: str = "") -> None:
-        super().__init__()
-        self._cell = arguments.blocking_client(cell, "BlockingDoubleBarrier")
+        super().__init__(arguments.blocking_client(cell, "BlockingDoubleBarrier"))
         self._barrier = DoubleBarrier(cell.cell, path, members, identifier=identifier)
 
     @property
@@ -60,38 +59,13 @@ class BlockingDoubleBarrier(WithBlock):
     def leave(self, *, timeout: float | None = None) -> bool:
         return self._cell.run(self._barrier.leave(timeout=timeout))
 
-    def __enter__(self) -> Self:
-        try:
-            self.enter()
-            self._begin_block()
-        except SynodError:
-            raise
-        except BaseException:
-            self._cell.finish(self._abort)
-            raise
-        return self
+    def _enter(self) -> None:
+        self.enter()
 
-    def _exit(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None, **_: object
+    async def _leave(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        try:
-            if threads.must_not_wait(kind):
-                self._cell.finish(self._abort)
-            elif not self._cell.is_foreign:
-                self._cell.run(self._barrier.__aexit__(kind, error, trace))
-            self._running.clear()
-        except SynodError:
-            self._running.clear()
-            raise
-        except BaseException:  # a signal handler raised
-            self._cell.finish(self._abort)
-            self._running.clear()
-            raise
-
-    if TYPE_CHECKING:
-        __exit__ = _exit
-    else:
-        __exit__ = Exit(_exit)
+        await self._barrier.__aexit__(kind, error, trace)
 
     def _release_soon(self, acquired: object = None) -> None:  # noqa: ARG002 -- held at most once
         if self._barrier.inside:
@@ -151,17 +125,16 @@ class BlockingQueue:
         return iter(self.take, None)  # not a generator, which an interrupt would end
 
 
-class BlockingQueueItem(WithBlock):
+class BlockingQueueItem(BlockingContext):
     """See `QueueItem`. A thread cannot be cancelled: check `is_valid` before each step that must not be done twice."""
 
     IS_HELD_BEFORE: ClassVar[bool] = True
 
     def __init__(self, cell: BlockingCell, item: QueueItem) -> None:
-        super().__init__()
+        super().__init__(cell)
         self.name = item.name
         self.data = item.data
         self.fencing_token = item.fencing_token
-        self._cell = cell
         self._item = item
 
     @property
@@ -181,35 +154,10 @@ class BlockingQueueItem(WithBlock):
     def release(self) -> None:
         self._cell.run(self._item.release())
 
-    def __enter__(self) -> Self:
-        try:
-            self._begin_block()
-        except BaseException:  # a signal handler raised
-            self._release_soon()
-            raise
-        return self
-
-    def _exit(
-        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None, **_: object
+    async def _leave(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        try:
-            if threads.must_not_wait(kind):
-                self._cell.finish(self._item.release)
-            elif not self._cell.is_foreign:
-                self._cell.run(self._item.__aexit__(kind, error, trace))
-            self._running.clear()
-        except SynodError:
-            self._running.clear()
-            raise
-        except BaseException:  # a signal handler raised; `release` does nothing if the item was consumed
-            self._cell.finish(self._item.release)
-            self._running.clear()
-            raise
+        await self._item.__aexit__(kind, error, trace)
 
-    if TYPE_CHECKING:
-        __exit__ = _exit
-    else:
-        __exit__ = Exit(_exit)
-
-    def _release_soon(self, acquired: object = None) -> None:  # noqa: ARG002 -- held at most once
-        self._cell.finish(self._item.release)
+    async def _abort(self) -> None:
+        await self._item.release()

@@ -33,10 +33,11 @@ from synod.base import (
     SessionExpired,
     SynodError,
 )
-from synod.client import Delete, Leftover, Stat, Unavailable, Watcher, arguments, directories, validate_path, waiting
+from synod.client import Delete, Stat, Unavailable, Watcher, arguments, directories, validate_path, waiting
+from synod.client._hold import Hold
 
 if TYPE_CHECKING:
-    from synod.client import Cell, Lease
+    from synod.client import Cell
 
 PRIORITY_DEFAULT: Final = 100
 PRIORITY_MAX: Final = 999
@@ -488,25 +489,18 @@ class QueueItem:
         self._ending_as: Literal["consumed", "given back"] = "consumed"
         self._over = False  # a caller has got the result of the ending
         self._trouble = ""
-        self._lease: Lease = cell.lease(f"the item {name} of the queue {queue.path}", session_id=self._session_id)
-        self._leftover = Leftover(cell, self._lease, partial(_delete_claim, cell, claim))
-        self._watching = asyncio.get_running_loop().create_task(
-            waiting.watch_for_deletion(cell, claim.path, self.fencing_token, self._lease)
-        )
+        lease = cell.lease(f"the item {name} of the queue {queue.path}", session_id=self._session_id)
+        self._hold = Hold(cell, lease, claim.path, self.fencing_token, partial(_delete_claim, cell, claim))
 
     @property
     def is_valid(self) -> bool:
         """Whether no other client can work on the item at this moment."""
-        if self._ending is None and self._lease.left > 0:
-            return True
-        self._leftover.noticed()
-        return False
+        return self._hold.is_valid
 
     @property
     def lost(self) -> asyncio.Event:
         """Set when the claim was lost, before another client could get the item."""
-        self._leftover.noticed()
-        return self._lease.lost
+        return self._hold.lost
 
     def check(self) -> None:
         """Raise an error unless this client holds the item.
@@ -517,8 +511,7 @@ class QueueItem:
         """
         if self._ending is not None:
             raise self._ended()
-        if not self.is_valid:
-            self._lease.check()
+        self._hold.check()
 
     def _ended(self) -> LocalProtocolError:
         return LocalProtocolError(f"the item {self.name} was {self._ending_as} already, or that is under way")
@@ -543,7 +536,7 @@ class QueueItem:
 
     async def _consume(self) -> None:
         is_old = self._cell.now() - self._taken_at > TRUSTED_S * SECOND
-        asked, doubtful = False, is_old or self._lease.lost.is_set() or self._cell.state != "connected"
+        asked, doubtful = False, is_old or self._hold.lease.lost.is_set() or self._cell.state != "connected"
         while True:
             try:
                 if doubtful:
@@ -626,11 +619,7 @@ class QueueItem:
             raise self._ended()
         if self._ending is None:
             self._ending_as = how
-            self._ending = self._cell.run_in_background(self._finish(work))
-            self._ending.add_done_callback(_was_heard)
-            self._watching.cancel()
-            self._leftover.released()
-            self._lease.let_go()
+            self._ending = self._hold.close_with(partial(self._finish, work))
         done, _ = await asyncio.wait({self._ending}, timeout=self._cell.timeout)
         if not done or self._ending.cancelled():
             why = f" ({self._trouble})" if self._trouble else ""
@@ -642,14 +631,7 @@ class QueueItem:
         self._over = True
         self._ending.result()
 
-    def __del__(self) -> None:
-        """Give back an item whose claim was lost, and that the program has dropped: the session may still live."""
-        leftover = getattr(self, "_leftover", None)  # None if `__init__` has raised
-        if leftover is not None:
-            leftover.dropped()
-
     async def _finish(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
-        await self._leftover.wait_deleted()
         await work()
         if self.name[-10:] >= str(directories.NUMBER_RENEW):  # both have ten digits
             await directories.renew_directory(self._cell, self._entry.rpartition("/")[0])
@@ -672,9 +654,3 @@ class QueueItem:
         else:
             with contextlib.suppress(SynodError):  # the error of the body matters more; giving back goes on by itself
                 await self._release(has_failed=issubclass(kind, Exception))
-
-
-def _was_heard(task: asyncio.Task[None]) -> None:
-    """Retrieve the task's error, so that asyncio does not log it: the caller knows that the outcome is open."""
-    if not task.cancelled():
-        task.exception()

@@ -21,10 +21,6 @@ T = TypeVar("T")
 
 Undo = Callable[[Any], Coroutine[Any, Any, object]]
 
-GRACE_S: Final = 0.5
-"""Maximum wait for the tasks that are left at the end. Those that wait on a closed client fail within one or two turns of
-the loop; the others are cancelled."""
-
 STOP_S: Final = 5.0  # maximum time to close a system if its cell does not answer
 
 
@@ -61,41 +57,19 @@ class SystemLoop:
         except UserError:
             work.close()
             raise
-        call = threads.Call(work, undo)
         try:
-            if self._is_stopping:
-                raise threads.LoopEnded(has_begun=False)
-            return self._runner.call(call.run)
+            return self._runner.run(work, undo)
         except threads.LoopEnded as ended:
-            if not ended.has_begun:
-                work.close()
-            threads.leave_at_end()
             if ended.has_begun:
                 raise OutcomeUnknown(
                     "this system was closed during the call, which may or may not have been applied"
                 ) from None
             raise NotApplied("this system is closed; nothing was done") from None
-        except BaseException as error:
-            if self._runner.is_over:
-                work.close()  # a signal handler has closed the system before the coroutine was started
-            elif error is not call.error:  # the thread was interrupted
-                try:
-                    self._runner.soon(self._undo, call)
-                except BaseException:
-                    self._runner.soon(self._undo, call)  # a second interrupt may have come before the loop was told
-                    raise
-            if self._is_stopping:
-                threads.leave_at_end()
-            raise
 
     def finish(self, function: Callable[[], Coroutine[Any, Any, object]]) -> None:
         """Call a coroutine function on the loop without waiting, to release what an interrupted thread held."""
         if self.home.is_here:
             self._runner.finish(function)
-
-    def _undo(self, call: threads.Call[Any]) -> None:
-        undoing = self._runner.loop.create_task(call.undo())
-        undoing.add_done_callback(_forget)
 
     def stop(self, last: Coroutine[Any, Any, object]) -> None:
         """Run a last coroutine, cancel what still waits, and end the thread. The second call does nothing."""
@@ -122,20 +96,8 @@ class SystemLoop:
                 async with asyncio.timeout(STOP_S):
                     await last
         finally:
-            waiting = asyncio.all_tasks() - {asyncio.current_task()}
-            if waiting:
-                _, waiting = await asyncio.wait(waiting, timeout=GRACE_S)
-            for task in waiting:
-                task.cancel()
-            await asyncio.gather(*waiting, return_exceptions=True)
-            loop = asyncio.get_running_loop()
-            await loop.shutdown_asyncgens()
-            await loop.shutdown_default_executor()
-
-
-def _forget(task: asyncio.Task[object]) -> None:
-    if not task.cancelled():
-        task.exception()  # marks it as seen; the end of the session releases whatever is left
+            await threads.end_other_tasks()
+            await asyncio.get_running_loop().shutdown_default_executor()
 
 
 LoopThread = SystemLoop  # TEMPORARY
