@@ -10,48 +10,127 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
+import logging
 import random
 import ssl
-from collections.abc import Callable, Generator, Iterable, Sequence
+import time
+from collections import deque
+from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Sequence
 from datetime import datetime
+from functools import partial
 from types import TracebackType
-from typing import Any, Final, Literal, NamedTuple, Self
+from typing import Any, Final, Literal, NamedTuple, Self, TypeVar
 
 from synod.base import (
     MILLISECOND,
     SECOND,
+    BadArguments,
     Clock,
     ConfigError,
     Micros,
+    NoAuth,
+    NodeExists,
     NoNode,
+    NotApplied,
+    NotEmpty,
+    OutcomeUnknown,
     SessionExpired,
     SynodError,
     UserError,
     find_telemetry,
+    hook,
     measure,
 )
 from synod.wire import (
+    ACL,
+    CREATE_CONTAINER,
+    CREATE_EPHEMERAL,
+    CREATE_SEQUENTIAL,
+    CREATE_TTL,
+    CREATE_TTL_SEQUENTIAL,
+    ERR_NODE_EXISTS,
+    ERR_RUNTIME_INCONSISTENCY,
+    OK,
+    OP_CREATE,
+    OP_CREATE2,
+    OP_WHO_AM_I,
+    OPEN_ACL,
+    VERSION_ANY,
+    Bare,
+    Create,
+    Delete,
     Exists,
+    GetACL,
+    GetChildren,
+    GetData,
+    Id,
+    Multi,
+    MultiResult,
+    Reader,
+    Request,
+    SetACL,
+    SetData,
     Stat,
+    Sync,
+    take_acl,
+    take_children_stat,
+    take_data,
+    take_ids,
+    take_multi,
+    take_path,
+    take_path_stat,
     take_stat,
+    validate_path,
+)
+from synod.wire import (
+    Change as WireChange,
 )
 
 from . import _fork, _in_process
-from ._arguments import credential_pairs, demand_writer, milliseconds, seconds, seconds_or_none
+from ._arguments import credential_pairs, credentials_bytes, demand_writer, milliseconds, seconds, seconds_or_none, text
 from ._callbacks import Callbacks
 from ._claim import Claim, claim, tick_of
 from ._clock import clock_here, is_simulated, rng_here
 from ._credentials import Credentials, find_credentials
 from ._directory import Leavings
 from ._driver import CLOSED, Connect, Context, Driver
+from ._ephemerals import Doubt, delete_made, ephemerals_of, makes_ephemeral
 from ._errors import Unavailable
+from ._explain import name_of, refused
 from ._hosts import LOCAL, is_local, parse_hosts, split_chroot
 from ._lease import Lease
 from ._limit import Limit, WithoutCell, limit_of
 from ._lock import Election, Lock
-from ._operations import Operations
 from ._pending import Changed, Event, LeaseExpired, State, WatchFired
 from ._session import DEFAULT_SESSION_TIMEOUT_MS, DEFAULT_TIMEOUT_S, Session, SessionOptions
+from ._transaction import Transaction
+from ._watch import Changes
+from ._watches import CHILD, DATA, Watcher
+
+_log = logging.getLogger("synod.client._operations")
+
+
+DELETES_AT_ONCE: Final = 500
+"""Maximum number of deletes in flight: enough to hide the round trip, few enough not to block other requests."""
+
+
+T = TypeVar("T")
+
+_TIMEOUT_MAX_S: Final = 1e9
+"""Maximum timeout of a request, thirty years. It stands for infinity, which no integer can hold."""
+
+_BEGINNINGS: Final = frozenset({OP_CREATE, OP_CREATE2})
+"""Requests that are refused while `detach` runs: the client may still delete znodes, and not create new ones."""
+
+_UNKNOWN_MAX: Final = 256
+"""Maximum number of creates with an unknown outcome whose ephemerals the clean-up after a cancelled call spares."""
+
+_STOP_TIME_S: Final = 1.0
+"""Maximum time in seconds that cancelled background tasks have to end."""
+
+_loop_here: Final = asyncio._get_running_loop  # noqa: SLF001 -- as `get_running_loop`, without raising
+
 
 Listener = Callable[[State], object]
 """Called on the event loop with each new state of the session."""
@@ -81,7 +160,7 @@ class SessionInfo(NamedTuple):
     last_zxid: int
 
 
-class Cell(Operations):
+class Cell:
     """A client of a cell, or of an Apache ZooKeeper ensemble, that reconnects automatically.
 
     When its replica fails, the client connects to another one. Reads in flight are repeated; a write in flight raises
@@ -156,26 +235,36 @@ class Cell(Operations):
         timeout = seconds(timeout)
         clock = clock or clock_here()
         self._rng = rng or rng_here()
-        super().__init__(
-            Session(
-                self.hosts,
-                options=SessionOptions(
-                    session_timeout_ms=min(
-                        milliseconds(session_timeout_ms, "a session's timeout"), _SESSION_TIMEOUT_MS_MAX
-                    ),
-                    last_zxid_seen=session.last_zxid if session else 0,
-                    read_only=read_only,
-                    chroot=chroot,
-                    start_timeout=int(max(0, min(timeout * SECOND, _SESSION_TIMEOUT_MS_MAX * MILLISECOND))),
+        self.timeout = timeout
+        self._session = Session(
+            self.hosts,
+            options=SessionOptions(
+                session_timeout_ms=min(
+                    milliseconds(session_timeout_ms, "a session's timeout"), _SESSION_TIMEOUT_MS_MAX
                 ),
-                rng=self._rng,
-                now=clock.monotonic(),
-                session_id=session.id if session else 0,
-                password=session.password if session else b"",
+                last_zxid_seen=session.last_zxid if session else 0,
+                read_only=read_only,
+                chroot=chroot,
+                start_timeout=int(max(0, min(timeout * SECOND, _SESSION_TIMEOUT_MS_MAX * MILLISECOND))),
             ),
-            clock,
-            timeout,
+            rng=self._rng,
+            now=clock.monotonic(),
+            session_id=session.id if session else 0,
+            password=session.password if session else b"",
         )
+        self._clock = clock
+        self._driver: Driver | None = None  # with `_loop`, from the start of the client on
+        self._loop: asyncio.AbstractEventLoop | None = None
+        self._watchers: dict[str, list[Watcher]] = {}  # by path: watchers of the reads in flight
+        self._background: set[asyncio.Task[Any]] = set()
+        self._holds: dict[asyncio.Future[Any], Request] = {}  # calls that create ephemerals
+        # Those that have raised `OutcomeUnknown`, with their sessions.
+        self._unknown: deque[tuple[int, Request]] = deque(maxlen=_UNKNOWN_MAX)
+        self._doubts: list[Doubt] = []  # those that were cancelled, and whose answers were lost
+        self._untold: dict[asyncio.Task[Any] | None, list[Doubt]] = {}  # see `Operations._for_thread`
+        self._cleaning: dict[asyncio.Task[None], Sequence[str]] = {}  # see `clean_up`
+        self._leaving = False  # `detach` waits until locks and other znodes are given back
+        self._is_forked_child = False  # this process is a child of the one that started the client
         self._session.is_gone = _is_gone
         self._callbacks = Callbacks(f"a listener of the cell {self._addresses}")
         self._listeners: list[Listener] = []
@@ -394,6 +483,30 @@ class Cell(Operations):
     # -- the session ----------------------------------------------------------------------------------
 
     @property
+    def state(self) -> State:
+        """The session's state. `suspended` is jeopardy: no replica is connected, and the session may expire soon."""
+        return self._session.state
+
+    @property
+    def is_closed(self) -> bool:
+        """Whether `close` or `detach` was called, or the client cannot go on: nothing more is sent."""
+        return self._leaving or self._session.is_over
+
+    @property
+    def session_id(self) -> int:
+        """The session's id; it changes after an expiry, and is 0 while there is no session."""
+        return self._session.session_id
+
+    @property
+    def chroot(self) -> str:
+        """The path of the znode that this client sees as `/`; empty without a chroot."""
+        return self._session.options.chroot
+
+    def now(self) -> Micros:
+        """The session's clock in microseconds, which goes on while the machine is suspended."""
+        return self._clock.monotonic()
+
+    @property
     def session(self) -> SessionInfo:
         """The session as it is now."""
         s = self._session
@@ -521,6 +634,501 @@ class Cell(Operations):
     def _addresses(self) -> str:
         return ",".join(str(address) for address in self.hosts)
 
+    # -- znodes ---------------------------------------------------------------------------------------
+
+    async def get(
+        self,
+        path: str,
+        *,
+        watch: Watcher | None = None,
+        max_age: float | None = None,
+        timeout: float | None = None,
+    ) -> tuple[bytes, Stat]:
+        """Return a znode's data and stat.
+
+        Args:
+            path: of the znode.
+            watch: called once, when the data changes, the znode is deleted, or the session ends.
+            max_age: in seconds: how old the state may be at the moment at which the replica gets the request. For
+                clients that only read, and for a cell with `reads = "sequential"`.
+            timeout: in seconds; None uses the client's timeout.
+
+        Raises:
+            NoNode: there is no such znode.
+            TooOld: the state is older than `max_age`, and the replica hears no leader or is far behind.
+        """
+        validate_path(path)
+        request = GetData(path, watch is not None)
+        return await self._call(request, path, take_data, timeout, watcher=watch, repeatable=True, max_age=max_age)
+
+    async def exists(
+        self,
+        path: str,
+        *,
+        watch: Watcher | None = None,
+        max_age: float | None = None,
+        timeout: float | None = None,
+    ) -> Stat | None:
+        """Return a znode's stat, or None if there is no such znode; `watch` is set in both cases. See `get`."""
+        validate_path(path)
+        request = Exists(path, watch is not None)
+        try:
+            return await self._call(request, path, take_stat, timeout, watcher=watch, repeatable=True, max_age=max_age)
+        except NoNode:
+            return None
+
+    async def children(
+        self,
+        path: str,
+        *,
+        watch: Watcher | None = None,
+        max_age: float | None = None,
+        timeout: float | None = None,
+    ) -> list[str]:
+        """Return the names of a znode's children, sorted. See `get`.
+
+        Raises:
+            NoNode: there is no such znode.
+        """
+        return (await self.children_stat(path, watch=watch, max_age=max_age, timeout=timeout))[0]
+
+    async def children_stat(
+        self,
+        path: str,
+        *,
+        watch: Watcher | None = None,
+        max_age: float | None = None,
+        timeout: float | None = None,
+    ) -> tuple[list[str], Stat]:
+        """Return the names of a znode's children, sorted, and the znode's own stat. See `get`.
+
+        Raises:
+            NoNode: there is no such znode.
+        """
+        validate_path(path)
+        request = GetChildren(path, watch is not None, with_stat=True)
+        names, stat = await self._call(
+            request, path, take_children_stat, timeout, watcher=watch, kind=CHILD, repeatable=True, max_age=max_age
+        )
+        return sorted(names), stat
+
+    async def set(self, path: str, data: bytes, *, version: int = VERSION_ANY, timeout: float | None = None) -> Stat:
+        """Replace a znode's data.
+
+        Args:
+            path: of the znode.
+            data: the new content.
+            version: the version that the znode must have; -1 accepts any.
+            timeout: in seconds; None uses the client's timeout.
+
+        Raises:
+            NoNode, BadVersion: nothing was changed.
+            OutcomeUnknown: the data may have been replaced.
+        """
+        validate_path(path)
+        return await self._call(SetData(path, data, version), path, take_stat, timeout)
+
+    async def create(
+        self,
+        path: str,
+        data: bytes = b"",
+        *,
+        ephemeral: bool = False,
+        sequential: bool = False,
+        container: bool = False,
+        ttl_ms: int | None = None,
+        makepath: bool = False,
+        acl: Sequence[ACL] = OPEN_ACL,
+        timeout: float | None = None,
+    ) -> str:
+        """Create a znode and return its path, which for a sequential one includes the number.
+
+        Args:
+            path: of the znode; for a sequential one, the part before the number.
+            data: its content.
+            ephemeral: the cell deletes the znode when the session ends.
+            sequential: the cell appends a rising number of ten digits to the path.
+            container: the cell deletes the znode some time after its last child was deleted.
+            ttl_ms: the cell deletes the znode when it has had no children and no change for this time.
+            makepath: create missing parents as well.
+            acl: the access control list of the znode, and of parents that are created.
+            timeout: in seconds; None uses the client's timeout.
+
+        Raises:
+            NodeExists, NoNode: nothing was created.
+            OutcomeUnknown: the znode may have been created.
+        """
+        path, _ = await self.create_stat(
+            path,
+            data,
+            ephemeral=ephemeral,
+            sequential=sequential,
+            container=container,
+            ttl_ms=ttl_ms,
+            makepath=makepath,
+            acl=acl,
+            timeout=timeout,
+        )
+        return path
+
+    async def create_stat(
+        self,
+        path: str,
+        data: bytes = b"",
+        *,
+        ephemeral: bool = False,
+        sequential: bool = False,
+        container: bool = False,
+        ttl_ms: int | None = None,
+        makepath: bool = False,
+        acl: Sequence[ACL] = OPEN_ACL,
+        timeout: float | None = None,
+        give_back: bool = True,
+    ) -> tuple[str, Stat]:
+        """As `create`, but return the new znode's stat as well.
+
+        If the caller is cancelled, an ephemeral that was created nevertheless is deleted. With `give_back=False` it
+        stays: recipes look for it themselves.
+        """
+        validate_path(path, sequential=sequential)
+        flags = _flags(ephemeral=ephemeral, sequential=sequential, container=container, ttl_ms=ttl_ms)
+        acl = tuple(acl)
+        request = Create(path, data, acl, flags, with_stat=True, ttl_ms=ttl_ms)
+        until = self._deadline(timeout)
+        while True:
+            try:
+                if not ephemeral:
+                    return await self._call(request, path, take_path_stat, self._left(until))
+                made = _path_in if give_back else None
+                return (await self._hold(request, path, take_path_stat, self._left(until), made))[0]
+            except NodeExists:
+                if not await self._wait_clean(path, self._left(until)):
+                    raise
+            except NoNode:
+                if not makepath:
+                    raise
+                await self.ensure_path(path.rpartition("/")[0], acl=acl, timeout=self._left(until))
+
+    async def ensure_path(self, path: str, *, acl: Sequence[ACL] = OPEN_ACL, timeout: float | None = None) -> None:
+        """Create the znode and its parents, where they are missing."""
+        if path in ("", "/"):
+            self._started()
+            await self._ensure_chroot(timeout)  # it may have been deleted since the start
+            return
+        validate_path(path)
+        until = self._deadline(timeout)
+        acl = tuple(acl)
+        try:
+            await self._call(Create(path, b"", acl), path, take_path, self._left(until))
+        except NodeExists:
+            return
+        except NoNode:
+            await self.ensure_path(path.rpartition("/")[0], acl=acl, timeout=self._left(until))
+            await self.ensure_path(path, acl=acl, timeout=self._left(until))
+        except UserError:
+            raise
+        except NotApplied:  # this client may not create it, or not now: no matter if it exists
+            if not await self._is_there(path, self._left(until)):
+                raise
+
+    async def _ensure_chroot(self, timeout: float | None) -> None:
+        """Create the chroot znode and its parents, where they are missing.
+
+        Raises:
+            ConfigError: the znode is missing, and this client cannot create it.
+            Unavailable: the cell did not respond in time.
+        """
+        if not self.chroot:
+            return
+        until = self._deadline(timeout)
+
+        def send(request: Exists | Create) -> Awaitable[None]:
+            # Creating twice does no harm, so it is retried after a lost connection, like a read.
+            return self.submit(request, request.path, None, timeout=self._left(until), repeatable=True, in_chroot=False)
+
+        missing: list[str] = []
+        path = self.chroot
+        with contextlib.suppress(NoAuth):  # the znode exists, and this client may not read it
+            while path:
+                with contextlib.suppress(NoNode):
+                    await send(Exists(path))
+                    break
+                missing.append(path)
+                path = path.rpartition("/")[0]
+        try:
+            for path in reversed(missing):
+                with contextlib.suppress(NodeExists):
+                    await send(Create(path))
+        except Unavailable:
+            raise
+        except NotApplied as refusal:
+            raise ConfigError(
+                f"the chroot {self.chroot} does not exist, and this client cannot create it: check its spelling, or ask "
+                f"an operator to create it ({refusal})"
+            ) from refusal
+        if missing:
+            _log.info("created the chroot %s", self.chroot)
+
+    async def _is_there(self, path: str, timeout: float | None) -> bool:
+        try:
+            return await self.exists(path, timeout=timeout) is not None
+        except NoAuth:
+            return True
+        except SynodError:
+            return False
+
+    async def delete(
+        self, path: str, *, version: int = VERSION_ANY, recursive: bool = False, timeout: float | None = None
+    ) -> None:
+        """Delete a znode.
+
+        Args:
+            path: of the znode.
+            version: the version that the znode must have; -1 accepts any.
+            recursive: delete its descendants first, one by one and not in one transaction.
+            timeout: in seconds, for the whole call; None uses the client's timeout for each request.
+
+        Raises:
+            NoNode, BadVersion, NotEmpty: the znode was not deleted.
+            OutcomeUnknown: the znode may have been deleted.
+        """
+        validate_path(path)
+        until = None if timeout is None else self._deadline(timeout)
+        while True:
+            try:
+                await self._call(Delete(path, version), path, None, self._left(until))
+            except NotEmpty:
+                if not recursive:
+                    raise
+            else:
+                return
+            await self._delete_children(path, until)
+
+    async def _delete_children(self, path: str, until: Micros | None) -> None:
+        """Delete all children, many at once. Only those that have children themselves are handled one by one."""
+        try:
+            names = iter(await self.children(path, timeout=self._left(until)))
+        except NoNode:
+            return
+        while below := [_join(path, name) for name in itertools.islice(names, DELETES_AT_ONCE)]:
+            tries: list[Coroutine[Any, Any, None]] = [
+                self._call(Delete(child), child, None, self._left(until)) for child in below
+            ]
+            for child, outcome in zip(below, await asyncio.gather(*tries, return_exceptions=True), strict=True):
+                if isinstance(outcome, NotEmpty):
+                    with contextlib.suppress(NoNode):
+                        await self._delete_below(child, until)
+                elif isinstance(outcome, BaseException) and not isinstance(outcome, NoNode):
+                    raise outcome
+
+    async def _delete_below(self, path: str, until: Micros | None) -> None:
+        """Delete a znode and its children. If it gets new ones at the same time, the caller's next round deletes it."""
+        await self._delete_children(path, until)
+        with contextlib.suppress(NotEmpty):
+            await self._call(Delete(path), path, None, self._left(until))
+
+    async def sync(self, path: str = "/", *, timeout: float | None = None) -> None:
+        """Wait until the replica has applied every change that any client knew of when this was called."""
+        validate_path(path)
+        await self._call(Sync(path), path, take_path, timeout, repeatable=True)
+
+    # -- several at once ------------------------------------------------------------------------------
+
+    async def multi(
+        self, changes: Sequence[WireChange], *, timeout: float | None = None, give_back: bool = True
+    ) -> list[str | Stat | None]:
+        """Apply all of these changes, or none; for `give_back` see `create_stat`.
+
+        Returns:
+            One result per change: the path of a create, the stat of a set, else None.
+
+        Raises:
+            NotApplied: a change was refused, so none was applied. The error has the type that belongs to that change.
+            OutcomeUnknown: either all or none of the changes were applied.
+        """
+        return (await self._multi(tuple(changes), timeout=timeout, give_back=give_back))[0]
+
+    async def _multi(
+        self, changes: Sequence[WireChange], *, timeout: float | None = None, give_back: bool = True
+    ) -> tuple[list[str | Stat | None], int]:
+        """As `multi`, but return the transaction's zxid as well if it creates ephemerals, else 0."""
+        for change in changes:
+            validate_path(change.path, sequential=isinstance(change, Create) and bool(change.flags & CREATE_SEQUENTIAL))
+        request, zxid, until = Multi(tuple(changes)), 0, self._deadline(timeout)
+        if any(map(makes_ephemeral, changes)):
+
+            def made(results: Sequence[MultiResult]) -> list[str]:
+                return ephemerals_of(changes, [_outcome(result) for result in results])
+
+            results, zxid = await self._hold(request, "", take_multi, timeout, made if give_back else None)
+        else:
+            results = await self._call(request, "", take_multi, timeout)
+        for index, (change, result) in enumerate(zip(changes, results, strict=False)):
+            if result.op == -1 and result.err not in (OK, ERR_RUNTIME_INCONSISTENCY):
+                if result.err == ERR_NODE_EXISTS and await self._wait_clean(change.path, self._left(until)):
+                    return await self._multi(changes, timeout=self._left(until), give_back=give_back)
+                size = len(getattr(change, "data", None) or b"")
+                error = refused(change.op, change.path, result.err, size=size)
+                raise type(error)(f"operation {index + 1} of {len(changes)}, none of which was done: {error}")
+        return [_outcome(result) for result in results], zxid
+
+    def transaction(self, *, give_back: bool = True) -> Transaction:
+        """Collect changes that are applied together: call `commit`, or use it as `async with`.
+
+        For `give_back` see `create_stat`.
+        """
+        return Transaction(self.multi if give_back else partial(self.multi, give_back=False))
+
+    # -- permissions ----------------------------------------------------------------------------------
+
+    async def get_acl(self, path: str, *, timeout: float | None = None) -> tuple[list[ACL], Stat]:
+        """Return a znode's access control list, and its stat."""
+        validate_path(path)
+        acl, stat = await self._call(GetACL(path), path, take_acl, timeout, repeatable=True)
+        return list(acl), stat
+
+    async def set_acl(
+        self, path: str, acl: Sequence[ACL], *, version: int = VERSION_ANY, timeout: float | None = None
+    ) -> Stat:
+        """Replace a znode's access control list; `version` is the version of the list (`Stat.aversion`)."""
+        validate_path(path)
+        return await self._call(SetACL(path, tuple(acl), version), path, take_stat, timeout)
+
+    async def add_auth(self, scheme: str, credentials: str | bytes, *, timeout: float | None = None) -> None:
+        """Authenticate, now and after every reconnect.
+
+        Raises:
+            AuthFailed: the credentials were refused; the client reconnects without them.
+        """
+        driver, loop = self._started()
+        future: asyncio.Future[None] = loop.create_future()
+        self._session.add_auth(
+            text(scheme, "a scheme"), credentials_bytes(credentials), sink=future, deadline=self._deadline(timeout)
+        )
+        driver.touched()
+        await future
+
+    async def who_am_i(self, *, timeout: float | None = None) -> list[Id]:
+        """Return the identities of this session, as the cell sees them."""
+        return list(await self._call(Bare(OP_WHO_AM_I), "", take_ids, timeout, repeatable=True))
+
+    # -- watching -------------------------------------------------------------------------------------
+
+    def watch(self, path: str, *, children: bool = False) -> Changes:
+        """Iterate over the states of a znode: first the present one, then one after every change.
+
+        When changes come faster than they are read, several are merged into one `Change`, whose `gap` is true. `gap` is
+        also true after the session was replaced by a new one. The iterator ends when the client is closed. A step may
+        time out, as in `asyncio.wait_for(anext(changes), 5)`: the next step goes on from there.
+
+        Args:
+            path: of the znode, which need not exist.
+            children: watch the names of its children instead of its data.
+        """
+        validate_path(path)
+        return Changes(self, path, children=children)
+
+    # -- ephemerals whose caller may be cancelled ------------------------------------------------------
+
+    async def _hold(
+        self,
+        request: Request,
+        path: str,
+        take: Callable[[Reader], T],
+        timeout: float | None,
+        ephemerals: Callable[[T], Sequence[str]] | None,
+    ) -> tuple[T, int]:
+        """Create ephemerals, and return the answer and its zxid.
+
+        If the caller is cancelled, the ephemerals that were created nevertheless are deleted. `ephemerals` returns
+        their paths, given the answer; without it they stay.
+        """
+        future = self.submit(request, path, lambda reader: (take(reader), self._session.last_zxid), timeout=timeout)
+        self._holds[future] = request
+        future.add_done_callback(self._hold_answered)
+        # The caller wakes two turns after a timeout. A late answer in between raises the last zxid to that of its znodes.
+        seen: list[int] = []
+        if ephemerals is not None:
+            future.add_done_callback(lambda _: seen.append(self._session.last_zxid))
+        try:
+            return await (future if ephemerals is None else asyncio.shield(future))
+        except asyncio.CancelledError:
+            if ephemerals is None:
+                raise
+            if future.done():
+                self._give_back(request, ephemerals, seen, future)
+            elif self._session.is_under_way(future):
+                future.add_done_callback(partial(self._give_back, request, ephemerals, seen))
+            else:
+                future.cancel()  # it is never sent
+            raise
+        except OutcomeUnknown:
+            if ephemerals is not None:
+                if (untold := self._untold.get(asyncio.current_task())) is not None:
+                    untold.append(self._doubt(request, seen, future))
+                self._unknown.append((self.session_id, request))
+            raise
+        finally:
+            del self._holds[future]
+
+    def _hold_answered(self, answered: asyncio.Future[tuple[Any, int]]) -> None:
+        """Tell the doubts of cancelled calls which ephemerals are not theirs, before they see these."""
+        self._doubts = [doubt for doubt in self._doubts if not doubt.is_dropped]
+        request = self._holds.get(answered)  # None if this caller was cancelled, too
+        if request is not None:
+            for doubt in self._doubts:
+                _tell_of(doubt, request, answered)
+
+    def _give_back(
+        self,
+        request: Request,
+        ephemerals: Callable[[T], Sequence[str]],
+        seen: Sequence[int],
+        answered: asyncio.Future[tuple[T, int]],
+    ) -> None:
+        """Delete the ephemerals of a cancelled call. `seen` has the last zxid at its end, unless it has just ended."""
+        if answered.cancelled():
+            return
+        with contextlib.suppress(UserError):  # the client is closed: the end of the session deletes them
+            if answered.exception() is None:
+                answer, zxid = answered.result()
+                made = list(ephemerals(answer))
+                self.clean_up(made, delete_made(self, made, zxid))
+            elif isinstance(answered.exception(), OutcomeUnknown):
+                self._settle(self._doubt(request, seen, answered))
+
+    def _doubt(self, request: Request, seen: Sequence[int], answered: asyncio.Future[tuple[T, int]]) -> Doubt:
+        """Return the doubt of a call whose answer was lost. From now on it is told of the ephemerals of other calls."""
+        doubt = Doubt(request, after=seen[0] if seen else self._session.last_zxid, session_id=self.session_id)
+        for hold, other in self._holds.items():
+            if hold.done() and hold is not answered:
+                _tell_of(doubt, other, hold)
+        for session_id, earlier in self._unknown:
+            if session_id == self.session_id:
+                doubt.others_found(earlier)
+        self._doubts.append(doubt)
+        return doubt
+
+    def _settle(self, doubt: Doubt) -> None:
+        self.clean_up(doubt.paths, doubt.settle(self)).add_done_callback(lambda _: self._doubts.remove(doubt))
+
+    async def _for_thread(self, call: Callable[[], Awaitable[T]], untold: list[Doubt]) -> T:
+        """Make a call for a thread. If its answer is lost, add its doubt to `untold`, for `_settle_untold`.
+
+        The thread may be interrupted after the call has ended, and then never gets its `OutcomeUnknown`.
+        """
+        task = asyncio.current_task()
+        self._untold[task] = untold
+        try:
+            return await call()
+        finally:
+            del self._untold[task]
+
+    async def _settle_untold(self, untold: Sequence[Doubt]) -> None:
+        """Delete the ephemerals of a call whose thread was not told that the outcome is unknown."""
+        for doubt in untold:
+            self._settle(doubt)
+
     # -- locks ----------------------------------------------------------------------------------------
 
     def lock(self, path: str, *, identifier: str = "", timeout: float | None = None) -> Lock:
@@ -587,6 +1195,205 @@ class Cell(Operations):
         demand_writer(self, "a claim")
         tick = tick_of(due, apart=apart, again=again, by=by, schedule=schedule, revision=revision)
         return await claim(self, path, tick, limit=seconds_or_none(timeout))
+
+    # -- sending requests ------------------------------------------------------------------------------
+
+    def submit(
+        self,
+        request: Request,
+        path: str,
+        take: Callable[[Reader], T] | None,
+        *,
+        timeout: float | None = None,
+        forever: bool = False,
+        watcher: Watcher | None = None,
+        kind: int = DATA,
+        repeatable: bool = False,
+        max_age: float | None = None,
+        in_chroot: bool = True,
+    ) -> asyncio.Future[T]:
+        """Send a request of `synod.wire` now and return its future; requests go out in the order of these calls.
+
+        Args:
+            request: the request's record.
+            path: for error messages, and for the watch.
+            take: reads the reply's body; None when it has none.
+            timeout: in seconds; None uses the client's timeout.
+            forever: wait without a timeout.
+            watcher: called once, when the watch fires that the request sets.
+            kind: the kind of watch, DATA or CHILD.
+            repeatable: whether the request is a read, which is sent again after a lost connection.
+            max_age: in seconds: how old the state may be that a read is answered from; None if that does not matter.
+            in_chroot: False takes the paths as the cell has them, even if this client has a chroot. Not for watches.
+
+        Raises:
+            UserError: the client was not started, is closed, or belongs to another event loop or process.
+        """
+        driver, loop = self._driver, self._loop
+        if driver is None or loop is None or _loop_here() is not loop:
+            driver, loop = self._started()  # raises the error that says why not
+        if self._leaving and (watcher is not None or request.op in _BEGINNINGS):
+            raise UserError("this client is being detached, and begins nothing new; nothing was sent: connect again")
+        future: asyncio.Future[T] = loop.create_future()
+        if hook.sink is not None:
+            future.add_done_callback(partial(_measure, name_of(request.op), time.perf_counter()))
+        self._session.submit(
+            request,
+            path=path,
+            take=take,
+            sink=future,
+            deadline=None if forever else self._deadline(timeout),
+            watcher=watcher,
+            kind=kind,
+            repeatable=repeatable,
+            max_age=None if max_age is None else _micros(seconds(max_age, "a maximum age")),
+            in_chroot=in_chroot,
+        )
+        driver.touched()
+        return future
+
+    def _started(self) -> tuple[Driver, asyncio.AbstractEventLoop]:
+        if self._driver is None or self._loop is None:
+            raise UserError("this client was not started: use `async with synod.connect(...)`; nothing was sent")
+        self.check_owner()
+        return self._driver, self._loop
+
+    @property
+    def is_forked_child(self) -> bool:
+        """Whether the client was started in a parent of this process. If so, the client rejects all calls."""
+        return self._is_forked_child
+
+    is_foreign = is_forked_child  # the released name
+
+    def check_open(self, what: str) -> None:
+        """Check that the client may still hand out something that depends on its session, such as "the item a".
+
+        Raises:
+            UserError: `close` or `detach` was called; the caller gives it back.
+        """
+        if self.is_closed:
+            raise UserError(f"this client was closed when it got {what}, which is given back: connect again")
+
+    def check_owner(self) -> None:
+        """Check that the call comes from the process and the event loop that started the client.
+
+        Recipes call this before they change their own state.
+
+        Raises:
+            UserError: the call comes from another one; nothing was sent.
+        """
+        if self._is_forked_child:
+            raise UserError(_fork.REFUSAL)
+        if self._loop is not None and _loop_here() is not self._loop:
+            raise UserError(
+                "this client belongs to the event loop that started it, and this is another one; nothing was sent: "
+                "connect here as well, or use synod.BlockingCell from threads"
+            )
+
+    async def _call(
+        self,
+        request: Request,
+        path: str,
+        take: Callable[[Reader], T] | None,
+        timeout: float | None,
+        *,
+        watcher: Watcher | None = None,
+        kind: int = DATA,
+        repeatable: bool = False,
+        max_age: float | None = None,
+    ) -> T:
+        if watcher is None:
+            return await self.submit(
+                request, path, take, timeout=timeout, kind=kind, repeatable=repeatable, max_age=max_age
+            )
+        reading = self._watchers.setdefault(path, [])
+        is_shared = watcher in reading or self._session.watches.has(path, watcher)
+        reading.append(watcher)
+        try:
+            return await self.submit(
+                request,
+                path,
+                take,
+                timeout=timeout,
+                watcher=watcher,
+                kind=kind,
+                repeatable=repeatable,
+                max_age=max_age,
+            )
+        except asyncio.CancelledError:
+            if not is_shared and reading.count(watcher) == 1:  # the answer may have come at the same time
+                self.unwatch(path, watcher)
+            raise
+        finally:
+            reading.remove(watcher)
+            if not reading:
+                del self._watchers[path]
+
+    def unwatch(self, path: str, watcher: Watcher) -> None:
+        """Never call this watcher again."""
+        if self._session.unwatch(path, watcher) and self._driver is not None and _loop_here() is self._loop:
+            self._driver.touched()
+
+    def _deadline(self, timeout: float | None) -> Micros:
+        wait = self.timeout if timeout is None else seconds(timeout)
+        now = self.now() if self._driver is None else self._driver.turn()
+        return now + _micros(wait)
+
+    def _left(self, until: Micros | None) -> float | None:
+        return None if until is None else max(0, until - self.now()) / SECOND
+
+    # -- background tasks ------------------------------------------------------------------------------
+
+    def run_in_background(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Run this until it is done or the client is closed, even if the caller is cancelled."""
+        try:
+            _, loop = self._started()
+        except UserError:
+            work.close()
+            raise
+        task = loop.create_task(work)
+        # If the loop ends with an open client, the task need not be finished: the end of the session cleans up.
+        task._log_destroy_pending = False  # type: ignore[attr-defined]  # noqa: SLF001 -- as asyncio's own do
+        self._background.add(task)
+        task.add_done_callback(self._background.discard)
+        return task
+
+    def call_soon(self, function: Callable[[], object]) -> None:
+        """Call this on the client's event loop, from any thread; do nothing if that has ended or is the parent's."""
+        if self._loop is not None and not self._is_forked_child:
+            with contextlib.suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(function)
+
+    def clean_up(self, paths: Sequence[str], work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
+        """Undo in the background what a call has left at these paths whose caller was cancelled or has given up."""
+        task = self.run_in_background(work)
+        self._cleaning[task] = paths
+        task.add_done_callback(self._cleaning.pop)
+        return task
+
+    async def _wait_clean(self, path: str, timeout: float | None) -> bool:
+        """Wait until nothing is left at a path by an earlier call of this client; False if nothing was.
+
+        It is in the way of the caller's next attempt, who would take it for another client's, or for its own.
+
+        Raises:
+            Unavailable: it took longer than the timeout.
+        """
+        tasks = [task for task, paths in self._cleaning.items() if path in paths and task is not asyncio.current_task()]
+        if not tasks:
+            return False
+        _, late = await asyncio.wait(tasks, timeout=timeout)
+        if late:
+            raise Unavailable(
+                f"{path}: nothing was changed, since what a cancelled call has left there could not be deleted in time: try again"
+            )
+        return True
+
+    async def _stop_background(self) -> None:
+        if self._background:
+            for task in self._background:
+                task.cancel()
+            await asyncio.wait(self._background, timeout=_STOP_TIME_S)
 
     # -- events ---------------------------------------------------------------------------------------
 
@@ -708,3 +1515,57 @@ def _hear(future: asyncio.Future[None]) -> None:
 
 def _is_gone(future: asyncio.Future[Any] | None) -> bool:
     return future is not None and future.done()
+
+
+def _tell_of(doubt: Doubt, request: Request, answered: asyncio.Future[tuple[Any, int]]) -> None:
+    """Tell a doubt how the request of another caller has ended."""
+    if answered.cancelled():
+        return
+    if answered.exception() is None:
+        doubt.others_made(answered.result()[1])
+    elif isinstance(answered.exception(), OutcomeUnknown):
+        doubt.others_found(request)
+
+
+def _flags(*, ephemeral: bool, sequential: bool, container: bool, ttl_ms: int | None) -> int:
+    if container and (ephemeral or sequential or ttl_ms is not None):
+        raise BadArguments("a container is neither ephemeral nor sequential, and has no time to live; nothing was sent")
+    if ttl_ms is not None:
+        if ephemeral:
+            raise BadArguments("an ephemeral znode has no time to live of its own; nothing was sent")
+        return CREATE_TTL_SEQUENTIAL if sequential else CREATE_TTL
+    if container:
+        return CREATE_CONTAINER
+    return (CREATE_EPHEMERAL if ephemeral else 0) | (CREATE_SEQUENTIAL if sequential else 0)
+
+
+def _path_in(made: tuple[str, Stat]) -> list[str]:
+    return [made[0]]
+
+
+def _outcome(result: MultiResult) -> str | Stat | None:
+    value = result.value
+    if isinstance(value, tuple) and not isinstance(value, Stat):
+        value = value[0]  # the path of a create2; its stat is not needed
+    return value if isinstance(value, str | Stat) else None
+
+
+def _join(path: str, name: str) -> str:
+    return f"/{name}" if path == "/" else f"{path}/{name}"
+
+
+def _measure(operation: str, began: float, answered: asyncio.Future[Any]) -> None:
+    """Tell the telemetry how long an operation took, and how it failed."""
+    if hook.sink is None or answered.cancelled():
+        return
+    attributes = {"operation": operation}
+    if (error := answered.exception()) is not None:
+        attributes["error.type"] = type(error).__name__
+    hook.sink.measure("client.operation.duration", time.perf_counter() - began, attributes)
+
+
+def _micros(duration_s: float) -> Micros:
+    """Return a duration in microseconds, at least 0."""
+    if not 0 <= duration_s < _TIMEOUT_MAX_S:
+        duration_s = _TIMEOUT_MAX_S if duration_s > 0 else 0
+    return int(duration_s * SECOND)

@@ -23,7 +23,7 @@ from synod.wire import (
 )
 
 if TYPE_CHECKING:
-    from ._operations import Operations
+    from ._cell import Cell
 
 _AGAIN_S: Final = 0.1
 """Pause in seconds between two attempts to delete an ephemeral whose caller was cancelled."""
@@ -46,7 +46,7 @@ def ephemerals_of(changes: Sequence[Change], results: Sequence[object]) -> list[
     return [path for path in made if isinstance(path, str)]
 
 
-async def delete_made(cell: Operations, paths: Sequence[str], zxid: int) -> None:
+async def delete_made(cell: Cell, paths: Sequence[str], zxid: int) -> None:
     """Delete the ephemerals that a transaction of this client has created; retry until they are gone.
 
     An attempt whose answer was lost may have deleted the znode, and another client may have created a new one at the
@@ -103,7 +103,7 @@ class Doubt:
                 or (lost.flags & CREATE_SEQUENTIAL and (lost.data or b"") != (other.data or b""))
             ]
 
-    async def settle(self, cell: Operations) -> None:
+    async def settle(self, cell: Cell) -> None:
         """Delete the ephemerals if they were created; retry until they are gone."""
         while self._lost and cell.state != "closed":
             try:
@@ -120,7 +120,7 @@ class Doubt:
             else:
                 return
 
-    async def _delete(self, cell: Operations, prefix: str, path: str) -> None:
+    async def _delete(self, cell: Cell, prefix: str, path: str) -> None:
         """Delete an ephemeral of this session if it is the one that was asked for at a path or prefix."""
         if not self._asked_for(prefix, path):
             return

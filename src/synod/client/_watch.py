@@ -32,7 +32,7 @@ from ._event_zxids import zxid_of
 from ._watches import CHILD, SummedUp
 
 if TYPE_CHECKING:
-    from ._requests import Requests
+    from ._cell import Cell
 
 
 class Change(NamedTuple):
@@ -62,7 +62,7 @@ class Changes:
     run one after the other.
     """
 
-    def __init__(self, cell: Requests, path: str, *, children: bool) -> None:
+    def __init__(self, cell: Cell, path: str, *, children: bool) -> None:
         self._cell = cell
         self._path = path
         self._children = children
@@ -160,7 +160,7 @@ class _Bell:
         return self._heard
 
 
-async def _read(cell: Requests, path: str, bell: _Bell, *, children: bool) -> Change:
+async def _read(cell: Cell, path: str, bell: _Bell, *, children: bool) -> Change:
     """Return the present state, and set a watch with the same request."""
     while True:
         try:
@@ -205,7 +205,7 @@ def _has_gap(last: Change, present: Change, cause: WatcherEvent | None) -> bool:
     return last.stat.czxid != present.stat.czxid or _count(present) != _count(last) + 1
 
 
-async def _was_recreated(cell: Requests, last: Change, present: Change, zxid: int | None) -> bool:
+async def _was_recreated(cell: Cell, last: Change, present: Change, zxid: int | None) -> bool:
     """Whether the znode may have been created again after the creation or deletion that has this zxid."""
     if zxid is None:
         return False
