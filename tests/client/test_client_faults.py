@@ -725,7 +725,7 @@ def test_an_interrupt_at_any_step_of_a_create_that_times_out_leaves_no_ephemeral
             assert step > 10
             assert cell.exists(path) is not None
             cell.run(create_stat(f"{root}/next", ephemeral=True))
-            assert not cell.cell._doubts
+            assert not cell.cell._orphans._unconfirmed
         other.run(relay.__aexit__())
 
 

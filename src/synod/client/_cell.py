@@ -15,7 +15,6 @@ import logging
 import random
 import ssl
 import time
-from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable, Sequence
 from datetime import datetime
 from functools import partial
@@ -34,7 +33,6 @@ from synod.base import (
     NoNode,
     NotApplied,
     NotEmpty,
-    OutcomeUnknown,
     SessionExpired,
     SynodError,
     UserError,
@@ -95,13 +93,13 @@ from ._clock import clock_here, is_simulated, rng_here
 from ._credentials import Credentials, find_credentials
 from ._directory import Leavings
 from ._driver import CLOSED, Connect, Context, Driver
-from ._ephemerals import Doubt, delete_made, ephemerals_of, makes_ephemeral
 from ._errors import Unavailable
 from ._explain import name_of, refused
 from ._hosts import LOCAL, is_local, parse_hosts, split_chroot
 from ._lease import Lease
 from ._limit import Limit, WithoutCell, limit_of
 from ._lock import Election, Lock
+from ._orphans import OrphanCleaner, ephemerals_of, makes_ephemeral
 from ._pending import Changed, Event, LeaseExpired, State, WatchFired
 from ._session import DEFAULT_SESSION_TIMEOUT_MS, DEFAULT_TIMEOUT_S, Session, SessionOptions
 from ._transaction import Transaction
@@ -123,8 +121,6 @@ _TIMEOUT_MAX_S: Final = 1e9
 _BEGINNINGS: Final = frozenset({OP_CREATE, OP_CREATE2})
 """Requests that are refused while `detach` runs: the client may still delete znodes, and not create new ones."""
 
-_UNKNOWN_MAX: Final = 256
-"""Maximum number of creates with an unknown outcome whose ephemerals the clean-up after a cancelled call spares."""
 
 _STOP_TIME_S: Final = 1.0
 """Maximum time in seconds that cancelled background tasks have to end."""
@@ -193,6 +189,8 @@ class Cell:
     expired.
     """
 
+    _is_blocking = False  # for the checks in `_arguments`
+
     def __init__(
         self,
         hosts: str | None = None,
@@ -257,11 +255,7 @@ class Cell:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._watchers: dict[str, list[Watcher]] = {}  # by path: watchers of the reads in flight
         self._background: set[asyncio.Task[Any]] = set()
-        self._holds: dict[asyncio.Future[Any], Request] = {}  # calls that create ephemerals
-        # Those that have raised `OutcomeUnknown`, with their sessions.
-        self._unknown: deque[tuple[int, Request]] = deque(maxlen=_UNKNOWN_MAX)
-        self._doubts: list[Doubt] = []  # those that were cancelled, and whose answers were lost
-        self._untold: dict[asyncio.Task[Any] | None, list[Doubt]] = {}  # see `Operations._for_thread`
+        self._orphans = OrphanCleaner(self, self._session)
         self._cleaning: dict[asyncio.Task[None], Sequence[str]] = {}  # see `clean_up`
         self._leaving = False  # `detach` waits until locks and other znodes are given back
         self._is_forked_child = False  # this process is a child of the one that started the client
@@ -800,7 +794,7 @@ class Cell:
                 if not ephemeral:
                     return await self._call(request, path, take_path_stat, self._left(until))
                 made = _path_in if give_back else None
-                return (await self._hold(request, path, take_path_stat, self._left(until), made))[0]
+                return (await self._orphans.create(request, path, take_path_stat, self._left(until), made))[0]
             except NodeExists:
                 if not await self._wait_clean(path, self._left(until)):
                     raise
@@ -960,7 +954,7 @@ class Cell:
             def made(results: Sequence[MultiResult]) -> list[str]:
                 return ephemerals_of(changes, [_outcome(result) for result in results])
 
-            results, zxid = await self._hold(request, "", take_multi, timeout, made if give_back else None)
+            results, zxid = await self._orphans.create(request, "", take_multi, timeout, made if give_back else None)
         else:
             results = await self._call(request, "", take_multi, timeout)
         for index, (change, result) in enumerate(zip(changes, results, strict=False)):
@@ -1028,106 +1022,12 @@ class Cell:
         validate_path(path)
         return Changes(self, path, children=children)
 
-    # -- ephemerals whose caller may be cancelled ------------------------------------------------------
+    @property
+    def _for_thread(self) -> Callable[[Callable[[], Awaitable[T]], list[Any]], Coroutine[Any, Any, T]]:  # TEMPORARY
+        return self._orphans.call_for_thread
 
-    async def _hold(
-        self,
-        request: Request,
-        path: str,
-        take: Callable[[Reader], T],
-        timeout: float | None,
-        ephemerals: Callable[[T], Sequence[str]] | None,
-    ) -> tuple[T, int]:
-        """Create ephemerals, and return the answer and its zxid.
-
-        If the caller is cancelled, the ephemerals that were created nevertheless are deleted. `ephemerals` returns
-        their paths, given the answer; without it they stay.
-        """
-        future = self.submit(request, path, lambda reader: (take(reader), self._session.last_zxid), timeout=timeout)
-        self._holds[future] = request
-        future.add_done_callback(self._hold_answered)
-        # The caller wakes two turns after a timeout. A late answer in between raises the last zxid to that of its znodes.
-        seen: list[int] = []
-        if ephemerals is not None:
-            future.add_done_callback(lambda _: seen.append(self._session.last_zxid))
-        try:
-            return await (future if ephemerals is None else asyncio.shield(future))
-        except asyncio.CancelledError:
-            if ephemerals is None:
-                raise
-            if future.done():
-                self._give_back(request, ephemerals, seen, future)
-            elif self._session.is_under_way(future):
-                future.add_done_callback(partial(self._give_back, request, ephemerals, seen))
-            else:
-                future.cancel()  # it is never sent
-            raise
-        except OutcomeUnknown:
-            if ephemerals is not None:
-                if (untold := self._untold.get(asyncio.current_task())) is not None:
-                    untold.append(self._doubt(request, seen, future))
-                self._unknown.append((self.session_id, request))
-            raise
-        finally:
-            del self._holds[future]
-
-    def _hold_answered(self, answered: asyncio.Future[tuple[Any, int]]) -> None:
-        """Tell the doubts of cancelled calls which ephemerals are not theirs, before they see these."""
-        self._doubts = [doubt for doubt in self._doubts if not doubt.is_dropped]
-        request = self._holds.get(answered)  # None if this caller was cancelled, too
-        if request is not None:
-            for doubt in self._doubts:
-                _tell_of(doubt, request, answered)
-
-    def _give_back(
-        self,
-        request: Request,
-        ephemerals: Callable[[T], Sequence[str]],
-        seen: Sequence[int],
-        answered: asyncio.Future[tuple[T, int]],
-    ) -> None:
-        """Delete the ephemerals of a cancelled call. `seen` has the last zxid at its end, unless it has just ended."""
-        if answered.cancelled():
-            return
-        with contextlib.suppress(UserError):  # the client is closed: the end of the session deletes them
-            if answered.exception() is None:
-                answer, zxid = answered.result()
-                made = list(ephemerals(answer))
-                self.clean_up(made, delete_made(self, made, zxid))
-            elif isinstance(answered.exception(), OutcomeUnknown):
-                self._settle(self._doubt(request, seen, answered))
-
-    def _doubt(self, request: Request, seen: Sequence[int], answered: asyncio.Future[tuple[T, int]]) -> Doubt:
-        """Return the doubt of a call whose answer was lost. From now on it is told of the ephemerals of other calls."""
-        doubt = Doubt(request, after=seen[0] if seen else self._session.last_zxid, session_id=self.session_id)
-        for hold, other in self._holds.items():
-            if hold.done() and hold is not answered:
-                _tell_of(doubt, other, hold)
-        for session_id, earlier in self._unknown:
-            if session_id == self.session_id:
-                doubt.others_found(earlier)
-        self._doubts.append(doubt)
-        return doubt
-
-    def _settle(self, doubt: Doubt) -> None:
-        self.clean_up(doubt.paths, doubt.settle(self)).add_done_callback(lambda _: self._doubts.remove(doubt))
-
-    async def _for_thread(self, call: Callable[[], Awaitable[T]], untold: list[Doubt]) -> T:
-        """Make a call for a thread. If its answer is lost, add its doubt to `untold`, for `_settle_untold`.
-
-        The thread may be interrupted after the call has ended, and then never gets its `OutcomeUnknown`.
-        """
-        task = asyncio.current_task()
-        self._untold[task] = untold
-        try:
-            return await call()
-        finally:
-            del self._untold[task]
-
-    async def _settle_untold(self, untold: Sequence[Doubt]) -> None:
-        """Delete the ephemerals of a call whose thread was not told that the outcome is unknown."""
-        for doubt in untold:
-            self._settle(doubt)
+    async def _settle_untold(self, untold: Sequence[Any]) -> None:  # TEMPORARY
+        await self._orphans.resolve_unreported(untold)
 
     # -- locks ----------------------------------------------------------------------------------------
 
@@ -1515,16 +1415,6 @@ def _hear(future: asyncio.Future[None]) -> None:
 
 def _is_gone(future: asyncio.Future[Any] | None) -> bool:
     return future is not None and future.done()
-
-
-def _tell_of(doubt: Doubt, request: Request, answered: asyncio.Future[tuple[Any, int]]) -> None:
-    """Tell a doubt how the request of another caller has ended."""
-    if answered.cancelled():
-        return
-    if answered.exception() is None:
-        doubt.others_made(answered.result()[1])
-    elif isinstance(answered.exception(), OutcomeUnknown):
-        doubt.others_found(request)
 
 
 def _flags(*, ephemeral: bool, sequential: bool, container: bool, ttl_ms: int | None) -> int:
