@@ -220,7 +220,7 @@ class Explorer:
                 paxos.disconnected(peer, 0)
                 paxos.connected(peer, 0)
             case ("ask",):
-                paxos.ask(0)
+                paxos.request_read_index(0)
             case ("crash",) | ("empty",):
                 emptied = local.emptied or event == ("empty",)
                 local = self.birth(paxos.me, Disk() if event == ("empty",) else local.disk, local.life + 1)

@@ -239,7 +239,7 @@ class World:
                 self.drain(i)
             if self.rng.random() < 0.3 and len(self.asked) < 200:
                 before = len(self.chosen)  # everything up to here was chosen somewhere before the ask
-                ask = paxos.ask(self.now)
+                ask = paxos.request_read_index(self.now)
                 self.asked[i, self.life[i], ask] = before
                 self.drain(i)
         self.at(self.now + self.rng.randrange(1, 20) * MILLISECOND, "work")

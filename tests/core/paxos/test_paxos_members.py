@@ -92,7 +92,7 @@ def test_a_learner_is_not_counted() -> None:
     cell.settle()
     assert cell.messages(Accepted, 4, 1)
     assert cell.values(1) == []
-    ask = leader.ask(cell.now)
+    ask = leader.request_read_index(cell.now)
     cell.settle()
     assert cell.messages(HeartbeatAck, 4, 1)
     assert ask not in cell.grants[1]
@@ -287,7 +287,7 @@ def test_a_leader_that_missed_the_change_confirms_no_read() -> None:
     assert new.voters == (1, 2, 3, 4, 5)
     assert new.serving
     cell.propose(3, b"newer")
-    ask = old.ask(cell.now)
+    ask = old.request_read_index(cell.now)
     cell.cut.clear()
     cell.settle()
     granted = cell.grants[1].get(ask)

@@ -448,7 +448,7 @@ def test_what_a_promoted_replica_accepts_counts_once_it_knows_of_its_promotion(c
         rng=random.Random(1),
         now=NOW,
     )
-    paxos.knows_changes(2, changes)
+    paxos.note_peer_generation(2, changes)
     paxos.connected(2, NOW)
     sync(paxos, take(paxos, 2, TakeOver(paxos.ballot)))
     take(paxos, 2, Promise(paxos.ballot, 6, 0, 0, (), ()))
@@ -679,7 +679,7 @@ def test_a_read_of_the_leader_waits_for_a_quorum_that_answers_after_the_ask() ->
         pass
     for i in FIVE:
         cell.drain(i)
-    ask = one.ask(cell.now)
+    ask = one.request_read_index(cell.now)
     cell.drain(1)
     for peer in (2, 3, 4, 5):
         assert cell.deliver(where=lambda a, b, message, peer=peer: a == peer and isinstance(message, HeartbeatAck))
@@ -698,7 +698,7 @@ def test_a_read_at_a_follower_of_three_takes_one_round_trip() -> None:
     cell = Cell()
     cell.elect(1)
     cell.forget()
-    cell.up[2].ask(cell.now)
+    cell.up[2].request_read_index(cell.now)
     cell.settle()
     assert [type(message) for _, _, message in cell.sent] == [ReadAsk, ReadGrant]
     assert cell.grants[2] == {cell.up[2]._read_requests._last: cell.up[1].chosen_mark}
@@ -709,7 +709,7 @@ def test_a_read_at_a_follower_of_five_needs_one_more() -> None:
     cell = Cell(5)
     cell.elect(1)
     cell.cut = {(i, 1) for i in (3, 4, 5)}
-    cell.up[2].ask(cell.now)
+    cell.up[2].request_read_index(cell.now)
     cell.settle()
     assert cell.grants[2] == {}
     cell.cut.discard((3, 1))
@@ -751,7 +751,7 @@ def test_the_answer_to_an_earlier_reign_confirms_nothing() -> None:
     sync(paxos, ready)
     for peer in (2, 3):
         take(paxos, peer, Accepted(ballot, 1, 0, 0))
-    paxos.ask(NOW)
+    paxos.request_read_index(NOW)
     assert paxos.ready().grants == []
     earlier = Ballot(ballot.round - 1, 1)
     for peer in (2, 3, 4, 5):
@@ -765,12 +765,12 @@ def test_a_grant_of_an_earlier_life_covers_no_read_of_this_one() -> None:
     """The number of an ask is drawn with chance: an ask of before a restart is not answered after it."""
     cell = Cell()
     cell.elect(1)
-    before = cell.up[2].ask(cell.now)
+    before = cell.up[2].request_read_index(cell.now)
     cell.crash(2)
     cell.start(2)
     cell.settle()
     cell.cut = {(1, 2), (2, 1)}
-    now = cell.up[2].ask(cell.now)
+    now = cell.up[2].request_read_index(cell.now)
     assert now != before
     cell.up[2].step(1, ReadGrant(before + (1 << 20), 1), cell.now)
     assert cell.up[2].ready().grants == []
@@ -786,7 +786,7 @@ def test_a_deposed_leader_grants_no_read() -> None:
     (new,) = [i for i in cell.serving() if i != 1]
     cell.propose(new, b"new")
     assert cell.up[1].role == "leader"
-    cell.up[1].ask(cell.now)
+    cell.up[1].request_read_index(cell.now)
     cell.settle()
     assert cell.grants[1] == {}
     cell.wake(1)

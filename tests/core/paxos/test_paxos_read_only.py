@@ -60,7 +60,7 @@ def test_a_leader_whose_write_waits_for_room_hands_over_with_an_open_slot() -> N
     cell.held.add(1)
     cell.propose(1, b"open slot")
     leader.abstain(True, cell.now)
-    assert not leader.at_rest, "replica 3 accepts no more until it has caught up"
+    assert not leader.is_idle, "replica 3 accepts no more until it has caught up"
     cell.advance(3 * cell.options.election_timeout)
     assert cell.up[2].serving
     for i in (2, 3):

@@ -40,7 +40,7 @@ def test_a_slot_is_sent_again_to_a_peer_that_has_learned_it_from_another_one() -
     cell.lose = lambda a, b, message: isinstance(message, Accept)
     leader = cell.elect(2)
     assert leader.role == "leader"
-    cell.up[3].hears_chosen(cell.up[1].chosen_mark)
+    cell.up[3].note_chosen(cell.up[1].chosen_mark)
     cell.up[3].fetch_from(1)
     cell.settle()
     assert (cell.values(2), cell.values(3)) == ([], [change])

@@ -14,7 +14,7 @@ from synod.core.tree._digest import entity_hash
 
 def recomputed(tree: Tree) -> int:
     """Compute the digest directly: every entity is hashed again."""
-    return tree.digest_anew()
+    return tree.compute_digest()
 
 
 @pytest.mark.parametrize("seed", range(8))

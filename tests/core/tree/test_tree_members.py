@@ -166,7 +166,7 @@ def test_a_restored_cell_shows_its_own_members() -> None:
     w = world()
     w.command(encode_raise(2), encode_addresses({i: (f"old{i}:2181", "") for i in (1, 2, 3)}))
     other = Configuration("d" * 32, (Member(1, "10.0.0.1:7001"),))
-    w.tree.begin_anew(other.encode())
+    w.tree.start_new_cell(other.encode())
     w.tree.check()
     session = w.connect(1)
     assert config_of(w, session)[0] == "server.1=10.0.0.1:7001:1:participant"

@@ -298,7 +298,7 @@ def test_large_values_are_loaded_and_given_back_in_more_steps() -> None:
     assert len(steps) > 20
     loaded = steps.pop()
     assert loaded is not None
-    assert len(list(loaded.dissolve())) >= 20
+    assert len(list(loaded.free_in_steps())) >= 20
 
 
 def test_loading_in_steps_is_loading_at_once(busy: World) -> None:
@@ -318,7 +318,7 @@ def test_loading_in_steps_is_loading_at_once(busy: World) -> None:
     node = world.tree.nodes[b"/n1999"]
     only_here = object()
     assert sys.getrefcount(node) > sys.getrefcount(only_here)
-    assert len(list(world.tree.dissolve())) > 2_000 // 500
+    assert len(list(world.tree.free_in_steps())) > 2_000 // 500
     assert not world.tree.nodes
     assert sys.getrefcount(node) == sys.getrefcount(only_here), "only this test refers to it"
 
@@ -333,7 +333,7 @@ def test_a_new_cell_can_start_from_the_state() -> None:
     assert world.tree.sessions[session].silent_since_ms is not None
     old = Tree.restore(whole(world.tree))
     tree = Tree.restore(whole(world.tree))
-    tree.begin_anew(members(2))
+    tree.start_new_cell(members(2))
     tree.check()
     new = World(Tree.restore(whole(tree)), boot=1)
     assert new.tree.origins == {}
@@ -356,7 +356,7 @@ def test_only_the_first_leader_of_a_restored_cell_raises_the_zxid() -> None:
     zxid = world.tree.zxid
     world.open_ballot(Ballot(2, 1))
     assert world.tree.zxid == zxid, "an ordinary change of leaders uses no zxid"
-    world.tree.begin_anew(members(2))
+    world.tree.start_new_cell(members(2))
     restored = Tree.restore(whole(world.tree))
 
     def opening(wall_ms: int) -> bytes:
@@ -378,7 +378,7 @@ def test_the_zxid_rises_also_after_a_backup_from_before_the_first_write() -> Non
     old = World()
     old.open_ballot(Ballot(1, 1))
     assert old.tree.zxid == 0
-    old.tree.begin_anew(members(2))
+    old.tree.start_new_cell(members(2))
     new = World(Tree.restore(whole(old.tree)))
     new.apply(encode_batch(feature_level=1, cell_time_ms=0, wall_ms=10**12, commands=[encode_opening(Ballot(1, 1))]))
     assert new.tree.zxid == 10**12 * 128
@@ -432,7 +432,7 @@ def test_watches_from_before_a_restore_fire() -> None:
     old.command(encode_raise(2))
     old.write(old.connect(1), create(1, b"/a", b"good"))
     seen = old.tree.zxid + 5
-    old.tree.begin_anew(members(2))
+    old.tree.start_new_cell(members(2))
     new = World(Tree.restore(whole(old.tree)))
     new.apply(encode_batch(feature_level=2, cell_time_ms=0, wall_ms=10**12, commands=[encode_opening(Ballot(1, 1))]))
     new = World(Tree.restore(whole(new.tree)))

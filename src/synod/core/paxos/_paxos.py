@@ -176,6 +176,7 @@ class Paxos:
         now: Micros,
         incarnation: int = 1,
         disk: int = 0,
+        await_disk_check: bool = False,
     ) -> None:
         self.me = me
         self._incarnation = incarnation
@@ -188,8 +189,7 @@ class Paxos:
         """Whether the host has so much to apply that this replica should accept, fetch and propose nothing more."""
         self.lags = False
         """Whether the host lags in applying: as a leader this replica could serve only later, so others stand first."""
-        self.looks_first = False
-        """Whether a replica that becomes a voter only learns, until the host says that it may vote."""
+        self.looks_first = await_disk_check  # TEMPORARY
         self._abstained_at = now
         self._lost_upto = durable.lost_upto
         self._undecidable: tuple[Slot, list[ReplicaId]] | None = None
@@ -236,7 +236,7 @@ class Paxos:
 
     # -- inputs: connections and messages ------------------------------------------------------------------
 
-    def knows_changes(self, peer: ReplicaId, changes: int) -> None:
+    def note_peer_generation(self, peer: ReplicaId, changes: int) -> None:
         """Take from a peer's hello how many changes of the members it knows to be chosen; before `connected`."""
         self._changes_of[peer] = changes
         self._find_unproven_voters()
@@ -368,13 +368,13 @@ class Paxos:
         self._leader_state.opening_slot = self._leader_state.next_slot
         return self._propose(self._leader_state, value)
 
-    def ask(self, now: Micros) -> int:
+    def request_read_index(self, now: Micros) -> int:
         """Ask which slot must be applied before the reads that have arrived so far may be served; returns the ask's number."""
         self._now = now
-        ask = self._read_requests.open()
+        request_id = self._read_requests.open()
         if self._leader_state is not None and self.serving:
             self._request_own_read_index(self._leader_state)  # so that an Accept of this very turn can confirm it
-        return ask
+        return request_id
 
     def hand_over(self, now: Micros, to: ReplicaId = 0) -> None:
         """Stop proposing, and have another voter take over once every proposal is chosen: `to`, or the most caught-up one.
@@ -445,7 +445,7 @@ class Paxos:
             self.fetch(self._election.leader)
         self.check()
 
-    def hears_chosen(self, slot: Slot) -> None:
+    def note_chosen(self, slot: Slot) -> None:
         """Note that slots up to this one are chosen, as a peer knows: a candidate must not propose other values there."""
         self._learner.target = max(self._learner.target, slot)
 
@@ -506,8 +506,8 @@ class Paxos:
             if leader.handing_over and (not leader.open or (self.abstaining and self._disk_stalled())):
                 self._hand_over(leader)
         elif self._read_requests.unsent() and self._election.leader in self._connected:
-            ask = ReadAsk(self._acceptor.promised, self._read_requests.send(self._now), self._can_confirm_reads())
-            self._send(self._election.leader, ask)
+            request = ReadAsk(self._acceptor.promised, self._read_requests.send(self._now), self._can_confirm_reads())
+            self._send(self._election.leader, request)
         write = self._barrier.flush(self._acceptor.promised, learner.mark, self._now)
         if write is not None:
             self._out.writes.append(write)
@@ -966,7 +966,7 @@ class Paxos:
     # -- elections -----------------------------------------------------------------------------------------
 
     def _may_campaign(self) -> bool:
-        return self._leader_state is None and self._able()
+        return self._leader_state is None and self._can_vote()
 
     def _on_leader_timeout(self) -> None:
         """Probe: ask the other voters whether the leader is gone for them too, before raising a ballot."""
@@ -1009,7 +1009,7 @@ class Paxos:
         """Whether the leader is gone, as an answer to a probe. A replica that cannot promise always says no."""
         if self._leader_state is not None:
             return not self.abstaining and not self._leader_state.quorum_able(self._now)
-        if not self._able():
+        if not self._can_vote():
             return False
         # If the leader itself probes, it has stood down.
         return self._election.leader == prober or self._election.leader_gone(self._now)
@@ -1083,11 +1083,11 @@ class Paxos:
             leader.confirmations.join(peer, message.id, self._learner.mark)
 
     def _request_own_read_index(self, leader: LeaderState) -> None:
-        ask = self._read_requests.send(self._now)
+        request_id = self._read_requests.send(self._now)
         if is_quorum((self.me,), self.voters):
-            self._complete_read_requests(ask, self._learner.mark)
+            self._complete_read_requests(request_id, self._learner.mark)
         else:
-            leader.confirmations.join(self.me, ask, self._learner.mark)
+            leader.confirmations.join(self.me, request_id, self._learner.mark)
 
     def _serve_read_requests(self, leader: LeaderState) -> None:
         """Answer the asks of rounds that a quorum has confirmed, and send heartbeats for the next round."""
@@ -1102,11 +1102,11 @@ class Paxos:
         confirmations = leader.confirmations
         if not confirmations.waiting:
             return
-        for peer, ask, mark in confirmations.confirmed(leader.confirmed_seq(), self._learner.mark):
+        for peer, request_id, mark in confirmations.confirmed(leader.confirmed_seq(), self._learner.mark):
             if peer == self.me:
-                self._complete_read_requests(ask, mark)
+                self._complete_read_requests(request_id, mark)
             else:
-                self._send(peer, ReadGrant(ask, mark))
+                self._send(peer, ReadGrant(request_id, mark))
         if confirmations.waiting:
             unsent = [
                 peer
@@ -1117,8 +1117,8 @@ class Paxos:
                 self._send_heartbeats(leader, unsent)
 
     def _complete_read_requests(self, upto: int, mark: Slot) -> None:
-        for ask in self._read_requests.granted(upto):
-            self._out.grants.append((ask, mark))
+        for request_id in self._read_requests.granted(upto):
+            self._out.grants.append((request_id, mark))
 
     # -- questions of the host -----------------------------------------------------------------------------
 
@@ -1213,7 +1213,7 @@ class Paxos:
         )
 
     @property
-    def at_rest(self) -> bool:
+    def is_idle(self) -> bool:
         """Whether this replica leads, and all that it proposed is chosen."""
         return self._leader_state is not None and not self._leader_state.open
 
@@ -1225,13 +1225,13 @@ class Paxos:
     @property
     def can_change(self) -> bool:
         """Whether a change of the members may be proposed: nothing else is under way."""
-        return self.can_propose and self.at_rest
+        return self.can_propose and self.is_idle
 
-    def reaches(self, voters: tuple[ReplicaId, ...]) -> bool:
+    def reaches_quorum_of(self, voters: tuple[ReplicaId, ...]) -> bool:
         """Whether this leader is connected to a quorum of these voters, the present ones or others."""
         return self._leader_state is not None and is_quorum(self._leader_state.able(self._now), voters)
 
-    def takes_part(self, peer: ReplicaId) -> bool:
+    def is_accepting(self, peer: ReplicaId) -> bool:
         """Whether a peer is connected to this leader, answers it, and is able to accept."""
         leader = self._leader_state
         return leader is not None and peer in self._connected and peer in leader.able(self._now)
@@ -1276,7 +1276,7 @@ class Paxos:
             return None
         return max(0, self._learner.mark - self._leader_state.progress[peer].mark)
 
-    def known(self, slot: Slot) -> bool:
+    def quorum_knows_chosen(self, slot: Slot) -> bool:
         """Whether a quorum has told this replica that it knows everything up to a slot to be chosen.
 
         A leader hears that all the time. A follower hears it in answers to probes.
@@ -1307,7 +1307,7 @@ class Paxos:
         """Whether the disk hangs. A replica that cannot write must neither lead nor raise ballots."""
         return self._barrier.stalled(self._now, self.options.election_timeout)
 
-    def _able(self) -> bool:
+    def _can_vote(self) -> bool:
         """Whether this replica can promise and accept."""
         if self._only_learns or self.abstaining:
             return False
@@ -1318,7 +1318,7 @@ class Paxos:
 
         A learner with a damaged record says no: as a voter it would not count for that slot in the next election.
         """
-        return self._able() or (
+        return self._can_vote() or (
             self.me not in self.voters
             and not self._acceptor.unknown
             and not (self._only_learns or self.abstaining or self.repairing or self._disk_stalled())
@@ -1351,3 +1351,12 @@ class Paxos:
             leader.check(self._learner.mark)
         elif candidacy is not None:
             invariant(self._acceptor.promised == candidacy.ballot, "a candidate has promised no higher ballot")
+
+    at_rest = is_idle  # TEMPORARY
+    takes_part = is_accepting  # TEMPORARY
+    hears_chosen = note_chosen  # TEMPORARY
+    knows_changes = note_peer_generation  # TEMPORARY
+    ask = request_read_index  # TEMPORARY
+    known = quorum_knows_chosen  # TEMPORARY
+    reaches = reaches_quorum_of  # TEMPORARY
+    _able = _can_vote  # TEMPORARY

@@ -310,7 +310,7 @@ class TreeState:
         """The last completed digest, an integer below 2**128; 0 before the first."""
         return self._digest.value
 
-    def digest_anew(self) -> int:
+    def compute_digest(self) -> int:
         """Compute the digest of the current state directly. Slow: it hashes every entity, for tests."""
         total = sum(entity_hash(znode) for znode in self.nodes.values())
         total += sum(entity_hash(session) for session in self.sessions.values())
@@ -428,7 +428,7 @@ class TreeState:
         except (ValueError, TypeError, AttributeError, RecursionError) as broken:
             raise _corruption(f"the addresses of its members cannot be read: {broken}") from broken
 
-    def dissolve(self) -> Iterator[None]:
+    def free_in_steps(self) -> Iterator[None]:
         """Free the memory of a state that is not used any more, in steps of about a third of a millisecond.
 
         Freeing a million znodes at once takes half a second.
@@ -448,7 +448,7 @@ class TreeState:
                 left = ENTITIES_PER_STEP
                 yield
 
-    def begin_anew(self, configuration: bytes) -> None:
+    def start_new_cell(self, configuration: bytes) -> None:
         """Turn this restored state into the first state of a new cell.
 
         This drops everything that belongs to the replicas of the old cell. The sessions stay until they time out, since
@@ -584,6 +584,10 @@ class TreeState:
             self.quotas.check()
         invariant(self.ephemerals == sum(len(s.ephemerals) for s in self.sessions.values()), "ephemerals are counted")
         invariant(self.data_bytes == size, "bytes are counted")
+
+    dissolve = free_in_steps  # TEMPORARY
+    begin_anew = start_new_cell  # TEMPORARY
+    digest_anew = compute_digest  # TEMPORARY
 
 
 def _corruption(fault: str) -> Corruption:
