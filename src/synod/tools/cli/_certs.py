@@ -6,7 +6,7 @@ import asyncio
 import ssl
 import sys
 import tomllib
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
@@ -15,6 +15,7 @@ from synod.certs import Bundle, Machine
 from synod.client import connect, credentials_in
 
 from ._run import raise_on_signals
+from ._text import format_list, format_table
 from ._user import marks, marks_in, records
 
 BESIDE: Final = "replace ca.pem, replica.pem and replica.key beside its config by those of the .tar"
@@ -45,7 +46,7 @@ def make_cell(directory: Path, hosts: Sequence[str], *, days: int, client_port: 
         bundle = Bundle.create(directory, hosts, days=days, client_port=client_port, cell_id=cell_id)
     contents = "config, certificate and key" if cell_id is None else "certificate and key"
     first, *others = bundle.machines
-    likewise = f" (likewise {_joined(machine.id for machine in others)})" if others else ""
+    likewise = f" (likewise {format_list(machine.id for machine in others)})" if others else ""
     rows = [
         (f"{directory}/ca/", "the cell's CA: keep it safe; no machine of the cell needs it"),
         (
@@ -54,9 +55,7 @@ def make_cell(directory: Path, hosts: Sequence[str], *, days: int, client_port: 
         ),
         (f"{directory}/admin/client.toml", "your own login"),
     ]
-    width = max(len(path) for path, _ in rows)
-    for path, what in rows:
-        print(f"{path:<{width}}  {what}")
+    print("\n".join(format_table(rows)))
     if cell_id is not None:
         sys.stderr.write(
             f"then put ca.pem, replica.pem and replica.key of each .tar beside the config that its replica has, and add to "
@@ -92,7 +91,7 @@ def make_replica(given: str | None, id_: int, host: str, names: Sequence[str], *
     lost = [name for name in known if name not in machine.names]
     if lost:
         sys.stderr.write(
-            f"the certificate no longer has {_joined(lost)}: if clients use that, run this again with --name for every name\n"
+            f"the certificate no longer has {format_list(lost)}: if clients use that, run this again with --name for every name\n"
         )
     if not bundle.is_installed(machine):
         sys.stderr.write(f"copy it to {host}, and {BESIDE}; no restart is needed\n")
@@ -136,7 +135,7 @@ def change_authority(given: str | None, *, days: int, force: bool) -> None:
     late = [name for name, known in (users or {}).items() if coming is not None and not {*marks(coming)} <= known]
     if late and not force:
         raise UserError(
-            f"the logins of {_joined(late)} do not know the new CA, and could no longer connect; nothing was changed: run "
+            f"the logins of {format_list(late)} do not know the new CA, and could no longer connect; nothing was changed: run "
             f"`SYNOD_CONFIG={bundle.login} synod user renew NAME --out FILE` for each, copy the file to its program, and "
             f"run this again. --force locks them out"
         )
@@ -162,7 +161,7 @@ def change_authority(given: str | None, *, days: int, force: bool) -> None:
             "machines have these files, so renew it first\n"
         )
     if step == 1 and users != {}:
-        names = "NAME" if users is None else _joined(users)
+        names = "NAME" if users is None else format_list(users)
         which = "each name of `synod user list`" if users is None else "each of them"
         sys.stderr.write(
             f"before the next step, the logins of `synod user add` ({names}) must know the new CA: run `synod user renew NAME "
@@ -180,7 +179,7 @@ def _install_all(bundle: Bundle) -> str:
         )
     others = " On the others run `sudo synod install FILE`." if len(own) < len(bundle.machines) else ""
     return (
-        f"copy each .tar to its machine, and each client.toml to its user. `synod install` has not set up {_joined(own)}: "
+        f"copy each .tar to its machine, and each client.toml to its user. `synod install` has not set up {format_list(own)}: "
         f"there, {BESIDE}.{others} No restart is needed"
     )
 
@@ -288,14 +287,9 @@ def find_bundle(given: str | None) -> Bundle:
         return Bundle.open(found[0])
     if found:
         raise UserError(
-            f"{_joined(sorted(found))} are cells; nothing was changed: name the one that you mean with --bundle DIR"
+            f"{format_list(sorted(found))} are cells; nothing was changed: name the one that you mean with --bundle DIR"
         )
     raise UserError(
         "no CA of a cell is here; nothing was changed: go to where `synod init` was run, or name its directory with "
         "--bundle DIR"
     )
-
-
-def _joined(things: Iterable[object]) -> str:
-    *most, last = map(str, things)
-    return f"{', '.join(most)} and {last}" if most else last

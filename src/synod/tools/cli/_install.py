@@ -17,7 +17,7 @@ import sys
 import tempfile
 import time
 import tomllib
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import replace
 from datetime import timedelta
 from pathlib import Path
@@ -29,6 +29,7 @@ from synod.certs import MOVES, CertError, Files, backup_in, certificates_in, loa
 from ._certs import BESIDE
 from ._format import CONFIG, ETC, USER, format_replica, give_away
 from ._run import raise_on_signals
+from ._text import format_list
 
 if TYPE_CHECKING:
     from synod.server import Config
@@ -556,7 +557,7 @@ def _print_result(config: Config, etc: Path, *, is_new: bool, has_data: bool, ru
     others = [str(member.id) for member in (config.peers if begins else config.known_members) if member.id != config.id]
     waits = ""
     if others and not has_data:
-        waits = f" and {'waits for' if begins else 'joins'} replica{'s' if others[1:] else ''} {_joined(others)}"
+        waits = f" and {'waits for' if begins else 'joins'} replica{'s' if others[1:] else ''} {format_list(others)}"
     elif begins and not has_data:
         waits = " and begins a new cell"
     listens = {"clients": config.client, "replicas": config.peer, "HTTP": config.http}
@@ -564,13 +565,7 @@ def _print_result(config: Config, etc: Path, *, is_new: bool, has_data: bool, ru
     how = (
         f"runs as {UNIT.name}{waits}" if runs else f"is installed: run `synod serve {etc / CONFIG}` as the user {USER}"
     )
-    print(f"replica {config.id} {how}." + (f" Open ports {_joined(ports)}." if ports else ""))
-
-
-def _joined(words: Sequence[str]) -> str:
-    """Join words as in a sentence: a, b and c."""
-    *first, last = words
-    return f"{', '.join(first)} and {last}" if first else last
+    print(f"replica {config.id} {how}." + (f" Open ports {format_list(ports)}." if ports else ""))
 
 
 def _in_root(root: Path, path: Path) -> Path:

@@ -19,6 +19,7 @@ from synod.framework.jobs import MEMBERS, parse_schedule
 
 from ._job_names import JOBS, shown
 from ._output import print_json
+from ._text import format_table
 
 AT_ONCE: Final = 200
 """Number of records that are read together."""
@@ -124,10 +125,7 @@ def show_jobs(jobs: list[Known], *, as_json: bool) -> None:
     if not jobs:
         print("no job has run yet")
         return
-    rows = [_TITLES, *(_row(job, now) for job in jobs)]
-    widths = [max(map(len, column)) for column in zip(*rows, strict=True)]
-    for row in rows:
-        print("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
+    print("\n".join(format_table([_TITLES, *(_row(job, now) for job in jobs)])))
 
 
 def _row(job: Known, now: float) -> tuple[str, ...]:

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import base64
-import math
 import sys
 import time
 from collections.abc import Callable, Iterator, Sequence
 from typing import Any, Final
-from unicodedata import east_asian_width
 from urllib.parse import quote
 
 from synod.base import UserError, counted, printable
@@ -17,6 +15,7 @@ from synod.tools.processes import REQUEST_ERRORS
 
 from ._operator import Deadline, connected, find_member
 from ._output import print_error, print_json
+from ._text import format_duration, format_table
 
 WATCH_S: Final = 1.0
 """Pause between two looks with `--watch`."""
@@ -27,8 +26,6 @@ TICKING: Final = frozenset({"now_ms", "looked_ms", "silent_ms", "passes_in_ms"})
 CLEAR: Final = "\x1b[H\x1b[2J"
 
 CUT_OFF: Final = "the replica hears no majority of the cell: this is what it last knew\n"
-
-_UNITS: Final = ((86_400, "d"), (3_600, "h"), (60, "min"), (1, "s"))
 
 
 def look(hosts: str, page: str, timeout: float) -> dict[str, Any]:
@@ -236,29 +233,13 @@ def _state(instance: dict[str, Any]) -> str:
 
 
 def table(rows: Sequence[tuple[str, ...]]) -> list[str]:
-    """Return the lines of a table whose columns are as wide as they need to be. Texts of others cannot steer a terminal."""
-    rows = [tuple(map(printable, row)) for row in rows]
-    widths = [max(_width(row[column]) for row in rows) for column in range(len(rows[0]))]
-    return [
-        "  ".join(cell + " " * (width - _width(cell)) for cell, width in zip(row, widths, strict=True)).rstrip()
-        for row in rows
-    ]
-
-
-def _width(text: str) -> int:
-    """Return how many columns of a terminal a text takes: Chinese characters take two."""
-    return sum(2 if east_asian_width(letter) in "WF" else 1 for letter in text)
+    """Format a table of strings that clients have chosen, and escape control characters in them."""
+    return format_table([[printable(cell) for cell in row] for row in rows])
 
 
 def span(ms: float) -> str:
-    """Return a length of time in its two largest units."""
-    left = max(0, math.floor(ms / 1_000))
-    parts: list[str] = []
-    for length, name in _UNITS:
-        if left >= length or (name == "s" and not parts):
-            parts.append(f"{left // length} {name}")
-            left %= length
-    return " ".join(parts[:2])
+    """Format milliseconds as the dashboard does."""
+    return format_duration(ms / 1_000, units=2)
 
 
 def _who(one: dict[str, Any]) -> str:

@@ -15,6 +15,7 @@ from ._operator import Deadline, find_leader, find_member, known_addresses, oper
 from ._output import print_error, print_json
 from ._run import raise_on_signals
 from ._status import silence_ms, silent_for
+from ._text import format_table
 
 LEADERS_ASKED_MAX: Final = 5
 """Leaders that a change is sent to before the command gives up. A leader that is removed hands over first, and an
@@ -248,9 +249,7 @@ def show_members(answer: dict[str, Any], *, as_json: bool) -> None:
         lag = "" if member["lag"] is None else str(member["lag"])
         connected = _connected(member, answer)
         rows.append([str(member["id"]), role, str(member["incarnation"]), member["address"], connected, lag])
-    widths = [max(len(row[k]) for row in rows) for k in range(len(titles))]
-    for row in rows:
-        print("  ".join(cell.ljust(width) for cell, width in zip(row, widths, strict=True)).rstrip())
+    print("\n".join(format_table(rows)))
 
 
 def _connected(member: dict[str, Any], answer: dict[str, Any]) -> str:

@@ -25,6 +25,7 @@ from ._locked import CONNECT_S, LEAVE_LOST_S, LEAVE_S, REACH_S
 from ._output import DONE, REFUSED, USER, exit_code, print_error
 from ._run import explain_delay
 from ._signals import Signals
+from ._text import format_option_duration
 from ._time_limit import TIMED_OUT, run_limited
 
 ONCE: Final = "once"
@@ -36,24 +37,6 @@ CLOCK_MIN_S: Final = 60.0
 
 REPORT_AFTER_S: Final = 60.0
 """Minimum time in seconds before a command without a time limit is reported as still running."""
-
-_UNITS: Final = (("d", 86_400), ("h", 3_600), ("m", 60))
-
-
-def _typed(seconds: float) -> str:
-    """Return a duration as a user types it."""
-    for unit, size in _UNITS:
-        if seconds % size == 0:
-            return f"{seconds / size:g}{unit}"
-    return f"{seconds:g}s"
-
-
-def _about(seconds: float) -> str:
-    """Return roughly how long a duration is."""
-    for unit, size in _UNITS:
-        if seconds > 1.5 * size:
-            return f"{seconds / size:.0f}{unit}"
-    return f"{seconds:.0f}s"
 
 
 def _now() -> float:
@@ -87,7 +70,7 @@ class _Once:
         if self._revision is None:
             await self._check_clock()
         while True:
-            schedule = ONCE if self._revision is not None else f"within {_typed(self._within)}"
+            schedule = ONCE if self._revision is not None else f"within {format_option_duration(self._within)}"
             claim = await self._cell.claim(self.path, apart=self._within, revision=self._revision, schedule=schedule)
             if claim is not None:
                 return claim
@@ -97,16 +80,18 @@ class _Once:
                 ago = _now() - record.due
                 if ago < -2 * self._apart_max:
                     raise NotApplied(
-                        f"{record.by} began it {_about(-ago)} in the future, by its clock; nothing will run until then: set "
+                        f"{record.by} began it {format_option_duration(-ago, rounded=True)} in the future, by its clock; nothing will run until then: set "
                         "that clock, and use `synod jobs forget`"
                     )
                 if stat.children_count and ago > self._within:
                     print_error(
-                        f"{self._name} was not run, because the run that {record.by} began {_about(ago)} ago is still "
+                        f"{self._name} was not run, because the run that {record.by} began {format_option_duration(ago, rounded=True)} ago is still "
                         "running. If it hangs, stop it there, and add --time-limit"
                     )
                 elif sys.stderr.isatty():  # cron sends everything that is printed by mail
-                    print_error(f"{record.by} began {self._name} {_about(max(0.0, ago))} ago; nothing was run here")
+                    print_error(
+                        f"{record.by} began {self._name} {format_option_duration(max(0.0, ago), rounded=True)} ago; nothing was run here"
+                    )
                 return None
             if stat.children_count:
                 print_error(f"{record.by} runs {self._name} for revision {self._revision}; this host waits for it")
@@ -131,7 +116,7 @@ class _Once:
         ahead = await CheckedClock().ahead(self._cell, waiting.parent_of(self.path))
         if abs(ahead) > self._apart_max:
             raise NotApplied(
-                f"this host's clock is {_about(abs(ahead))} {'ahead of' if ahead > 0 else 'behind'} the cell's; set it, and try "
+                f"this host's clock is {format_option_duration(abs(ahead), rounded=True)} {'ahead of' if ahead > 0 else 'behind'} the cell's; set it, and try "
                 "again"
             )
 
@@ -140,7 +125,7 @@ class _Once:
 
         def report(elapsed: float) -> None:
             print_error(
-                f"{self._name} is still running after {_about(elapsed)}, and no host can run it again until it ends. If it "
+                f"{self._name} is still running after {format_option_duration(elapsed, rounded=True)}, and no host can run it again until it ends. If it "
                 "hangs, add --time-limit"
             )
 

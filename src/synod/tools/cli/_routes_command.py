@@ -10,6 +10,7 @@ import click
 
 from ._options import Command, argument, flag, json_option, option
 from ._output import print_json, report_errors
+from ._text import format_table
 
 if TYPE_CHECKING:
     from synod.framework.service import RouteKey
@@ -77,5 +78,4 @@ def _table(rows: list[RouteKey]) -> str:
         options = " ".join(name if one is True else f"{name}={one}" for name, one in values.items() if one is not False)
         methods.setdefault((row.path, row.key or _INSTEAD_OF_A_KEY[row.kind], options), []).append(row.method)
     lines = [("METHOD", "PATH", "KEY", "OPTIONS"), *((",".join(names), *rest) for rest, names in methods.items())]
-    widths = [max(map(len, column)) for column in zip(*lines, strict=True)]
-    return "\n".join("  ".join(map(str.ljust, line, widths)).rstrip() for line in lines)
+    return "\n".join(format_table(lines))

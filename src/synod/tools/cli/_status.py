@@ -13,6 +13,7 @@ from typing import Final
 
 from ._output import DONE, UNAVAILABLE, print_error, print_json
 from ._survey import NAME_OTHERS, UNREACHABLE, Row, survey
+from ._text import format_duration, format_table
 
 COLUMNS: Final = (
     "id",
@@ -98,11 +99,11 @@ def table(rows: list[Row], width: int, *, bold: bool = False, now: float | None 
     """Return the lines of the table. If it is wider than `width`, some columns get lines of their own."""
     lag = {peer["id"]: peer["lag"] for row in rows for peer in row.get("peers", ()) if peer["lag"] is not None}
     cells = [list(COLUMNS), *(_cells(row, lag, time.time() if now is None else now) for row in rows)]
-    lines = _aligned(cells)
+    lines = format_table(cells)
     if max(map(len, lines)) > width:
         first = [at for at, name in enumerate(COLUMNS) if name not in NARROW]
         second = [at for at, name in enumerate(COLUMNS) if name in NARROW]
-        short = _aligned([[line[at] for at in first] for line in cells])
+        short = format_table([[line[at] for at in first] for line in cells])
         lines = [short[0]]
         for text, line in zip(short[1:], cells[1:], strict=True):
             lines.append(text)
@@ -126,7 +127,7 @@ def table(rows: list[Row], width: int, *, bold: bool = False, now: float | None 
 
 def details_table(rows: list[Row]) -> list[str]:
     """Return the lines of a second table: log, snapshots, batch sizes, disk syncs, delays and elections."""
-    return _aligned([list(DETAILS), *(_details(row) for row in rows if "measures" in row)])
+    return format_table([list(DETAILS), *(_details(row) for row in rows if "measures" in row)])
 
 
 def _details(row: Row) -> list[str]:
@@ -142,11 +143,6 @@ def _details(row: Row) -> list[str]:
     elections = ", ".join(f"{reason} {count}" for reason, count in measures["elections"].items() if count)
     slots = [str(row[name]) for name in ("digest_slot", "snapshot_slot")]
     return [str(row["id"]), *slots, *disk, *ms, stalls, elections]
-
-
-def _aligned(cells: list[list[str]]) -> list[str]:
-    widths = [max(len(line[at]) for line in cells) for at in range(len(cells[0]))]
-    return ["  ".join(text.ljust(size) for text, size in zip(line, widths, strict=True)).rstrip() for line in cells]
 
 
 def _cells(row: Row, lag: dict[int, int], now: float) -> list[str]:
@@ -171,13 +167,13 @@ def _cells(row: Row, lag: dict[int, int], now: float) -> list[str]:
 
 def _age(age_ms: int | None) -> str:
     """Return how old a replica's state is at most; `-` if the replica does not watch it, or does not know it."""
-    return "-" if age_ms is None else span(age_ms / 1000)
+    return "-" if age_ms is None else format_duration(age_ms / 1000)
 
 
 def _election(last: Row | None, now: float) -> str:
     if last is None:
         return "none"
-    return f"{span(now - last['at_ms'] / 1000)} ago: {last['text']}"
+    return f"{format_duration(now - last['at_ms'] / 1000)} ago: {last['text']}"
 
 
 def silence_ms(peer: Row, told: Row) -> int:
@@ -188,12 +184,4 @@ def silence_ms(peer: Row, told: Row) -> int:
 
 def silent_for(silent_ms: int) -> str:
     """Return the silence of a peer as text, at least one second."""
-    return f"silent for {span(max(1.0, silent_ms / 1000))}"
-
-
-def span(seconds: float) -> str:
-    """Format a time in its largest unit, rounded down."""
-    for size, unit in ((86_400, "d"), (3_600, "h"), (60, "min")):
-        if seconds >= size:
-            return f"{int(seconds // size)} {unit}"
-    return f"{max(0, int(seconds))} s"
+    return f"silent for {format_duration(max(1.0, silent_ms / 1000))}"
