@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from synod.base import ConfigError, Configuration, SynodError, UserError
+from synod.base import ConfigError, Configuration, SynodError, UserError, host_of
 from synod.certs import Bundle, Machine
 from synod.client import connect, credentials_in
 
@@ -216,7 +216,7 @@ def _without_removed(bundle: Bundle) -> Bundle:
     present = {machine.id for machine in bundle.machines}
     for member in known.members:
         if member.id not in present:
-            host = member.address.rpartition(":")[0].strip("[]")
+            host = host_of(member.address)
             sys.stderr.write(
                 f"replica {member.id} at {host} is not in {bundle.directory}, which may be an older copy: `synod certs replica "
                 f"{member.id} {host} --bundle {bundle.directory}` issues its certificate\n"

@@ -11,7 +11,7 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
-from synod.base import UserError, text_of
+from synod.base import UserError, host_of, text_of
 from synod.certs import (
     Bundle,
     CertError,
@@ -143,7 +143,7 @@ def _check_replica(path: Path, at: Path) -> Finding:
         )
     # A config that the cell has written names its first members, and this replica may be on another machine by now.
     own = () if config.contacts else (peer for peer in config.peers if peer.id == config.id)
-    hosts = [peer.address.rpartition(":")[0].strip("[]") for peer in own]
+    hosts = [host_of(peer.address) for peer in own]
     hosts += [at.host for at in (config.advertised_client, config.advertised_http) if at is not None]
     for host in dict.fromkeys(hosts):
         demand_host(config.tls, host)

@@ -14,10 +14,7 @@ from collections.abc import Sequence
 from typing import Final
 from urllib.parse import quote, unquote
 
-from synod.base import UserError
-
-JOBS: Final = "/jobs"
-"""The znode below which `synod.Jobs` has a directory for each application."""
+from synod.base import JOBS_PATH, UserError
 
 APP: Final = "commands"
 """The application of commands that name none."""
@@ -43,7 +40,7 @@ def job_path(app: str, name: str) -> str:
         raise UserError(f"--app: an application's name has no '/' and does not begin with a dot, unlike {app!r}")
     if not name:
         raise UserError("--name is empty; nothing was run: a job needs a name")
-    return f"{JOBS}/{app}/{znode_of(name)}"
+    return f"{JOBS_PATH}/{app}/{znode_of(name)}"
 
 
 def znode_of(name: str) -> str:

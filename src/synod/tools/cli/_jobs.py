@@ -13,11 +13,11 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from synod.base import BadArguments, BadVersion, NoNode, NotEmpty, UserError
+from synod.base import JOBS_PATH, BadArguments, BadVersion, NoNode, NotEmpty, UserError
 from synod.client import Cell, Delete, JobRecord, Stat
 from synod.framework.jobs import MEMBERS, parse_schedule
 
-from ._job_names import JOBS, shown
+from ._job_names import shown
 from ._output import print_json
 from ._text import format_table
 
@@ -60,7 +60,7 @@ class Known:
     @property
     def path(self) -> str:
         """The path of its record."""
-        return f"{JOBS}/{self.app}/{self.znode}"
+        return f"{JOBS_PATH}/{self.app}/{self.znode}"
 
     @property
     def outcome(self) -> str:
@@ -81,8 +81,10 @@ class Known:
 
 async def find_jobs(cell: Cell, app: str | None) -> list[Known]:
     """Return all jobs in order, or those of one application."""
-    apps = [app] if app is not None else await _children(cell, JOBS)
-    names = [(app, name) for app in apps for name in await _children(cell, f"{JOBS}/{app}") if not name.startswith(".")]
+    apps = [app] if app is not None else await _children(cell, JOBS_PATH)
+    names = [
+        (app, name) for app in apps for name in await _children(cell, f"{JOBS_PATH}/{app}") if not name.startswith(".")
+    ]
     found: list[Known] = []
     for first in range(0, len(names), AT_ONCE):
         some = names[first : first + AT_ONCE]
@@ -99,7 +101,7 @@ async def _children(cell: Cell, path: str) -> list[str]:
 
 async def _read(cell: Cell, app: str, znode: str) -> Known | None:
     """Return a job; None if the znode is something else, or has no record yet."""
-    path = f"{JOBS}/{app}/{znode}"
+    path = f"{JOBS_PATH}/{app}/{znode}"
     try:
         data, stat = await cell.get(path)
         record = JobRecord.decode(data, path)
@@ -186,7 +188,7 @@ async def adopt(cell: Cell, app: str, name: str | None, environment: str, *, for
     for job in foreign:
         if job.is_running:  # its outcome would restore the owner
             raise NotEmpty(f"{job.record.by} is running {job.name!r}; nothing was changed: stop that process first")
-    if foreign and not force and await _children(cell, f"{JOBS}/{app}/{MEMBERS}"):
+    if foreign and not force and await _children(cell, f"{JOBS_PATH}/{app}/{MEMBERS}"):
         raise NotEmpty(
             f"processes of {app} are still up, and those with SYNOD_ENV={foreign[0].record.environment!r} would lose their "
             "jobs; nothing was changed. If that environment is in use, give yours a chroot instead, as in "
@@ -196,7 +198,7 @@ async def adopt(cell: Cell, app: str, name: str | None, environment: str, *, for
         await _set_environment(cell, job.path, environment)
     if name is None:
         with contextlib.suppress(NoNode):  # only Celery beat owns a whole directory
-            await cell.set(f"{JOBS}/{app}/.environment", environment.encode(errors="surrogateescape"))
+            await cell.set(f"{JOBS_PATH}/{app}/.environment", environment.encode(errors="surrogateescape"))
     return [job.name for job in found]
 
 

@@ -8,7 +8,7 @@ import tempfile
 from pathlib import Path
 from typing import Any, Final
 
-from synod.base import NotApplied, OutcomeUnknown, UserError
+from synod.base import NotApplied, OutcomeUnknown, UserError, host_of
 from synod.client import PORT_DEFAULT
 
 from ._operator import Deadline, find_leader, find_member, known_addresses, operate
@@ -89,7 +89,7 @@ def for_machine(
             )
         asked = {**asked, "address": address}
     check_address(asked["address"], "the address")
-    host = asked["address"].rpartition(":")[0].strip("[]")
+    host = host_of(asked["address"])
     changed, machine = bundle.with_member(asked["id"], host, saves=False)
     again = f"synod member replace {machine.id} --bundle {bundle.directory}"
     if action == "member-move":
@@ -216,7 +216,7 @@ def choose_addresses(hosts: str, address: str, client: str | None, http: str | N
     for name, given in (("the address", address), ("--client", client), ("--http", http)):
         if given is not None:
             check_address(given, name)
-    host, _, port = address.rpartition(":")
+    host, _, port = address.rpartition(":")  # an IPv6 host keeps its brackets
     if client is None:
         taken = known_addresses(hosts, Deadline(timeout))
         free = PORT_DEFAULT

@@ -10,7 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
-from synod.base import NotApplied, OutcomeUnknown, UserError, is_loopback
+from synod.base import NotApplied, OutcomeUnknown, UserError, host_of, is_loopback
 from synod.client import Unavailable, find_credentials, not_connected
 from synod.tools.processes import REQUEST_ERRORS, AdminClient
 
@@ -180,7 +180,7 @@ def _found(row: Row, hosts: str) -> Found:
     if not _is_reachable(row):
         raise UserError(
             f"replica {row['id']} accepts operators' commands only on its own machine, at {row['http']}; nothing was "
-            f"changed: run this command there, on {_host(row['address'])}"
+            f"changed: run this command there, on {host_of(row['address'])}"
         )
     tls = None
     if row.get("tls") is not None:  # missing in the status of an older version
@@ -201,12 +201,8 @@ def _found(row: Row, hosts: str) -> Found:
 
 def _is_reachable(row: Row) -> bool:
     """Whether this machine can reach a replica's HTTP at the address that the replica reports."""
-    host = _host(row["address"])
-    return not is_loopback(_host(row["http"])) or is_loopback(host) or _is_own(host)
-
-
-def _host(address: str) -> str:
-    return address.rpartition(":")[0].strip("[]")
+    host = host_of(row["address"])
+    return not is_loopback(host_of(row["http"])) or is_loopback(host) or _is_own(host)
 
 
 def _is_own(host: str) -> bool:

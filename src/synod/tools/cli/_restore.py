@@ -19,7 +19,17 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
-from synod.base import ZXIDS_PER_MILLISECOND, NoAuth, NodeExists, NoNode, NotApplied, NotEmpty, UserError, counted
+from synod.base import (
+    ZXIDS_PER_MILLISECOND,
+    NoAuth,
+    NodeExists,
+    NoNode,
+    NotApplied,
+    NotEmpty,
+    UserError,
+    counted,
+    host_of,
+)
 from synod.certs import SHARED, Bundle, CertError, Machine, checked_host, load, replica_uri
 from synod.client import parse_hosts, split_chroot
 from synod.wire import ACL, CREATE_CONTAINER, CREATE_TTL, OPEN_ACL, PERM_ALL, Create, Delete, SetData, Stat
@@ -144,7 +154,7 @@ def _members_of(known: Configuration, bundle: Bundle) -> tuple[tuple[Machine, ..
     machines = {machine.id: machine for machine in bundle.machines}
     hosts, names = {}, {}
     for member in known.members:
-        host, machine = checked_host(member.address.rpartition(":")[0]), machines.get(member.id)
+        host, machine = checked_host(host_of(member.address)), machines.get(member.id)
         hosts[member.id] = host if machine is None or machine.is_as_at_first else machine.host
     for id_, machine in machines.items():
         # Its host is in the logins, even if the replicas call each other by other addresses.

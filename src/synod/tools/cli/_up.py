@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import contextlib
 import errno
-import json
 import re
 import secrets
 import shutil
@@ -26,7 +25,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
-from synod.base import SynodError, UserError, counted, text_of
+from synod.base import SynodError, UserError, counted, format_toml, split_address, text_of
 from synod.client import find_credentials
 from synod.tools.processes import REQUEST_ERRORS, AdminClient, ChildProcess, stop_all
 
@@ -303,7 +302,7 @@ class Up:
         for setting in self._settings:
             apply_override(document, setting)
         parse_config(document, str(self._config(i)))
-        self._config(i).write_text(_toml(document))
+        self._config(i).write_text(format_toml(document))
 
     # -- processes -----------------------------------------------------------------------------------------
 
@@ -517,20 +516,8 @@ def _disk_of(identity: bytes | None) -> bytes | None:
 
 
 def _port(document: dict[str, Any]) -> int:
-    return int(str(document["listen"]["client"]).rpartition(":")[2])
+    return int(split_address(str(document["listen"]["client"]))[1])
 
 
 def _line(row: dict[str, object]) -> str:
     return f"replica {row['id']}  pid {row['pid']}  clients {row['client']}  http://{row['http']}"
-
-
-def _toml(document: dict[str, Any]) -> str:
-    """Write a document as TOML. Strings, numbers and booleans have the same form as in JSON."""
-    lines = [f"{key} = {json.dumps(value)}" for key, value in document.items() if not isinstance(value, (dict, list))]
-    for key, value in document.items():
-        if isinstance(value, dict):
-            lines += ["", f"[{key}]", *(f"{name} = {json.dumps(entry)}" for name, entry in value.items())]
-        elif isinstance(value, list):
-            for table in value:
-                lines += ["", f"[[{key}]]", *(f"{name} = {json.dumps(entry)}" for name, entry in table.items())]
-    return "\n".join(lines) + "\n"

@@ -18,6 +18,8 @@ from dataclasses import dataclass
 from email.message import Message
 from typing import Any, Final, Self
 
+from synod.base import split_address
+
 REQUEST_ERRORS: Final = (OSError, EOFError, ValueError, http.client.HTTPException)
 """The connection failed or timed out, or the response was incomplete or malformed."""
 
@@ -105,9 +107,9 @@ class AsyncAdminClient:
     """
 
     def __init__(self, address: str) -> None:
-        host, _, port = address.rpartition(":")
+        host, port = split_address(address)
         self._address = address
-        self._host, self._port = host.strip("[]"), int(port)
+        self._host, self._port = host, int(port)
         self._idle: list[_Streams] = []
 
     async def request(
