@@ -10,7 +10,7 @@ import sys
 
 from synod._parent import watch_parent
 
-from ._output import clean_exit
+from ._output import clean_exit, report_errors
 from ._serve import plain, serve
 
 __all__ = ["main"]
@@ -22,7 +22,8 @@ def main() -> None:
     with clean_exit():
         words = plain(sys.argv[1:])
         if words is not None:
-            serve(*words)
+            with report_errors():
+                serve(*words)
         from ._app import main as any_command
 
         any_command()

@@ -22,7 +22,7 @@ from ._options import (
     shared_cell,
     timeout_option,
 )
-from ._output import REFUSED, print_error, print_json, report_errors
+from ._output import REFUSED, print_error, print_json
 
 
 @click.command(cls=Command)
@@ -33,10 +33,9 @@ def status(details: bool, cell: str, as_json: bool, timeout: float) -> None:
 
     Example: synod status --cell 127.0.0.1:2181,127.0.0.1:2182,127.0.0.1:2183
     """
-    with report_errors():
-        from ._status import show_status
+    from ._status import show_status
 
-        raise SystemExit(show_status(cell, timeout=timeout, as_json=as_json, details=details))
+    raise SystemExit(show_status(cell, timeout=timeout, as_json=as_json, details=details))
 
 
 @click.command(cls=Command)
@@ -54,21 +53,20 @@ def transfer_leader(to: int | None, cell: str, as_json: bool, timeout: float) ->
 
     Example: synod transfer-leader --cell 127.0.0.1:2181,127.0.0.1:2182,127.0.0.1:2183
     """
-    with report_errors():
-        from ._operator import Deadline, find_leader, operate
+    from ._operator import Deadline, find_leader, operate
 
-        deadline = Deadline(timeout)
-        leader = find_leader(cell, deadline)
-        done = operate(leader.http, "transfer-leader", {} if to is None else {"to": to}, deadline.left, leader.tls)
-        if as_json:
-            print_json(done)
-        elif done["leader"] == done["from"]:
-            print(f"replica {to} leads already")
-        else:
-            print(f"replica {done['leader']} leads; it was replica {done['from']}")
-        if to not in (None, done["leader"]):
-            print_error(f"replica {to} did not take over: try again")
-            raise SystemExit(REFUSED)
+    deadline = Deadline(timeout)
+    leader = find_leader(cell, deadline)
+    done = operate(leader.http, "transfer-leader", {} if to is None else {"to": to}, deadline.left, leader.tls)
+    if as_json:
+        print_json(done)
+    elif done["leader"] == done["from"]:
+        print(f"replica {to} leads already")
+    else:
+        print(f"replica {done['leader']} leads; it was replica {done['from']}")
+    if to not in (None, done["leader"]):
+        print_error(f"replica {to} did not take over: try again")
+        raise SystemExit(REFUSED)
 
 
 @click.command(cls=Command)
@@ -83,10 +81,9 @@ def backup(file: str, force: bool, cell: str, as_json: bool, timeout: float) -> 
 
     Example: synod backup --cell 127.0.0.1:2181,127.0.0.1:2182,127.0.0.1:2183 monday.synod
     """
-    with report_errors():
-        from ._backup import make_backup
+    from ._backup import make_backup
 
-        make_backup(cell, file, force=force, timeout=timeout, as_json=as_json)
+    make_backup(cell, file, force=force, timeout=timeout, as_json=as_json)
 
 
 @click.command(cls=Command)
@@ -134,55 +131,54 @@ def restore(
 
     Example: synod restore monday.synod --data-dir ./restored && synod up --data-dir ./restored
     """
-    with report_errors():
-        if sum(way is not None for way in (config, data_dir, bundle, cell)) != 1:
-            raise UserError(
-                "restore wants one of: the CONFIG of a new replica, --bundle DIR, --data-dir DIR, or --cell HOSTS"
+    if sum(way is not None for way in (config, data_dir, bundle, cell)) != 1:
+        raise UserError(
+            "restore wants one of: the CONFIG of a new replica, --bundle DIR, --data-dir DIR, or --cell HOSTS"
+        )
+    from ._restore import begin_machines, begin_replica, restore_online
+
+    if cell is not None:
+        restore_online(file, cell, below=below, force=force, timeout=timeout, as_json=as_json)
+    elif bundle is not None:
+        begin_machines(file, bundle, machines, force=force, as_json=as_json)
+    elif config is not None:
+        from synod.server import load_config
+
+        from ._format import give_to_service
+
+        loaded = load_config(config, settings)
+        begin_replica(file, loaded)
+        how = ": sudo systemctl start synod" if give_to_service(config, loaded.data_dir) else ""
+        if as_json:
+            print_json({"cell_id": loaded.cell_id, "id": loaded.id, "data_dir": loaded.data_dir})
+        sys.stderr.write(
+            f"replica {loaded.id} of the cell {loaded.cell_id} begins with {file}; do the same with every replica, "
+            f"then start them{how}\n"
+        )
+    else:
+        from ._up import Up
+
+        made = Up(
+            replicas=replicas,
+            client_port=client_port,
+            data_dir=Path(str(data_dir)),
+            restart=False,
+            settings=list(settings),
+            as_json=as_json,
+        )
+        configs = made.make_from(file)
+        if as_json:
+            print_json(
+                {
+                    "cell_id": configs[0].cell_id,
+                    "replicas": replicas,
+                    "data_dir": str(Path(str(data_dir)).absolute()),
+                }
             )
-        from ._restore import begin_machines, begin_replica, restore_online
-
-        if cell is not None:
-            restore_online(file, cell, below=below, force=force, timeout=timeout, as_json=as_json)
-        elif bundle is not None:
-            begin_machines(file, bundle, machines, force=force, as_json=as_json)
-        elif config is not None:
-            from synod.server import load_config
-
-            from ._format import give_to_service
-
-            loaded = load_config(config, settings)
-            begin_replica(file, loaded)
-            how = ": sudo systemctl start synod" if give_to_service(config, loaded.data_dir) else ""
-            if as_json:
-                print_json({"cell_id": loaded.cell_id, "id": loaded.id, "data_dir": loaded.data_dir})
-            sys.stderr.write(
-                f"replica {loaded.id} of the cell {loaded.cell_id} begins with {file}; do the same with every replica, "
-                f"then start them{how}\n"
-            )
-        else:
-            from ._up import Up
-
-            made = Up(
-                replicas=replicas,
-                client_port=client_port,
-                data_dir=Path(str(data_dir)),
-                restart=False,
-                settings=list(settings),
-                as_json=as_json,
-            )
-            configs = made.make_from(file)
-            if as_json:
-                print_json(
-                    {
-                        "cell_id": configs[0].cell_id,
-                        "replicas": replicas,
-                        "data_dir": str(Path(str(data_dir)).absolute()),
-                    }
-                )
-            up = f"synod up --data-dir {shlex.quote(str(data_dir))}"
-            up += f" --replicas {replicas}" if replicas != 3 else ""
-            up += f" --client-port {client_port}" if client_port != 2181 else ""
-            sys.stderr.write(f"made a cell of {replicas} that begins with {file}; {up} runs it\n")
+        up = f"synod up --data-dir {shlex.quote(str(data_dir))}"
+        up += f" --replicas {replicas}" if replicas != 3 else ""
+        up += f" --client-port {client_port}" if client_port != 2181 else ""
+        sys.stderr.write(f"made a cell of {replicas} that begins with {file}; {up} runs it\n")
 
 
 @click.command(cls=Command)
@@ -195,10 +191,9 @@ def verify(path: str, as_json: bool) -> None:
 
     Example: synod verify monday.synod
     """
-    with report_errors():
-        from ._backup import verify as look
+    from ._backup import verify as look
 
-        raise SystemExit(look(path, as_json=as_json))
+    raise SystemExit(look(path, as_json=as_json))
 
 
 COMMANDS: Final = (status, transfer_leader, backup, restore, verify)

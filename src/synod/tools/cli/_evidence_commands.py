@@ -7,7 +7,6 @@ from typing import Final, Literal
 import click
 
 from ._options import Command, Seconds, argument, flag, json_option, option, shared_cell
-from ._output import report_errors
 
 
 @click.command(cls=Command)
@@ -23,10 +22,9 @@ def sim(seeds: int | None, jobs: int, start: int, seed: int | None, as_json: boo
 
     Example: synod sim --seeds 200 --jobs 2
     """
-    with report_errors():
-        from synod.tools.sim import command
+    from synod.tools.sim import command
 
-        raise SystemExit(command(seeds=seeds, jobs=jobs, start=start, seed=seed, json=as_json))
+    raise SystemExit(command(seeds=seeds, jobs=jobs, start=start, seed=seed, json=as_json))
 
 
 @click.command(cls=Command)
@@ -39,10 +37,9 @@ def replay(file: str, as_json: bool) -> None:
 
     Example: synod replay synod-data/replica-1/data/recording-00000001.synodrec
     """
-    with report_errors():
-        from synod.server import replay_command
+    from synod.server import replay_command
 
-        raise SystemExit(replay_command(file, json_output=as_json))
+    raise SystemExit(replay_command(file, json_output=as_json))
 
 
 @click.command(cls=Command)
@@ -65,10 +62,9 @@ def demo(
 
     Example: synod demo
     """
-    with report_errors():
-        from synod.tools.demo import run
+    from synod.tools.demo import run
 
-        raise SystemExit(run(requests=requests, keep=keep, seed=seed, json=as_json, broken=broken))
+    raise SystemExit(run(requests=requests, keep=keep, seed=seed, json=as_json, broken=broken))
 
 
 @click.command(cls=Command)
@@ -105,17 +101,16 @@ def torment(
 
     Example: synod torment --seconds 60 --replicas 5 --faults kill,pause,partition
     """
-    with report_errors():
-        from pathlib import Path
+    from pathlib import Path
 
-        from synod.base import UserError
-        from synod.tools.torment import Options, command
+    from synod.base import UserError
+    from synod.tools.torment import Options, command
 
-        if check is None and not Path("/proc/self/fd").is_dir():
-            raise UserError("`synod torment` injects faults through features of Linux: use `synod sim` on this system")
+    if check is None and not Path("/proc/self/fd").is_dir():
+        raise UserError("`synod torment` injects faults through features of Linux: use `synod sim` on this system")
 
-        options = Options(seconds, replicas, seed, faults, network, cell, history, check, as_json, tls=tls)
-        raise SystemExit(command(options))
+    options = Options(seconds, replicas, seed, faults, network, cell, history, check, as_json, tls=tls)
+    raise SystemExit(command(options))
 
 
 COMMANDS: Final = (sim, replay, demo, torment)

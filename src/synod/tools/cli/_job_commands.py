@@ -25,7 +25,7 @@ from ._options import (
     session_timeout_option,
     timeout_option,
 )
-from ._output import REFUSED, print_error, print_json, report_errors
+from ._output import REFUSED, print_error, print_json
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -93,47 +93,41 @@ def once(
 
     Example: synod once --revision "$(git rev-parse HEAD)" -- ./migrate.sh
     """
-    with report_errors():
-        words = words_of(command, "synod once", "COMMAND")
-        if (revision is None) == (within is None):
-            raise UserError("`synod once` wants --revision or --within, and not both; nothing was run")
-        if revision is not None and not revision.strip():
-            raise UserError("--revision is empty: has the command failed that prints it? Nothing was run")
-        if within == 0:
-            raise UserError("--within is a time above 0, such as 1h; nothing was run")
-        import asyncio
+    words = words_of(command, "synod once", "COMMAND")
+    if (revision is None) == (within is None):
+        raise UserError("`synod once` wants --revision or --within, and not both; nothing was run")
+    if revision is not None and not revision.strip():
+        raise UserError("--revision is empty: has the command failed that prints it? Nothing was run")
+    if within == 0:
+        raise UserError("--within is a time above 0, such as 1h; nothing was run")
+    import asyncio
 
-        from ._job_names import name_of
-        from ._once import run_once
-        from ._time_limit import time_limit_of
+    from ._job_names import name_of
+    from ._once import run_once
+    from ._time_limit import time_limit_of
 
-        if (
-            name is None
-            and revision is not None
-            and len(revision) >= _REVISION_CHARS_MIN
-            and revision in name_of(words)
-        ):
-            print_error(
-                "the command contains the revision, so each release is a separate job: its record stays in the cell, and "
-                "releases do not wait for each other. Add a --name with the next release"
-            )
+    if name is None and revision is not None and len(revision) >= _REVISION_CHARS_MIN and revision in name_of(words):
+        print_error(
+            "the command contains the revision, so each release is a separate job: its record stays in the cell, and "
+            "releases do not wait for each other. Add a --name with the next release"
+        )
 
-        raise SystemExit(
-            asyncio.run(
-                run_once(
-                    cell,
-                    name_of(words) if name is None else name,
-                    words,
-                    app=app,
-                    revision=revision,
-                    within=within or 0.0,
-                    timeout=timeout,
-                    failure_code=code,
-                    session_timeout_ms=round(session_timeout * 1000),
-                    time_limit=time_limit_of(time_limit),
-                )
+    raise SystemExit(
+        asyncio.run(
+            run_once(
+                cell,
+                name_of(words) if name is None else name,
+                words,
+                app=app,
+                revision=revision,
+                within=within or 0.0,
+                timeout=timeout,
+                failure_code=code,
+                session_timeout_ms=round(session_timeout * 1000),
+                time_limit=time_limit_of(time_limit),
             )
         )
+    )
 
 
 @click.command("cron", cls=OptionsAround, context_settings={"allow_interspersed_args": False})
@@ -172,46 +166,41 @@ def cron_(
 
     Example: synod cron "0 3 * * *" --tz Europe/Berlin -- ./nightly.sh
     """
-    with report_errors():
-        import asyncio
+    import asyncio
 
-        from ._cron import print_entries, run_cron
-        from ._crontab import Entry, load_crontab, zone_warning
-        from ._job_names import name_of
-        from ._time_limit import time_limit_of
+    from ._cron import print_entries, run_cron
+    from ._crontab import Entry, load_crontab, zone_warning
+    from ._job_names import name_of
+    from ._time_limit import time_limit_of
 
-        limit = time_limit_of(time_limit)
-        is_tz_given = click.get_current_context().get_parameter_source("tz") is not click.core.ParameterSource.DEFAULT
+    limit = time_limit_of(time_limit)
+    is_tz_given = click.get_current_context().get_parameter_source("tz") is not click.core.ParameterSource.DEFAULT
 
-        def reread() -> list[Entry]:
-            if file is None or (Path(file).exists() and not Path(file).is_file()):
-                raise UserError(
-                    "SIGHUP reloads a regular file that --file names; restart this command to change its schedule"
-                )
-            return load_crontab(file, tz if is_tz_given else None, time_limit=limit, warn=print_error)
+    def reread() -> list[Entry]:
+        if file is None or (Path(file).exists() and not Path(file).is_file()):
+            raise UserError(
+                "SIGHUP reloads a regular file that --file names; restart this command to change its schedule"
+            )
+        return load_crontab(file, tz if is_tz_given else None, time_limit=limit, warn=print_error)
 
-        if file is not None:
-            if schedule is not None or name is not None:
-                raise UserError(
-                    "--file has schedules and commands; nothing was started: leave out the others and --name"
-                )
-            entries = load_crontab(file, tz if is_tz_given else None, time_limit=limit, warn=print_error)
-        elif schedule is None:
-            raise UserError("`synod cron` wants a SCHEDULE and a COMMAND, or --file; nothing was started")
-        else:
-            words = words_of(command, "synod cron", "SCHEDULE")
-            named = name_of(words) if name is None else name
-            entries = [Entry(name=named, schedule=schedule, tz=tz, words=tuple(words), time_limit=limit)]
-            if not is_tz_given and (warning := zone_warning(schedule, os.environ.get("TZ"))):
-                print_error(warning)
-        if check:
-            print_entries(entries)
-            return
-        session_timeout_ms = round(session_timeout * 1000)
-        running = run_cron(
-            cell, entries, reread=reread, app=app, timeout=timeout, session_timeout_ms=session_timeout_ms
-        )
-        raise SystemExit(asyncio.run(running))
+    if file is not None:
+        if schedule is not None or name is not None:
+            raise UserError("--file has schedules and commands; nothing was started: leave out the others and --name")
+        entries = load_crontab(file, tz if is_tz_given else None, time_limit=limit, warn=print_error)
+    elif schedule is None:
+        raise UserError("`synod cron` wants a SCHEDULE and a COMMAND, or --file; nothing was started")
+    else:
+        words = words_of(command, "synod cron", "SCHEDULE")
+        named = name_of(words) if name is None else name
+        entries = [Entry(name=named, schedule=schedule, tz=tz, words=tuple(words), time_limit=limit)]
+        if not is_tz_given and (warning := zone_warning(schedule, os.environ.get("TZ"))):
+            print_error(warning)
+    if check:
+        print_entries(entries)
+        return
+    session_timeout_ms = round(session_timeout * 1000)
+    running = run_cron(cell, entries, reread=reread, app=app, timeout=timeout, session_timeout_ms=session_timeout_ms)
+    raise SystemExit(asyncio.run(running))
 
 
 @click.command(cls=Command)
@@ -229,20 +218,19 @@ def migrate(config: str, wait: float, lock: str | None, cell: str) -> None:
 
     Example: synod migrate -c alembic.ini
     """
-    with report_errors():
-        from synod.framework.jobs import migrate_once
+    from synod.framework.jobs import migrate_once
 
-        from ._job_log import printed
+    from ._job_log import printed
 
-        try:
-            with printed():
-                has_migrated = migrate_once(config, cell=cell, lock=lock, wait=wait)
-        except (
-            OSError
-        ):  # from the database driver; `report_errors` would take a broken pipe for a closed stdout, and exit with 0
-            traceback.print_exc()
-            raise SystemExit(REFUSED) from None
-        print("migrated the database" if has_migrated else "no migration was needed")
+    try:
+        with printed():
+            has_migrated = migrate_once(config, cell=cell, lock=lock, wait=wait)
+    except (
+        OSError
+    ):  # from the database driver; `report_errors` would take a broken pipe for a closed stdout, and exit with 0
+        traceback.print_exc()
+        raise SystemExit(REFUSED) from None
+    print("migrated the database" if has_migrated else "no migration was needed")
 
 
 _any_app = option("--app", metavar="NAME", about="only jobs of this application")
@@ -261,20 +249,15 @@ def jobs(context: click.Context, app: str | None, cell: str, as_json: bool, time
 
     Example: synod jobs --app shop
     """
-    with report_errors():
-        if context.invoked_subcommand is not None:
-            given = [
-                p for p in context.params if context.get_parameter_source(p) is click.core.ParameterSource.COMMANDLINE
-            ]
-            if given:
-                raise UserError(
-                    f"options of `synod jobs {context.invoked_subcommand}` come behind it; nothing was changed"
-                )
-            return
-        from ._jobs import find_jobs, show_jobs
-        from ._run import with_cell
+    if context.invoked_subcommand is not None:
+        given = [p for p in context.params if context.get_parameter_source(p) is click.core.ParameterSource.COMMANDLINE]
+        if given:
+            raise UserError(f"options of `synod jobs {context.invoked_subcommand}` come behind it; nothing was changed")
+        return
+    from ._jobs import find_jobs, show_jobs
+    from ._run import with_cell
 
-        show_jobs(with_cell(cell, timeout, lambda c: find_jobs(c, app)), as_json=as_json)
+    show_jobs(with_cell(cell, timeout, lambda c: find_jobs(c, app)), as_json=as_json)
 
 
 @jobs.command("forget")
@@ -288,16 +271,15 @@ def jobs_forget(name: str, app: str | None, cell: str, as_json: bool, timeout: f
 
     Example: synod jobs forget shop/nightly-report
     """
-    with report_errors():
-        from ._jobs import Known, forget
-        from ._run import with_cell
+    from ._jobs import Known, forget
+    from ._run import with_cell
 
-        async def work(c: Cell) -> Known:
-            return await forget(c, name, app)
+    async def work(c: Cell) -> Known:
+        return await forget(c, name, app)
 
-        job = with_cell(cell, timeout, work)
-        if as_json:
-            print_json({"app": job.app, "name": job.name})
+    job = with_cell(cell, timeout, work)
+    if as_json:
+        print_json({"app": job.app, "name": job.name})
 
 
 @jobs.command("adopt")
@@ -313,19 +295,18 @@ def jobs_adopt(name: str | None, app: str, force: bool, cell: str, as_json: bool
 
     Example: synod jobs adopt --app shop
     """
-    with report_errors():
-        from synod.client import current_environment
+    from synod.client import current_environment
 
-        from ._jobs import adopt
-        from ._run import with_cell
+    from ._jobs import adopt
+    from ._run import with_cell
 
-        environment = current_environment()
-        names = with_cell(cell, timeout, lambda c: adopt(c, app, name, environment, force=force))
-        if as_json:
-            print_json({"app": app, "environment": environment, "jobs": names})
-        else:
-            owner = f"with SYNOD_ENV={environment}" if environment else "without SYNOD_ENV"
-            print("\n".join(f"{app}/{job} now belongs to processes {owner}" for job in names))
+    environment = current_environment()
+    names = with_cell(cell, timeout, lambda c: adopt(c, app, name, environment, force=force))
+    if as_json:
+        print_json({"app": app, "environment": environment, "jobs": names})
+    else:
+        owner = f"with SYNOD_ENV={environment}" if environment else "without SYNOD_ENV"
+        print("\n".join(f"{app}/{job} now belongs to processes {owner}" for job in names))
 
 
 COMMANDS: Final = (once, cron_, migrate)

@@ -7,7 +7,6 @@ import click
 from synod.base import UserError
 
 from ._options import Command, Seconds, argument, cell_option, flag, option, session_timeout_option
-from ._output import report_errors
 
 
 class OptionsAround(Command):
@@ -97,23 +96,22 @@ def lock(
 
     Example: synod lock --timeout 30 /locks/backup -- ./backup.sh
     """
-    with report_errors():
-        words = words_of(command, "synod lock", "PATH")
-        import asyncio
+    words = words_of(command, "synod lock", "PATH")
+    import asyncio
 
-        from ._locked import run_locked
+    from ._locked import run_locked
 
-        raise SystemExit(
-            asyncio.run(
-                run_locked(
-                    cell,
-                    path,
-                    words,
-                    timeout=timeout,
-                    blocking=not try_,
-                    failure_code=code,
-                    session_timeout_ms=round(session_timeout * 1000),
-                    at_least=at_least,
-                )
+    raise SystemExit(
+        asyncio.run(
+            run_locked(
+                cell,
+                path,
+                words,
+                timeout=timeout,
+                blocking=not try_,
+                failure_code=code,
+                session_timeout_ms=round(session_timeout * 1000),
+                at_least=at_least,
             )
         )
+    )

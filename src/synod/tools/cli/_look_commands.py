@@ -8,7 +8,6 @@ from typing import Any, Final
 import click
 
 from ._options import Command, argument, cell_options, flag, option
-from ._output import report_errors
 
 _watch = flag("--watch", about="look again each second; without a terminal, print only changes")
 
@@ -29,21 +28,20 @@ def locks(
 
     Example: synod locks /locks/nightly
     """
-    with report_errors():
-        from synod.client import validate_path
+    from synod.client import validate_path
 
-        from ._look import locks_text, look_at_locks, show
+    from ._look import locks_text, look_at_locks, show
 
-        if path:
-            validate_path(path)
-        if breaks:
-            _break(cell, path or "", why, timeout)
-        show(
-            partial(look_at_locks, cell, path=path or "", find=find, timeout=timeout),
-            lambda found: locks_text(found, path or "", finds=bool(find)),
-            as_json=as_json,
-            watch=watch,
-        )
+    if path:
+        validate_path(path)
+    if breaks:
+        _break(cell, path or "", why, timeout)
+    show(
+        partial(look_at_locks, cell, path=path or "", find=find, timeout=timeout),
+        lambda found: locks_text(found, path or "", finds=bool(find)),
+        as_json=as_json,
+        watch=watch,
+    )
 
 
 def _break(cell: str, path: str, why: str, timeout: float) -> None:
@@ -86,22 +84,21 @@ def services(
 
     Example: synod services inventory
     """
-    with report_errors():
-        from ._look import look, services_text, show
+    from ._look import look, services_text, show
 
-        if drain or resume:
-            _drain(cell, name or "", drain, resume, why, timeout)
+    if drain or resume:
+        _drain(cell, name or "", drain, resume, why, timeout)
 
-        def named() -> dict[str, Any]:
-            found = look(cell, "services", timeout)
-            return {**found, "services": [one for one in found["services"] if name in (None, one["name"])]}
+    def named() -> dict[str, Any]:
+        found = look(cell, "services", timeout)
+        return {**found, "services": [one for one in found["services"] if name in (None, one["name"])]}
 
-        show(
-            named,
-            lambda found: services_text(found, name or ""),
-            as_json=as_json,
-            watch=watch,
-        )
+    show(
+        named,
+        lambda found: services_text(found, name or ""),
+        as_json=as_json,
+        watch=watch,
+    )
 
 
 def _drain(cell: str, service: str, drain: str, resume: str, why: str, timeout: float) -> None:

@@ -11,7 +11,6 @@ import click
 from synod.base import UserError
 
 from ._options import TEN_YEARS, Command, Group, argument, cell_option, flag, json_option, option, timeout_option
-from ._output import report_errors
 
 F = TypeVar("F", bound=Callable[..., object])
 
@@ -59,10 +58,9 @@ def init(name: str, hosts: tuple[str, ...], days: int, client_port: int, cell_id
 
     Example: synod init prod db1.example.com db2.example.com db3.example.com
     """
-    with report_errors():
-        from ._certs import make_cell
+    from ._certs import make_cell
 
-        make_cell(Path(name), list(hosts), days=days, client_port=client_port, cell_id=cell_id)
+    make_cell(Path(name), list(hosts), days=days, client_port=client_port, cell_id=cell_id)
 
 
 @click.command(cls=Command)
@@ -78,10 +76,9 @@ def install(file: str, no_service: bool, root: str) -> None:
 
     Example: sudo synod install synod.tar
     """
-    with report_errors():
-        from ._install import install as run
+    from ._install import install as run
 
-        run(Path(file), Path(root), service=not no_service)
+    run(Path(file), Path(root), service=not no_service)
 
 
 @click.group(cls=Group)
@@ -109,10 +106,9 @@ def user_add(name: str, out: str | None, cell: str, timeout: float) -> None:
 
     Example: synod user add app --out app.toml
     """
-    with report_errors():
-        from ._user import add
+    from ._user import add
 
-        add(name, out, cell, timeout)
+    add(name, out, cell, timeout)
 
 
 @user.command("renew")
@@ -124,10 +120,9 @@ def user_renew(name: str, out: str | None, cell: str, timeout: float) -> None:
 
     Example: synod user renew app --out app.toml
     """
-    with report_errors():
-        from ._user import renew
+    from ._user import renew
 
-        renew(name, out, cell, timeout)
+    renew(name, out, cell, timeout)
 
 
 @user.command("remove")
@@ -139,10 +134,9 @@ def user_remove(name: str, cell: str, timeout: float) -> None:
 
     Example: synod user remove app
     """
-    with report_errors():
-        from ._user import remove
+    from ._user import remove
 
-        remove(name, cell, timeout)
+    remove(name, cell, timeout)
 
 
 @user.command("list")
@@ -154,10 +148,9 @@ def user_list(cell: str, as_json: bool, timeout: float) -> None:
 
     Example: synod user list
     """
-    with report_errors():
-        from ._user import show
+    from ._user import show
 
-        show(cell, timeout, as_json=as_json)
+    show(cell, timeout, as_json=as_json)
 
 
 @click.group(cls=Group)
@@ -182,10 +175,9 @@ def certs_user(name: str, bundle: str | None, days: int) -> None:
 
     Example: synod certs user app
     """
-    with report_errors():
-        from ._certs import make_user
+    from ._certs import make_user
 
-        make_user(bundle, name, days=days)
+    make_user(bundle, name, days=days)
 
 
 @certs.command("replica")
@@ -201,10 +193,9 @@ def certs_replica(id_: int, host: str, names: tuple[str, ...], bundle: str | Non
 
     Example: synod certs replica 1 db1.example.com --name db1
     """
-    with report_errors():
-        from ._certs import make_replica
+    from ._certs import make_replica
 
-        make_replica(bundle, id_, host, list(names), days=days)
+    make_replica(bundle, id_, host, list(names), days=days)
 
 
 @certs.command("shared")
@@ -217,10 +208,9 @@ def certs_shared(bundle: str | None, days: int) -> None:
 
     Example: synod certs shared
     """
-    with report_errors():
-        from ._certs import make_shared
+    from ._certs import make_shared
 
-        make_shared(bundle, days=days)
+    make_shared(bundle, days=days)
 
 
 @certs.command("renew")
@@ -234,10 +224,9 @@ def certs_renew(bundle: str | None, named: str | None, days: int) -> None:
 
     Example: synod certs renew prod
     """
-    with report_errors():
-        from ._certs import renew
+    from ._certs import renew
 
-        renew(_one_of(bundle, named), days=days)
+    renew(_one_of(bundle, named), days=days)
 
 
 @certs.command("new-ca")
@@ -255,10 +244,9 @@ def certs_new_ca(bundle: str | None, named: str | None, days: int, force: bool) 
 
     Example: synod certs new-ca prod
     """
-    with report_errors():
-        from ._certs import change_authority
+    from ._certs import change_authority
 
-        change_authority(_one_of(bundle, named), days=days, force=force)
+    change_authority(_one_of(bundle, named), days=days, force=force)
 
 
 @certs.command("check")
@@ -274,10 +262,9 @@ def certs_check(paths: tuple[str, ...], as_json: bool) -> None:
 
     Example: synod certs check /etc/synod/replica.toml
     """
-    with report_errors():
-        from ._check import check
+    from ._check import check
 
-        raise SystemExit(check(list(paths), as_json=as_json))
+    raise SystemExit(check(list(paths), as_json=as_json))
 
 
 COMMANDS: Final = (init, install)

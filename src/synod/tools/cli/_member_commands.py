@@ -8,7 +8,6 @@ from typing import Any
 import click
 
 from ._options import Group, argument, cell_options, flag, option
-from ._output import report_errors
 
 _client = option(
     "--client",
@@ -37,16 +36,15 @@ def member_list(cell: str, as_json: bool, timeout: float) -> None:
 
     Example: synod member list --cell 127.0.0.1:2181
     """
-    with report_errors():
-        from ._member import show_members
-        from ._operator import Deadline, find_member, operate
+    from ._member import show_members
+    from ._operator import Deadline, find_member, operate
 
-        deadline = Deadline(timeout)
-        replica = find_member(cell, deadline)
-        answer = operate(replica.http, "member-list", {}, deadline.left, replica.tls)
-        if answer["leader"] is None:
-            sys.stderr.write(f"no replica leads the cell: these are its members as replica {replica.id} knows them\n")
-        show_members(answer, as_json=as_json)
+    deadline = Deadline(timeout)
+    replica = find_member(cell, deadline)
+    answer = operate(replica.http, "member-list", {}, deadline.left, replica.tls)
+    if answer["leader"] is None:
+        sys.stderr.write(f"no replica leads the cell: these are its members as replica {replica.id} knows them\n")
+    show_members(answer, as_json=as_json)
 
 
 @member.command("add")
@@ -76,17 +74,16 @@ def member_add(
 
     Example: synod member add 4 127.0.0.1:7004 --client 127.0.0.1:2184 --http 127.0.0.1:8004 > replica-4.toml
     """
-    with report_errors():
-        from ._member import add_machine, change, choose_addresses, show_config, show_machine
+    from ._member import add_machine, change, choose_addresses, show_config, show_machine
 
-        role = "observer" if observer else "learner"
-        if bundle is not None:
-            given = {key: value for key, value in (("client", client), ("http", http)) if value is not None}
-            asked = {"id": id_, "address": address, "role": role, **given}
-            show_machine(*add_machine(cell, bundle, asked, timeout), as_json=as_json)
-            return
-        asked = {"id": id_, "address": address, "role": role, **choose_addresses(cell, address, client, http, timeout)}
-        show_config(change(cell, "member-add", asked, timeout), as_json=as_json)
+    role = "observer" if observer else "learner"
+    if bundle is not None:
+        given = {key: value for key, value in (("client", client), ("http", http)) if value is not None}
+        asked = {"id": id_, "address": address, "role": role, **given}
+        show_machine(*add_machine(cell, bundle, asked, timeout), as_json=as_json)
+        return
+    asked = {"id": id_, "address": address, "role": role, **choose_addresses(cell, address, client, http, timeout)}
+    show_config(change(cell, "member-add", asked, timeout), as_json=as_json)
 
 
 @member.command("promote")
@@ -97,10 +94,9 @@ def member_promote(id_: int, cell: str, as_json: bool, timeout: float) -> None:
 
     Example: synod member promote 4
     """
-    with report_errors():
-        from ._member import change, show_members
+    from ._member import change, show_members
 
-        show_members(change(cell, "member-promote", {"id": id_}, timeout), as_json=as_json)
+    show_members(change(cell, "member-promote", {"id": id_}, timeout), as_json=as_json)
 
 
 @member.command("remove")
@@ -114,10 +110,9 @@ def member_remove(id_: int, bundle: str | None, cell: str, as_json: bool, timeou
 
     Example: synod member remove 2
     """
-    with report_errors():
-        from ._member import remove_member, show_members
+    from ._member import remove_member, show_members
 
-        show_members(remove_member(cell, id_, bundle, timeout), as_json=as_json)
+    show_members(remove_member(cell, id_, bundle, timeout), as_json=as_json)
 
 
 @member.command("replace")
@@ -141,10 +136,9 @@ def member_replace(
 
     Example: synod member replace 2 --client 127.0.0.1:2182 --http 127.0.0.1:8002 > replica-2.toml
     """
-    with report_errors():
-        from ._member import replace_member
+    from ._member import replace_member
 
-        replace_member(cell, _given(id_, address, client, http), bundle, timeout, as_json=as_json)
+    replace_member(cell, _given(id_, address, client, http), bundle, timeout, as_json=as_json)
 
 
 @member.command("move")
@@ -170,10 +164,9 @@ def member_move(
 
     Example: synod member move 3 127.0.0.1:7009 > replica-3.toml
     """
-    with report_errors():
-        from ._member import move_member
+    from ._member import move_member
 
-        move_member(cell, _given(id_, address, client, http), bundle, timeout, as_json=as_json)
+    move_member(cell, _given(id_, address, client, http), bundle, timeout, as_json=as_json)
 
 
 def _given(id_: int, address: str | None, client: str | None, http: str | None) -> dict[str, Any]:

@@ -61,7 +61,12 @@ class Seconds(click.FloatRange):
 
 
 class Command(click.Command):
-    """A command whose `--help` lists its arguments before its options."""
+    """A command that reports errors as one sentence, and whose `--help` lists arguments before options."""
+
+    def invoke(self, ctx: click.Context) -> Any:  # noqa: ANN401 -- click's
+        """Run the command. Errors are handled here because click would print its own output for Ctrl-C and closed pipes."""
+        with report_errors():
+            return super().invoke(ctx)
 
     def format_options(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
         """Write the arguments, then the options."""
@@ -73,8 +78,8 @@ class Command(click.Command):
                     formatter.write_dl(rows)
 
 
-class Group(click.Group):
-    """Commands in the order in which they were declared."""
+class Group(click.Group, Command):
+    """A group that lists its commands in the order of declaration, and reports its own errors as a `Command` does."""
 
     command_class = Command
 

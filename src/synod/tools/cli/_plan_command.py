@@ -12,7 +12,7 @@ import click
 from synod.base import UserError
 
 from ._options import Command, Seconds, json_option, option
-from ._output import print_json, report_errors
+from ._output import print_json
 
 _COUNT = click.IntRange(min=0)
 _RATE = click.FloatRange(min=0)
@@ -47,36 +47,35 @@ def plan(**given: Any) -> None:  # noqa: ANN401 -- one value for each option abo
 
     Example: synod plan --sites A,B,C --rtt A-B=10,A-C=40,B-C=36 --machine-fails 30d --repair 30m
     """
-    with report_errors():
-        from synod.tools.plan import Lock, Needs, as_text, make_plan
+    from synod.tools.plan import Lock, Needs, as_text, make_plan
 
-        sites, readers = _names(given["sites"]), _names(given["readers"])
-        if (given["hold"] is None) != (given["wanted"] is None):
-            raise UserError("a lock is planned with both --hold and --wanted")
-        needs = Needs(
-            sites=sites,
-            readers=readers,
-            round_trips_ms=_round_trips(given["rtt"], (*sites, *readers)),
-            survive=given["survive"],
-            fails_every_s=given["machine_fails"],
-            repaired_in_s=given["repair"],
-            znodes=given["znodes"],
-            value_bytes=given["value"],
-            sessions=given["sessions"],
-            writes_per_s=given["writes"],
-            reads_per_s=given["reads"],
-            open_requests=given["requests"],
-            lock=None if given["hold"] is None else Lock(given["hold"], given["wanted"]),
-        )
-        if given["measure"] is not None:
-            from ._measure import write_ms
+    sites, readers = _names(given["sites"]), _names(given["readers"])
+    if (given["hold"] is None) != (given["wanted"] is None):
+        raise UserError("a lock is planned with both --hold and --wanted")
+    needs = Needs(
+        sites=sites,
+        readers=readers,
+        round_trips_ms=_round_trips(given["rtt"], (*sites, *readers)),
+        survive=given["survive"],
+        fails_every_s=given["machine_fails"],
+        repaired_in_s=given["repair"],
+        znodes=given["znodes"],
+        value_bytes=given["value"],
+        sessions=given["sessions"],
+        writes_per_s=given["writes"],
+        reads_per_s=given["reads"],
+        open_requests=given["requests"],
+        lock=None if given["hold"] is None else Lock(given["hold"], given["wanted"]),
+    )
+    if given["measure"] is not None:
+        from ._measure import write_ms
 
-            needs = dataclasses.replace(needs, own_ms=write_ms(given["measure"]))
-        made = make_plan(needs)
-        if given["as_json"]:
-            print_json(_plain(dataclasses.asdict(made)))
-        else:
-            sys.stdout.write(as_text(made, together_s=given["together"]) + "\n")
+        needs = dataclasses.replace(needs, own_ms=write_ms(given["measure"]))
+    made = make_plan(needs)
+    if given["as_json"]:
+        print_json(_plain(dataclasses.asdict(made)))
+    else:
+        sys.stdout.write(as_text(made, together_s=given["together"]) + "\n")
 
 
 def _names(text: str) -> tuple[str, ...]:

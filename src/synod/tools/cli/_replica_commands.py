@@ -11,7 +11,6 @@ import click
 from synod.base import UserError
 
 from ._options import Command, Seconds, argument, flag, json_option, option, settings_option
-from ._output import report_errors
 
 
 @click.command("format", cls=Command)
@@ -25,23 +24,22 @@ def format_(config: str | None, new_cell: bool, settings: tuple[str, ...]) -> No
 
     Example: synod format replica-1.toml
     """
-    with report_errors():
-        import secrets
+    import secrets
 
-        if new_cell:
-            click.echo(secrets.token_hex(16))
-            if config is None:
-                return
+    if new_cell:
+        click.echo(secrets.token_hex(16))
         if config is None:
-            raise UserError("format wants a CONFIG, or --new-cell")
-        from synod.server import load_config
+            return
+    if config is None:
+        raise UserError("format wants a CONFIG, or --new-cell")
+    from synod.server import load_config
 
-        from ._format import format_replica, give_to_service
+    from ._format import format_replica, give_to_service
 
-        loaded = load_config(config, settings)
-        format_replica(loaded, loaded.data_dir, config)
-        give_to_service(config, loaded.data_dir)
-        sys.stderr.write(f"formatted {loaded.data_dir} for replica {loaded.id} of the cell {loaded.cell_id}\n")
+    loaded = load_config(config, settings)
+    format_replica(loaded, loaded.data_dir, config)
+    give_to_service(config, loaded.data_dir)
+    sys.stderr.write(f"formatted {loaded.data_dir} for replica {loaded.id} of the cell {loaded.cell_id}\n")
 
 
 def _print_keys(context: click.Context, _parameter: click.Parameter, wanted: bool) -> None:
@@ -86,10 +84,9 @@ def stoppable(config: str, wait: float) -> None:
 
     Example: synod stoppable /etc/synod/replica.toml --wait 600 && systemctl restart synod
     """
-    with report_errors():
-        from ._stoppable import wait_until_stoppable
+    from ._stoppable import wait_until_stoppable
 
-        wait_until_stoppable(config, wait)
+    wait_until_stoppable(config, wait)
 
 
 @click.command(cls=Command)
@@ -104,19 +101,18 @@ def up(replicas: int, client_port: int, data_dir: str, restart: bool, settings: 
 
     Example: synod up --replicas 3 --data-dir ./synod-data
     """
-    with report_errors():
-        from ._up import Up
+    from ._up import Up
 
-        raise SystemExit(
-            Up(
-                replicas=replicas,
-                client_port=client_port,
-                data_dir=Path(data_dir),
-                restart=restart,
-                settings=list(settings),
-                as_json=as_json,
-            ).run()
-        )
+    raise SystemExit(
+        Up(
+            replicas=replicas,
+            client_port=client_port,
+            data_dir=Path(data_dir),
+            restart=restart,
+            settings=list(settings),
+            as_json=as_json,
+        ).run()
+    )
 
 
 COMMANDS: Final = (format_, serve, stoppable, up)

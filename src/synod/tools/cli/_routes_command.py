@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Final
 import click
 
 from ._options import Command, argument, flag, json_option, option
-from ._output import print_json, report_errors
+from ._output import print_json
 from ._text import format_table
 
 if TYPE_CHECKING:
@@ -40,25 +40,24 @@ def routes(app: str, name: str | None, keys: tuple[str, ...], factory: bool, che
 
     Example: synod routes shop:app
     """
-    with report_errors():
-        from ._application import load
+    from ._application import load
 
-        with contextlib.redirect_stdout(sys.stderr):  # the application may print while it is imported
-            service = load(app, name, keys, factory=factory)[1]
-            rows, warnings = service.route_keys()
-        unprotected = sum(row.kind == "unprotected" for row in rows)
-        if unprotected:
-            warnings.append(
-                f"{unprotected} {'route writes' if unprotected == 1 else 'routes write'} without a key: add "
-                "@synod.writes() or @synod.creates(), or @synod.unkeyed() if no key is needed"
-            )
-        if as_json:
-            print_json({"service": service.name, "routes": [_as_json(row) for row in rows], "warnings": warnings})
-        else:
-            click.echo(_table(rows))
-            for warning in warnings:
-                click.echo(f"warning: {warning}", err=True)
-        raise SystemExit(1 if check and warnings else 0)
+    with contextlib.redirect_stdout(sys.stderr):  # the application may print while it is imported
+        service = load(app, name, keys, factory=factory)[1]
+        rows, warnings = service.route_keys()
+    unprotected = sum(row.kind == "unprotected" for row in rows)
+    if unprotected:
+        warnings.append(
+            f"{unprotected} {'route writes' if unprotected == 1 else 'routes write'} without a key: add "
+            "@synod.writes() or @synod.creates(), or @synod.unkeyed() if no key is needed"
+        )
+    if as_json:
+        print_json({"service": service.name, "routes": [_as_json(row) for row in rows], "warnings": warnings})
+    else:
+        click.echo(_table(rows))
+        for warning in warnings:
+            click.echo(f"warning: {warning}", err=True)
+    raise SystemExit(1 if check and warnings else 0)
 
 
 def _as_json(row: RouteKey) -> dict[str, object]:

@@ -11,8 +11,6 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import NoReturn
 
-from ._output import report_errors
-
 
 def plain(words: Sequence[str]) -> tuple[str, list[str], bool] | None:
     """Return CONFIG, settings and `--format` of `serve CONFIG`; None for any other command line."""
@@ -41,22 +39,20 @@ def plain(words: Sequence[str]) -> tuple[str, list[str], bool] | None:
 
 def serve(config: str, settings: Sequence[str], formats: bool = False) -> NoReturn:
     """Run one replica in the foreground until SIGTERM; with `formats`, first format an empty data directory."""
-    with report_errors():
-        from synod.server import load_config, log_to_stderr
-        from synod.server import serve as run
+    from synod.server import load_config, log_to_stderr
+    from synod.server import serve as run
 
-        from ._page_settings import edit
+    from ._page_settings import edit
 
-        read = functools.partial(load_config, config, settings)
-        found = read()
-        log_to_stderr(found.log, found.id)
-        if formats and _is_empty(found.data_dir):
-            from ._format import format_replica, give_to_service
+    read = functools.partial(load_config, config, settings)
+    found = read()
+    log_to_stderr(found.log, found.id)
+    if formats and _is_empty(found.data_dir):
+        from ._format import format_replica, give_to_service
 
-            format_replica(found, found.data_dir, config)
-            give_to_service(config, found.data_dir)
-        raise SystemExit(run(found, read, edit))
-    raise AssertionError("unreachable: the block above always raises SystemExit")
+        format_replica(found, found.data_dir, config)
+        give_to_service(config, found.data_dir)
+    raise SystemExit(run(found, read, edit))
 
 
 def _is_empty(data_dir: str) -> bool:

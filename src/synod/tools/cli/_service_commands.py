@@ -16,7 +16,6 @@ import click
 from synod.base import UserError
 
 from ._options import Command, F, Seconds, argument, flag, option
-from ._output import report_errors
 
 START_S: Final = 60.0
 LINGER_S: Final = 1.0
@@ -141,7 +140,7 @@ def run_service(
 
     Example: synod run shop:app --name inventory --key '/items/{sku}' --instances 3
     """
-    with report_errors(), contextlib.ExitStack() as stack:
+    with contextlib.ExitStack() as stack:
         signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until there are instances to restart
 
         import asyncio
@@ -277,12 +276,11 @@ def instance(
     fd: int,
 ) -> None:
     """Run one instance for `synod run`."""
-    with report_errors():
-        from ._instance import run_instance
-        from ._run_logging import configure_instance
+    from ._instance import run_instance
+    from ._run_logging import configure_instance
 
-        configure_instance(log_level, access_log=bool(access_log))
-        raise SystemExit(run_instance(app, name, keys, factory=factory, socket_fd=fd, linger_s=linger, drain_s=drain))
+    configure_instance(log_level, access_log=bool(access_log))
+    raise SystemExit(run_instance(app, name, keys, factory=factory, socket_fd=fd, linger_s=linger, drain_s=drain))
 
 
 COMMANDS = (run_service, instance)

@@ -16,7 +16,7 @@ import click
 from synod.base import UserError, printable
 
 from ._options import Command, Group, argument, cell_options, flag, option
-from ._output import print_json, report_errors
+from ._output import print_json
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -49,8 +49,7 @@ def get(path: str, cell: str, as_json: bool, timeout: float) -> None:
     async def read(editor: Editor) -> Version:
         return await editor.read()
 
-    with report_errors():
-        _show([_with_editor(cell, timeout, path, read)], as_json=as_json, is_one=True)
+    _show([_with_editor(cell, timeout, path, read)], as_json=as_json, is_one=True)
 
 
 @settings.command("set", cls=Command)
@@ -80,15 +79,14 @@ def set_(
 
     Example: synod settings set /settings/shop discount=10 --why "January sale"
     """
-    with report_errors():
-        values = {**(_read(file) if file is not None else {}), **dict(map(_value, changes))}
-        if not values and not reset:
-            raise UserError("nothing was changed: name a value, as in discount=10, or --reset discount")
+    values = {**(_read(file) if file is not None else {}), **dict(map(_value, changes))}
+    if not values and not reset:
+        raise UserError("nothing was changed: name a value, as in discount=10, or --reset discount")
 
-        async def change(editor: Editor) -> Version:
-            return await editor.change(values, reset=reset, environment=environment, why=why, by=_me(), force=force)
+    async def change(editor: Editor) -> Version:
+        return await editor.change(values, reset=reset, environment=environment, why=why, by=_me(), force=force)
 
-        _show([_with_editor(cell, timeout, path, change, environment=environment)], as_json=as_json, is_one=True)
+    _show([_with_editor(cell, timeout, path, change, environment=environment)], as_json=as_json, is_one=True)
 
 
 @settings.command("history", cls=Command)
@@ -103,8 +101,7 @@ def history(path: str, cell: str, as_json: bool, timeout: float) -> None:
     async def read(editor: Editor) -> list[Version]:
         return await editor.history()
 
-    with report_errors():
-        _show(_with_editor(cell, timeout, path, read), as_json=as_json, is_one=False)
+    _show(_with_editor(cell, timeout, path, read), as_json=as_json, is_one=False)
 
 
 @settings.command("back", cls=Command)
@@ -121,8 +118,7 @@ def back(path: str, version: int, why: str, cell: str, as_json: bool, timeout: f
     async def go_back(editor: Editor) -> Version:
         return await editor.back_to(version, why=why, by=_me())
 
-    with report_errors():
-        _show([_with_editor(cell, timeout, path, go_back)], as_json=as_json, is_one=True)
+    _show([_with_editor(cell, timeout, path, go_back)], as_json=as_json, is_one=True)
 
 
 def _value(text: str) -> tuple[str, Any]:

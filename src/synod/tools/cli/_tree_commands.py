@@ -12,7 +12,7 @@ import click
 from synod.base import NoNode, NotEmpty, SessionExpired, UserError, text_of
 
 from ._options import Command, argument, cell_options, flag, option
-from ._output import print_json, report_errors
+from ._output import print_json
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -127,21 +127,20 @@ def get(path: str, raw: bool, hexadecimal: bool, cell: str, as_json: bool, timeo
 
     Example: synod get /config/limits
     """
-    with report_errors():
-        _check_path(path)
-        if raw and (hexadecimal or as_json):
-            raise UserError("--raw prints the bytes of the value and nothing else: leave out --hex and --json")
-        value, stat = _with_cell(cell, timeout, lambda c: c.get(path))
-        if as_json:
-            print_json({"path": path, **_json_value(value, hexadecimal=hexadecimal), "stat": _stat(stat)})
-        elif raw:
-            sys.stdout.buffer.write(value)
-        elif hexadecimal:
-            click.echo(value.hex())
-        else:
-            sys.stdout.buffer.write(value)
-            if sys.stdout.isatty() or not value.endswith(b"\n"):
-                sys.stdout.buffer.write(b"\n")
+    _check_path(path)
+    if raw and (hexadecimal or as_json):
+        raise UserError("--raw prints the bytes of the value and nothing else: leave out --hex and --json")
+    value, stat = _with_cell(cell, timeout, lambda c: c.get(path))
+    if as_json:
+        print_json({"path": path, **_json_value(value, hexadecimal=hexadecimal), "stat": _stat(stat)})
+    elif raw:
+        sys.stdout.buffer.write(value)
+    elif hexadecimal:
+        click.echo(value.hex())
+    else:
+        sys.stdout.buffer.write(value)
+        if sys.stdout.isatty() or not value.endswith(b"\n"):
+            sys.stdout.buffer.write(b"\n")
 
 
 @click.command("set", cls=Command)
@@ -165,12 +164,11 @@ def set_(
 
     Example: echo '{"rate": 5}' | synod set /config/limits -
     """
-    with report_errors():
-        _check_path(path)
-        data = _read_value(value, file, hexadecimal=hexadecimal)
-        stat = _with_cell(cell, timeout, lambda c: c.set(path, data, version=version))
-        if as_json:
-            print_json({"path": path, "stat": _stat(stat)})
+    _check_path(path)
+    data = _read_value(value, file, hexadecimal=hexadecimal)
+    stat = _with_cell(cell, timeout, lambda c: c.set(path, data, version=version))
+    if as_json:
+        print_json({"path": path, "stat": _stat(stat)})
 
 
 @click.command(cls=Command)
@@ -198,30 +196,29 @@ def create(
 
     Example: synod create -p -s /orders/order- first
     """
-    with report_errors():
-        _check_path(path, sequential=sequential)
-        data = _read_value(value, file, hexadecimal=hexadecimal, missing=b"")
+    _check_path(path, sequential=sequential)
+    data = _read_value(value, file, hexadecimal=hexadecimal, missing=b"")
 
-        async def work(c: Cell) -> None:
-            try:
-                created = await c.create(path, data, ephemeral=ephemeral, sequential=sequential, makepath=parents)
-            except NoNode as refused:
-                raise await _missing_parent(c, path) or refused from None
-            if as_json:
-                print_json({"path": created})
-            else:
-                click.echo(created)
-            if ephemeral:
-                import asyncio
+    async def work(c: Cell) -> None:
+        try:
+            created = await c.create(path, data, ephemeral=ephemeral, sequential=sequential, makepath=parents)
+        except NoNode as refused:
+            raise await _missing_parent(c, path) or refused from None
+        if as_json:
+            print_json({"path": created})
+        else:
+            click.echo(created)
+        if ephemeral:
+            import asyncio
 
-                sys.stdout.flush()
-                sys.stderr.write("it lives until Ctrl-C\n")
-                expired = asyncio.Event()
-                c.add_listener(lambda state: expired.set() if state in ("expired", "closed") else None)
-                await expired.wait()
-                raise SessionExpired(f"the session is over, and {created} is gone: run this command again")
+            sys.stdout.flush()
+            sys.stderr.write("it lives until Ctrl-C\n")
+            expired = asyncio.Event()
+            c.add_listener(lambda state: expired.set() if state in ("expired", "closed") else None)
+            await expired.wait()
+            raise SessionExpired(f"the session is over, and {created} is gone: run this command again")
 
-        _with_cell(cell, timeout, work)
+    _with_cell(cell, timeout, work)
 
 
 @click.command("ls", cls=Command)
@@ -232,14 +229,13 @@ def list_(path: str, cell: str, as_json: bool, timeout: float) -> None:
 
     Example: synod ls /services
     """
-    with report_errors():
-        _check_path(path)
-        names = _with_cell(cell, timeout, lambda c: c.children(path))
-        if as_json:
-            print_json({"path": path, "children": names})
-        else:
-            for name in names:
-                click.echo(name)
+    _check_path(path)
+    names = _with_cell(cell, timeout, lambda c: c.children(path))
+    if as_json:
+        print_json({"path": path, "children": names})
+    else:
+        for name in names:
+            click.echo(name)
 
 
 @click.command("rm", cls=Command)
@@ -252,20 +248,19 @@ def remove(path: str, recursive: bool, version: int, cell: str, as_json: bool, t
 
     Example: synod rm -r /orders
     """
-    with report_errors():
-        _check_path(path)
-        if path == "/":
-            raise UserError("the root cannot be deleted; nothing was changed: name a znode below it")
-        try:
-            _with_cell(cell, timeout, lambda c: c.delete(path, version=version, recursive=recursive))
-        except NotEmpty:
-            if recursive:  # another client creates znodes there
-                raise
-            raise NotEmpty(
-                f"rm {path}: the znode has children; nothing was changed: give -r to delete them as well"
-            ) from None
-        if as_json:
-            print_json({"path": path})
+    _check_path(path)
+    if path == "/":
+        raise UserError("the root cannot be deleted; nothing was changed: name a znode below it")
+    try:
+        _with_cell(cell, timeout, lambda c: c.delete(path, version=version, recursive=recursive))
+    except NotEmpty:
+        if recursive:  # another client creates znodes there
+            raise
+        raise NotEmpty(
+            f"rm {path}: the znode has children; nothing was changed: give -r to delete them as well"
+        ) from None
+    if as_json:
+        print_json({"path": path})
 
 
 COMMANDS: Final = (get, set_, create, list_, remove)
