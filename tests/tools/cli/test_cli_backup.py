@@ -51,8 +51,10 @@ from synod.server import load_config
 from synod.server.embedded import local
 from synod.sim import Plan
 from synod.sim import run as run_in_simulation
-from synod.tools.cli._backup import Damaged, make_backup, open_backup
-from synod.tools.cli._restore import Entry, OnlineRestore, begin_replica, persistent_znodes
+from synod.tools.cli._backup import make_backup
+from synod.tools.cli._backup_file import Damaged, open_backup
+from synod.tools.cli._restore_online import Entry, OnlineRestore, persistent_znodes
+from synod.tools.cli._restore_replica import begin_replica
 from synod.wire import ACL, OPEN_ACL, PERM_ALL, PERM_READ, Create
 
 

@@ -49,7 +49,7 @@ from synod.core.storage import RealFileSystem, load_identity
 from synod.core.tree import Tree
 from synod.server import _renewal, load_config
 from synod.server._config import joining_config
-from synod.tools.cli import _certs, _check, _format, _install, _member, _restore, _user, main
+from synod.tools.cli import _certs, _certs_check, _data_dir, _install, _member, _restore, _user, main
 from synod.tools.cli._install import install, unit_text
 from synod.tools.cli._operator import Found
 from synod.tools.cli._user import ROOM
@@ -307,8 +307,8 @@ def test_the_advice_for_a_readable_key_keeps_it_readable_to_the_service(
 ) -> None:
     """It does so whether root or the service's user runs the check."""
     service, key = pwd.getpwnam("nobody"), tmp_path / "replica.key"
-    monkeypatch.setattr(_check, "USER", service.pw_name)
-    monkeypatch.setattr(_check, "CONFIG", machine(made, tmp_path))
+    monkeypatch.setattr(_certs_check, "USER", service.pw_name)
+    monkeypatch.setattr(_certs_check, "CONFIG", machine(made, tmp_path))
     root, group = f"root:{service.pw_name}", grp.getgrgid(service.pw_gid).gr_name
     for gid in (0, service.pw_gid):
         os.chown(key, 0, gid)
@@ -686,7 +686,7 @@ def test_the_service_gets_no_file_outside_its_data(tmp_path: Path, monkeypatch: 
         given.append((path, follow_symlinks))
 
     monkeypatch.setattr("os.chown", chown)
-    _format.give_away(data, pwd.getpwnam("nobody"))
+    _data_dir.give_away(data, pwd.getpwnam("nobody"))
     assert given == [(data, True), (".", False), ("link", False), (".", False), ("1", False)]
 
 
@@ -700,7 +700,7 @@ def test_the_service_gets_its_data_while_the_replica_runs(tmp_path: Path, monkey
         given.append(path)
 
     monkeypatch.setattr("os.chown", chown)
-    _format.give_away(tmp_path, pwd.getpwnam("nobody"))
+    _data_dir.give_away(tmp_path, pwd.getpwnam("nobody"))
     assert given == [tmp_path, "."]
 
 
@@ -998,8 +998,8 @@ def test_data_directories_made_by_root_belong_to_the_service(
 ) -> None:
     """After `restore`, `format` or `serve` as root, the service can use every file."""
     service = pwd.getpwnam("nobody")
-    monkeypatch.setattr(_format, "USER", service.pw_name)
-    monkeypatch.setattr(_format, "ETC", tmp_path)
+    monkeypatch.setattr(_data_dir, "USER", service.pw_name)
+    monkeypatch.setattr(_data_dir, "ETC", tmp_path)
     bundle, config, data = Bundle.open(made), machine(made, tmp_path), tmp_path / "data"
     file = backup_of(bundle, tmp_path / "b")
     plain = re.sub(r"\[tls\].*?\n\n|\[auth\].*?\n\n", "", config.read_text(), flags=re.DOTALL)

@@ -43,7 +43,7 @@ from synod.client import BlockingCell
 from synod.core.storage import RealFileSystem, format_directory, load_identity
 from synod.server import Config, Limits, apply_override, parse_config
 from synod.tools.cli import main
-from synod.tools.cli._app import app
+from synod.tools.cli._app import SUBCOMMANDS, app
 from synod.tools.cli._up import Up
 from synod.tools.processes import ChildProcess, stop_all
 
@@ -185,7 +185,7 @@ def test_help_of_a_groups_command_shows_an_example(run, group, command):
 
 def test_the_default_cell_is_where_up_serves():
     """This holds for every command with `--cell`, so all work while one replica is down."""
-    commands = app.commands
+    commands = dict(app.commands)
     default = {p.name: p.default for p in commands["up"].params}
     served = ",".join(f"127.0.0.1:{default['client_port'] + i}" for i in range(default["replicas"]))
     asking = {
@@ -197,6 +197,29 @@ def test_the_default_cell_is_where_up_serves():
     for name, option in asking.items():
         if name not in ("restore", "run", "torment"):  # without --cell they have another function
             assert (option.default, option.envvar) == (served, "SYNOD_CELL"), name
+
+
+def test_the_table_of_subcommands_matches_their_declarations():
+    """`synod --help` is printed from the table, without importing any subcommand."""
+    for name, listed in SUBCOMMANDS.items():
+        command = app.commands[name]
+        assert (command.name, command.help.splitlines()[0], command.hidden) == (name, listed.summary, listed.hidden)
+
+
+def test_the_list_of_commands_imports_none_of_them():
+    """It is printed quickly, and also on Windows, where some of their modules cannot be imported."""
+    script = "import sys\nfrom synod.tools.cli import main\ntry:\n main()\nfinally:\n print('loaded:', *sys.modules)"
+    done = subprocess.run([sys.executable, "-c", script, "--help"], capture_output=True, text=True, check=True)
+    loaded = set(done.stdout.partition("loaded: ")[2].split())
+    assert "synod.tools.cli._app" in loaded
+    assert not loaded & {"asyncio", *(f"synod.tools.cli.{one.target.split(':')[0]}" for one in SUBCOMMANDS.values())}
+
+
+def test_a_command_for_unix_is_rejected_on_windows_before_it_is_imported(run, monkeypatch):
+    monkeypatch.setattr("synod.tools.cli._app.IS_POSIX", False)
+    monkeypatch.setitem(sys.modules, "synod.tools.cli._install", None)
+    done = run("install", "synod.tar")
+    assert (done.code, sentence(done.err)) == (2, "`synod install` needs Linux or macOS: use WSL")
 
 
 def test_version_says_which_core_runs(run):

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from click.testing import CliRunner
 
-from synod.tools.cli._routes_command import routes
+from synod.tools.cli._app import app
 
 GUIDE = (Path(__file__).parents[3] / "docs" / "guide" / "keys.md").read_text()
 EXAMPLE = re.search(r"```python\n(# store\.py.*?)```", GUIDE, flags=re.DOTALL)[1]
@@ -23,7 +23,7 @@ def run(tmp_path, monkeypatch):
 
     def invoke(source, *options):
         (tmp_path / "store.py").write_text(source)
-        return CliRunner().invoke(routes, ["store:app", *options])
+        return CliRunner().invoke(app, ["routes", "store:app", *options])
 
     yield invoke
     sys.modules.pop("store", None)

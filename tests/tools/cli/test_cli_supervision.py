@@ -19,7 +19,7 @@ from test_cli_run import APP, TWO_CLIENTS, Running, refuses, run  # noqa: F401 -
 import synod
 from _cells import SYNOD, clean_environment, free_ports, wait_for
 from _forks import started
-from synod.tools.cli import _hangs
+from synod.tools.cli import _watchdog
 from synod.tools.cli._heartbeat import ALIVE, ATTACHED, BLOCKED, PAUSED, Pulse
 from synod.tools.cli._instance_process import Process
 
@@ -61,7 +61,7 @@ class Scripted:
 
     async def watched(self, **limits: float) -> list[int]:
         with contextlib.closing(self.pulse), os.fdopen(self._writing, "wb"):
-            await _hangs.Watchdog(**{"start_s": 60, "hang_s": 60, **limits}).watch(self)
+            await _watchdog.Watchdog(**{"start_s": 60, "hang_s": 60, **limits}).watch(self)
         return self.signals
 
 

@@ -24,9 +24,9 @@ from _tls import client_context, user_files
 from synod.base import UserError
 from synod.client import Address, Unavailable
 from synod.tools.cli import _member, _operator
+from synod.tools.cli._interrupts import raise_on_signals
 from synod.tools.cli._member import choose_addresses
 from synod.tools.cli._operator import Deadline, find_leader, find_member, find_replicas
-from synod.tools.cli._run import raise_on_signals
 from synod.tools.cli._survey import Login, ask, first_cell, survey
 
 TIMEOUT_S = 30.0

@@ -9,19 +9,20 @@ import sys
 import time
 from collections.abc import Iterator
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
+
+import click
 
 from synod._platform import sync_data, sync_file
-from synod.base import Corruption, NotApplied, OutcomeUnknown, UserError, counted
+from synod.base import OutcomeUnknown, UserError, counted
 from synod.tools.processes import REQUEST_ERRORS, AdminClient
 
+from ._backup_file import open_backup
+from ._interrupts import raise_on_signals
 from ._operator import REFUSALS, Deadline, Found, RefusedByCell, connected, find_replicas
-from ._output import DONE, REFUSED, print_error, print_json
-from ._run import raise_on_signals
-
-if TYPE_CHECKING:
-    from synod.core.storage import BackupReader
-    from synod.core.tree import Summary
+from ._options import Command, argument, cell_options, flag
+from ._output import print_json
+from ._verify import verify  # noqa: F401 # TEMPORARY
 
 PART_BYTES: Final = 1 << 20
 
@@ -29,10 +30,19 @@ FIND_S: Final = 10.0
 """Longest wait for a replica that serves, longer than a fail-over."""
 
 
-class Damaged(NotApplied):
-    """The backup is damaged. Definite: nothing was changed."""
+@click.command(cls=Command)
+@argument("file", "FILE", "to write; it must not exist yet")
+@flag("--force", about="replace FILE once the new backup is complete")
+@cell_options(600.0)
+def backup(file: str, force: bool, cell: str, as_json: bool, timeout: float) -> None:
+    """Write the state of a running cell to one file.
 
-    code = -9_001  # not a code of the protocol, and not -1, which means that no replica was reached
+    It contains every write that was acknowledged before the command began, and a quorum of the replicas agrees on its
+    digest.
+
+    Example: synod backup --cell 127.0.0.1:2181,127.0.0.1:2182,127.0.0.1:2183 monday.synod
+    """
+    make_backup(cell, file, force=force, timeout=timeout, as_json=as_json)
 
 
 def make_backup(hosts: str, target: str, *, force: bool, timeout: float, as_json: bool) -> None:
@@ -151,124 +161,3 @@ def _progress_line(text: str) -> Iterator[None]:
     yield
     if sys.stderr.isatty():
         sys.stderr.write("\r\x1b[K")
-
-
-@contextlib.contextmanager
-def open_backup(
-    path: str, *, called: str | None = None, part: tuple[int, int] | None = None
-) -> Iterator[tuple[BackupReader, Summary]]:
-    """Open a backup that was read to its end and is undamaged; its chunks can be read again.
-
-    Args:
-        path: of the file.
-        called: its name in messages, when the path means nothing to the user.
-        part: offset and size of the backup, when the file holds more than the backup.
-
-    Raises:
-        UserError: it cannot be read, is not a backup, or comes from a newer version.
-        Damaged: its contents were changed.
-    """
-    from synod.core.storage import BackupReader
-    from synod.core.tree import UnknownCommand, summarize
-
-    called = called or path
-    try:
-        fd = os.open(path, os.O_RDONLY | os.O_CLOEXEC)
-    except OSError as failure:
-        raise UserError(f"{called} cannot be read: {failure.strerror}") from failure
-    try:
-        try:
-            first, length = part or (0, os.fstat(fd).st_size)
-            reader = BackupReader(lambda at, size: os.pread(fd, min(size, length - at), first + at), length, called)
-            summary = summarize(reader.chunks())
-        except UnknownCommand as newer:
-            raise UserError(f"{called} was written by a newer synod: {newer}") from newer
-        except Corruption as damage:
-            text = str(damage)
-            raise Damaged(text if called in text else f"{called}: {text}") from damage
-        except OSError as failure:
-            raise UserError(f"{called} cannot be read: {failure.strerror}") from failure
-        if summary.digest != int.from_bytes(reader.header.digest, "big"):
-            raise Damaged(f"{called}: the digest of its state is not the one that the cell agreed on")
-        yield reader, summary
-    finally:
-        os.close(fd)
-
-
-# -- checking -------------------------------------------------------------------------------------------------
-
-
-def verify(path: str, *, as_json: bool) -> int:
-    """Check a backup or a data directory without changing it; return the exit code.
-
-    Raises:
-        UserError: it is neither of them, or is in use.
-    """
-    if Path(path).is_dir():
-        return _verify_directory(path, as_json=as_json)
-    damage: list[str] = []
-    facts: dict[str, object] = {"file": path}
-    try:
-        with open_backup(path) as (reader, summary):
-            header = reader.header
-            facts |= {
-                "cell_id": header.cell_id.hex(),
-                "slot": header.slot,
-                "zxid": header.zxid,
-                "znodes": header.znodes,
-                "sessions": summary.sessions,
-                "bytes": Path(path).stat().st_size,
-                "digest": header.digest.hex(),
-            }
-            text = f"{counted(header.znodes, 'znode')} at slot {header.slot} of the cell {header.cell_id.hex()}"
-    except Damaged as found:
-        damage.append(str(found))
-        text = ""
-    return _verdict(path, facts, text, damage, as_json=as_json)
-
-
-def _verify_directory(path: str, *, as_json: bool) -> int:
-    from synod.core.storage import RealFileSystem, verify_directory
-    from synod.core.tree import Summary, UnknownCommand, summarize
-
-    directory = str(Path(path) / "data") if (Path(path) / "synod.toml").exists() else path
-    try:
-        found = verify_directory(RealFileSystem(read_only=True), directory, summarize)
-    except UnknownCommand as newer:
-        raise UserError(f"{directory} was written by a newer synod: {newer}") from newer
-    facts: dict[str, object] = {"directory": directory}
-    text = ""
-    if found.identity is not None:
-        snapshots: dict[int, dict[str, object]] = {}
-        for slot, one in found.snapshots.items():
-            assert isinstance(one, Summary)
-            if not one.head.configuration:
-                found.damage.append(f"{directory}: the snapshot of slot {slot} names no members")
-            elif one.head.slot != slot:
-                found.damage.append(f"{directory}: the snapshot of slot {slot} holds the state of slot {one.head.slot}")
-            else:
-                snapshots[slot] = {"znodes": one.znodes - 1, "digest": one.digest.to_bytes(16, "big").hex()}
-        facts |= {
-            "cell_id": found.identity.cell_id,
-            "id": found.identity.replica_id,
-            "segments": found.segments,
-            "records": found.records,
-            "slots": found.slots,
-            "snapshots": snapshots,
-        }
-        text = (
-            f"replica {found.identity.replica_id} of the cell {found.identity.cell_id}, {counted(found.records, 'record')} in "
-            f"{counted(found.segments, 'log segment')}, "
-            + (f"snapshots of the slots {', '.join(map(str, snapshots))}" if snapshots else "no snapshot")
-        )
-    return _verdict(directory, facts, text, found.damage, as_json=as_json)
-
-
-def _verdict(path: str, facts: dict[str, object], text: str, damage: list[str], *, as_json: bool) -> int:
-    if as_json:
-        print_json(facts | {"sound": not damage, "damage": damage})
-    elif not damage:
-        print(f"sound: {path}: {text}")
-    for sentence in damage:
-        print_error(sentence)
-    return REFUSED if damage else DONE

@@ -5,69 +5,153 @@ from __future__ import annotations
 import asyncio
 import ssl
 import sys
-import tomllib
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
 
-from synod.base import ConfigError, Configuration, SynodError, UserError, host_of
+import click
+
+from synod.base import Configuration, SynodError, UserError, host_of
 from synod.certs import Bundle, Machine
 from synod.client import connect, credentials_in
 
-from ._run import raise_on_signals
-from ._text import format_list, format_table
+from ._interrupts import raise_on_signals
+from ._options import Group, argument, days_option, flag, json_option, option
+from ._text import format_list
 from ._user import marks, marks_in, records
 
 BESIDE: Final = "replace ca.pem, replica.pem and replica.key beside its config by those of the .tar"
 """How a replica that `synod install` has not set up gets a new certificate."""
+
 STEPS: Final = 3
 """Runs of `synod certs new-ca` that replace a CA."""
+
 ASK_S: Final = 3.0
 """Longest wait for the cell's list of users, or of members."""
+
 CONFIGURATIONS: Final = ("/zookeeper/synod", "/zookeeper/config")
 """The znode with the cell's configuration, from feature level 2 on and before."""
 
+_bundle = option("--bundle", metavar="DIR", about="made by `synod init`; by default the only one in this directory")
 
-def make_cell(directory: Path, hosts: Sequence[str], *, days: int, client_port: int, cell_id: str | None) -> None:
-    """Create the directory of a new cell, and print its contents.
+_bundle_argument = argument(
+    "bundle", "DIR", "made by `synod init`; by default the only one in this directory", required=False
+)
+
+_bundle_option = option("--bundle", "named", metavar="DIR", about="the same as DIR")
+
+
+def _one_of(bundle: str | None, named: str | None) -> str | None:
+    """Return the directory, which can be given as an argument or an option.
 
     Raises:
-        UserError: a name or address is invalid for this command or for a replica's config; nothing was made.
+        UserError: both were given, and differ.
     """
-    from synod.server import parse_config
+    if None not in (bundle, named) and bundle != named:
+        raise UserError(f"{bundle} and {named} are two directories; nothing was changed: name one")
+    return named if bundle is None else bundle
 
-    planned = Bundle.plan(directory, hosts, client_port)
-    for machine in planned.machines:
-        try:
-            parse_config(tomllib.loads(planned.config_of(machine)), f"the config of {machine.host}")
-        except ConfigError as wrong:
-            raise UserError(f"{wrong}; nothing was made") from wrong
-    with raise_on_signals():  # else SIGTERM would leave the unfinished directory, with the key of a CA
-        bundle = Bundle.create(directory, hosts, days=days, client_port=client_port, cell_id=cell_id)
-    contents = "config, certificate and key" if cell_id is None else "certificate and key"
-    first, *others = bundle.machines
-    likewise = f" (likewise {format_list(machine.id for machine in others)})" if others else ""
-    rows = [
-        (f"{directory}/ca/", "the cell's CA: keep it safe; no machine of the cell needs it"),
-        (
-            f"{directory}/{first.file}",
-            f"{contents} of replica {first.id}{likewise}: copy each to its machine",
-        ),
-        (f"{directory}/admin/client.toml", "your own login"),
-    ]
-    print("\n".join(format_table(rows)))
-    if cell_id is not None:
-        sys.stderr.write(
-            f"then put ca.pem, replica.pem and replica.key of each .tar beside the config that its replica has, and add to "
-            f'that config, above the first section: tls = {{ ca = "ca.pem", cert = "replica.pem", key = "replica.key" }}, '
-            f'accept_plain = ["peers", "clients"] and auth = {{ operators = ["CN=admin,O={bundle.name}"] }}\n'
-        )
-        return
-    sys.stderr.write("then, on each machine: sudo synod install FILE\n")
-    if len(hosts) % 2 == 0:
-        sys.stderr.write(
-            f"{len(hosts)} replicas survive no more failures than {len(hosts) - 1}: an odd number is usual\n"
-        )
+
+@click.group(cls=Group)
+def certs() -> None:
+    """Issue, renew and check the certificates of a cell.
+
+    Example: synod certs check
+    """
+    click.get_current_context().with_resource(raise_on_signals())  # else SIGTERM would leave files with keys
+
+
+@certs.command("user")
+@argument("name", "NAME", "of the user or program that logs in")
+@_bundle
+@days_option
+def certs_user(name: str, bundle: str | None, days: int) -> None:
+    """Issue a login with a certificate.
+
+    Writes one file for SYNOD_CONFIG, and the same as PEM for other clients.
+
+    Example: synod certs user app
+    """
+    make_user(bundle, name, days=days)
+
+
+@certs.command("replica")
+@argument("id_", "ID", "of the replica, 1 to 255", type=click.IntRange(1, 255))
+@argument("host", "HOST", "its machine: name or address")
+@option("--name", "names", metavar="HOST", multiple=True, about="another name or address that clients use")
+@_bundle
+@days_option
+def certs_replica(id_: int, host: str, names: tuple[str, ...], bundle: str | None, days: int) -> None:
+    """Issue the certificate of one replica.
+
+    Use it for a replica that joins later, or that needs other names.
+
+    Example: synod certs replica 1 db1.example.com --name db1
+    """
+    make_replica(bundle, id_, host, list(names), days=days)
+
+
+@certs.command("shared")
+@_bundle
+@days_option
+def certs_shared(bundle: str | None, days: int) -> None:
+    """Issue one certificate for all replicas of a cell.
+
+    Use it for pods that share a secret.
+
+    Example: synod certs shared
+    """
+    make_shared(bundle, days=days)
+
+
+@certs.command("renew")
+@_bundle_argument
+@_bundle_option
+@days_option
+def certs_renew(bundle: str | None, named: str | None, days: int) -> None:
+    """Issue new certificates for all replicas of a cell.
+
+    The logins in its directory are renewed too.
+
+    Example: synod certs renew prod
+    """
+    renew(_one_of(bundle, named), days=days)
+
+
+@certs.command("new-ca")
+@_bundle_argument
+@_bundle_option
+@days_option
+@flag("--force", about="continue even if programs that log in with a token would be locked out")
+def certs_new_ca(bundle: str | None, named: str | None, days: int, force: bool) -> None:
+    """Replace the CA in three steps while the cell runs.
+
+    Use it after a key was stolen, for example.
+
+    Run it three times, and install the issued files on all machines each time. Between the first and the second run,
+    renew the logins of `synod user add`.
+
+    Example: synod certs new-ca prod
+    """
+    change_authority(_one_of(bundle, named), days=days, force=force)
+
+
+@certs.command("check")
+@argument(
+    "paths",
+    "PATH...",
+    "a replica's config, a file of `synod init` or its directory, or a client.toml; by default what this machine uses",
+    nargs=-1,
+)
+@json_option
+def certs_check(paths: tuple[str, ...], as_json: bool) -> None:
+    """Find certificates that other machines would refuse. Exit code 1 if there are any.
+
+    Example: synod certs check /etc/synod/replica.toml
+    """
+    from ._certs_check import check
+
+    raise SystemExit(check(list(paths), as_json=as_json))
 
 
 def make_user(given: str | None, name: str, *, days: int) -> None:

@@ -15,25 +15,107 @@ import sys
 from collections.abc import Callable, Coroutine, Sequence
 from datetime import datetime
 from functools import partial
+from pathlib import Path
 from typing import Any, Final
 
-from synod.base import SynodError
+import click
+
+from synod.base import SynodError, UserError
 from synod.client import Cell, clock_here, connect, current_environment, is_local
 from synod.framework.jobs import JobRun, Jobs, cron, cron_schedule
 
-from ._command import ExitCode, outcome_of, run_command
-from ._crontab import Entry
+from ._connect import explain_delay
+from ._crontab import Entry, load_crontab, zone_warning
+from ._guarded_command import ExitCode, outcome_of, run_command
 from ._job_log import printed
-from ._job_names import shown, znode_of
-from ._locked import LEAVE_S
+from ._job_names import name_of, shown, znode_of
+from ._lock import LEAVE_S
+from ._options import (
+    OptionsAround,
+    app_option,
+    argument,
+    cell_or_local_option,
+    flag,
+    job_name_option,
+    option,
+    session_timeout_option,
+    time_limit_option,
+    timeout_option,
+    words_of,
+)
 from ._output import DONE, INTERRUPTED, print_error
-from ._run import explain_delay
 from ._signals import Signals
-from ._time_limit import KILL_AFTER_S, run_limited
+from ._time_limit import KILL_AFTER_S, run_limited, time_limit_of
 
 GRACE_S: Final = math.inf
 """Seconds that commands have to end after SIGTERM, which they get as well. As with `synod lock`, that is up to them, and to the
 supervisor of this process: if it is killed, they are."""
+
+
+@click.command("cron", cls=OptionsAround, context_settings={"allow_interspersed_args": False})
+@argument(
+    "schedule", "SCHEDULE", "minute, hour, day, month and weekday in quotes, or a name such as @daily", required=False
+)
+@argument("command", "-- COMMAND...", nargs=-1)
+@option("--tz", metavar="ZONE", default="UTC", about="time zone of the schedule, such as Europe/Berlin")
+@option("--file", metavar="CRONTAB", about="read schedules and commands from a file, as `crontab -l` prints it")
+@flag("--check", about="only check the schedules, and print when each is due next")
+@time_limit_option
+@job_name_option
+@app_option
+@cell_or_local_option
+@timeout_option()
+@session_timeout_option
+def cron_(
+    schedule: str | None,
+    command: tuple[str, ...],
+    tz: str,
+    file: str | None,
+    check: bool,
+    time_limit: float | None,
+    name: str | None,
+    app: str,
+    cell: str,
+    timeout: float,
+    session_timeout: float,
+) -> None:
+    """Run a command on a schedule, each time on one host.
+
+    Start it on every host. It stays in the foreground until SIGTERM. SIGHUP reloads the file, and lets running
+    commands finish.
+
+    The time at which the run was due is in SYNOD_DUE, and its token in SYNOD_FENCING_TOKEN.
+
+    Example: synod cron "0 3 * * *" --tz Europe/Berlin -- ./nightly.sh
+    """
+    limit = time_limit_of(time_limit)
+    is_tz_given = click.get_current_context().get_parameter_source("tz") is not click.core.ParameterSource.DEFAULT
+
+    def reread() -> list[Entry]:
+        if file is None or (Path(file).exists() and not Path(file).is_file()):
+            raise UserError(
+                "SIGHUP reloads a regular file that --file names; restart this command to change its schedule"
+            )
+        return load_crontab(file, tz if is_tz_given else None, time_limit=limit, warn=print_error)
+
+    if file is not None:
+        if schedule is not None or name is not None:
+            raise UserError("--file has schedules and commands; nothing was started: leave out the others and --name")
+        entries = load_crontab(file, tz if is_tz_given else None, time_limit=limit, warn=print_error)
+    elif schedule is None:
+        raise UserError("`synod cron` wants a SCHEDULE and a COMMAND, or --file; nothing was started")
+    else:
+        words = words_of(command, "synod cron", "SCHEDULE")
+        named = name_of(words) if name is None else name
+        entries = [Entry(name=named, schedule=schedule, tz=tz, words=tuple(words), time_limit=limit)]
+        if not is_tz_given and (warning := zone_warning(schedule, os.environ.get("TZ"))):
+            print_error(warning)
+    if check:
+        print_entries(entries)
+        return
+    session_timeout_ms = round(session_timeout * 1000)
+    running = run_cron(cell, entries, reread=reread, app=app, timeout=timeout, session_timeout_ms=session_timeout_ms)
+    raise SystemExit(asyncio.run(running))
 
 
 def print_entries(entries: Sequence[Entry]) -> None:

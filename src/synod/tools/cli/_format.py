@@ -1,94 +1,39 @@
-"""Format a replica's data directory, and make the service's user its owner."""
+"""The commands that run replicas: their options; each does its work elsewhere."""
 
 from __future__ import annotations
 
-import contextlib
-import os
-import pwd
 import secrets
-from dataclasses import replace
-from pathlib import Path
-from typing import TYPE_CHECKING, Final
+import sys
 
-from synod.base import DataDirError
-from synod.certs import BACKUP
-from synod.core.storage import Identity, RealFileSystem, format_directory
+import click
 
-if TYPE_CHECKING:
-    from synod.server import Config
+from synod.base import UserError
 
-USER: Final = "synod"
-"""The user that runs the service of `synod install`."""
-ETC: Final = Path("/etc/synod")
-CONFIG: Final = "replica.toml"
+from ._options import Command, argument, flag, settings_option
 
 
-def format_replica(config: Config, data_dir: str, path: str | None = None) -> None:
-    """Format an empty or missing directory for the replica of a config.
+@click.command("format", cls=Command)
+@argument("config", "CONFIG", "the replica's TOML file", required=False)
+@flag("--new-cell", about="print a new random cell_id for the configs")
+@settings_option("override a key of the config")
+def format_(config: str | None, new_cell: bool, settings: tuple[str, ...]) -> None:
+    """Format a replica's data directory before its first start.
 
-    Args:
-        config: of the replica.
-        data_dir: the directory.
-        path: of the config file. A replica that starts from a backup finds it beside this file, as `synod restore
-            --bundle` packs them.
+    Run it once. For a new cell, first put the cell_id that --new-cell prints into every config.
 
-    Raises:
-        DataDirError: the directory is in use, the backup is missing, or the replica has lost its data; nothing was changed.
+    Example: synod format replica-1.toml
     """
-    first = config.configuration
-    has_run = first.holds(config.id, config.incarnation)
-    if has_run and {contact.id for contact in config.contacts} - {member.id for member in first.members}:
-        raise DataDirError(
-            f"the config of replica {config.id} lists members that have joined its cell since it began, so that its data is "
-            f"elsewhere or lost; nothing was changed: copy its data to {data_dir}, or re-admit it with `synod member replace "
-            f"{config.id}`"
-        )
-    identity = Identity(config.id, config.incarnation, config.configuration, secrets.randbits(62) + 1)
-    backup = None if path is None else Path(path).parent / BACKUP
-    if identity.needs_snapshot and backup is not None and backup.exists():
-        from ._restore import begin_replica
+    if new_cell:
+        click.echo(secrets.token_hex(16))
+        if config is None:
+            return
+    if config is None:
+        raise UserError("format wants a CONFIG, or --new-cell")
+    from synod.server import load_config
 
-        begin_replica(str(backup), replace(config, data_dir=data_dir))
-        return
-    if identity.needs_snapshot:
-        raise DataDirError(
-            f"replica {config.id} begins with a backup, which formatting does not put into {data_dir}; nothing was "
-            f"changed: run `synod restore FILE CONFIG` with that backup"
-        )
-    format_directory(RealFileSystem(), data_dir, identity)
+    from ._data_dir import format_replica, give_to_service
 
-
-def give_to_service(config: str, data_dir: str) -> bool:
-    """Make the service's user the owner of a directory that root has created for this machine's replica.
-
-    Args:
-        config: the config file. Nothing is changed unless it is the one that `synod install` writes.
-        data_dir: the directory.
-
-    Returns:
-        Whether the config belongs to a service.
-    """
-    if os.geteuid() != 0 or Path(config).resolve() != (ETC / CONFIG).resolve():
-        return False
-    try:
-        owner = pwd.getpwnam(USER)
-    except KeyError:
-        return False
-    if Path(data_dir).stat().st_uid == 0:
-        give_away(Path(data_dir), owner)
-    return True
-
-
-def give_away(directory: Path, owner: pwd.struct_passwd) -> None:
-    """Make a user the owner of a directory, and of everything in it that belongs to root or to the directory's last owner.
-
-    The directory itself may be a link. Those in it are not followed: the service's user can write there, and could
-    make one to a file of root.
-    """
-    given = {os.geteuid(), directory.stat().st_uid}
-    os.chown(directory, owner.pw_uid, owner.pw_gid)
-    for _, _, files, at in os.fwalk(directory.resolve()):
-        for name in (".", *files):
-            with contextlib.suppress(FileNotFoundError):  # a running replica deletes files
-                if os.stat(name, dir_fd=at, follow_symlinks=False).st_uid in given:
-                    os.chown(name, owner.pw_uid, owner.pw_gid, dir_fd=at, follow_symlinks=False)
+    loaded = load_config(config, settings)
+    format_replica(loaded, loaded.data_dir, config)
+    give_to_service(config, loaded.data_dir)
+    sys.stderr.write(f"formatted {loaded.data_dir} for replica {loaded.id} of the cell {loaded.cell_id}\n")

@@ -23,21 +23,27 @@ from datetime import timedelta
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+import click
+
 from synod.base import UserError, is_loopback, text_of
 from synod.certs import MOVES, CertError, Files, backup_in, certificates_in, load, replica_uri, unpacked, write_file
 
 from ._certs import BESIDE
-from ._format import CONFIG, ETC, USER, format_replica, give_away
-from ._run import raise_on_signals
+from ._data_dir import CONFIG, ETC, USER, format_replica, give_away
+from ._interrupts import raise_on_signals
+from ._options import Command, argument, flag, option
 from ._text import format_list
 
 if TYPE_CHECKING:
     from synod.server import Config
 
 UNIT: Final = Path("/etc/systemd/system/synod.service")
+
 SYSTEMD_RUNS: Final = Path("/run/systemd/system")
+
 CLOCKS_DIFFER: Final = timedelta(days=1)
 """Largest error of a clock that `synod certs` works with: it lets each certificate begin a day ago."""
+
 HIDDEN: Final = (Path("/home"), Path("/root"), Path("/run/user"))
 """Directories that `ProtectHome` hides from the service, whatever their permissions."""
 
@@ -101,6 +107,22 @@ UMask=0077
 [Install]
 WantedBy=multi-user.target
 """
+
+
+@click.command("install", cls=Command)
+@argument("file", "FILE", "of this machine, made by synod init")
+@flag("--no-service", about="only install the files, for machines without systemd")
+@option("--root", default="/", hidden=True)
+def install_command(file: str, no_service: bool, root: str) -> None:
+    """Make this machine a replica that systemd runs.
+
+    Creates the user, the files in /etc/synod, the data directory and the service.
+
+    Can be run again: with a file of `synod certs renew` it replaces only the certificate.
+
+    Example: sudo synod install synod.tar
+    """
+    install(Path(file), Path(root), service=not no_service)
 
 
 def install(file: Path, root: Path, *, service: bool) -> None:
@@ -175,7 +197,7 @@ def install(file: Path, root: Path, *, service: bool) -> None:
         if backup is None:
             format_replica(config, str(data))
         else:
-            from ._restore import begin_replica
+            from ._restore_replica import begin_replica
 
             begin_replica(str(file), replace(config, data_dir=str(data), tls=None), part=backup)
     if owner is not None:

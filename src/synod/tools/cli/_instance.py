@@ -24,6 +24,7 @@ from collections.abc import Iterable, Iterator
 from types import FrameType
 from typing import Any, Final
 
+import click
 import uvicorn
 
 from synod._platform import after_fork_in_child
@@ -32,7 +33,9 @@ from synod.framework.service import Service, supervisor, with_true_end
 from ._application import load, other_services
 from ._heartbeat import Heartbeat
 from ._http_protocol import PublicProtocol
-from ._run_logging import enable_loggers_again
+from ._options import Command, option
+from ._run import instance_options
+from ._run_logging import configure_instance, enable_loggers_again
 
 SETTLE_S: Final = 0.25
 """Time for the first request on a connection that was just accepted."""
@@ -40,6 +43,26 @@ SETTLE_S: Final = 0.25
 KEPT_S: Final = 100
 """Time after which an idle connection is closed: more than callers keep theirs, since one may send a request just then. httpx
 keeps them for 5 s, load balancers mostly for 60 s, and Go for 90 s."""
+
+
+@click.command("instance", cls=Command, hidden=True)
+@instance_options
+@option("--fd", type=int, required=True, about="the listening socket")
+def instance(
+    *,
+    app: str,
+    name: str | None,
+    keys: tuple[str, ...],
+    factory: bool,
+    linger: float,
+    drain: float | None,
+    log_level: str | None,
+    access_log: bool | None,
+    fd: int,
+) -> None:
+    """Run one instance for `synod run`."""
+    configure_instance(log_level, access_log=bool(access_log))
+    raise SystemExit(run_instance(app, name, keys, factory=factory, socket_fd=fd, linger_s=linger, drain_s=drain))
 
 
 def with_lifespan(app: Any, service: Service, others: Iterable[Service] = ()) -> Any:  # noqa: ANN401 -- ASGI applications

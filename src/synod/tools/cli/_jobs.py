@@ -13,11 +13,15 @@ from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
+import click
+
 from synod.base import JOBS_PATH, BadArguments, BadVersion, NoNode, NotEmpty, UserError
-from synod.client import Cell, Delete, JobRecord, Stat
+from synod.client import Cell, Delete, JobRecord, Stat, current_environment
 from synod.framework.jobs import MEMBERS, parse_schedule
 
+from ._connect import with_cell
 from ._job_names import shown
+from ._options import Group, argument, cell_options, flag, option
 from ._output import print_json
 from ._text import format_table
 
@@ -32,6 +36,73 @@ ERROR_CHARS_MAX: Final = 60
 
 _TITLES: Final = ("SCHEDULE", "NEXT", "LAST", "OUTCOME", "TOOK", "BY", "JOB")
 """The job is the last one, as its name may be a long command."""
+
+
+_any_app = option("--app", metavar="NAME", about="only jobs of this application")
+
+
+@click.group(cls=Group, invoke_without_command=True)
+@_any_app
+@cell_options()
+@click.pass_context
+def jobs(context: click.Context, app: str | None, cell: str, as_json: bool, timeout: float) -> None:
+    """List the jobs that run once in the cluster.
+
+    Shows when each is due, and the outcome of its last run.
+
+    Times are those of this machine's zone; with --json they are in UTC.
+
+    Example: synod jobs --app shop
+    """
+    if context.invoked_subcommand is not None:
+        given = [p for p in context.params if context.get_parameter_source(p) is click.core.ParameterSource.COMMANDLINE]
+        if given:
+            raise UserError(f"options of `synod jobs {context.invoked_subcommand}` come behind it; nothing was changed")
+        return
+
+    show_jobs(with_cell(cell, timeout, lambda c: find_jobs(c, app)), as_json=as_json)
+
+
+@jobs.command("forget")
+@argument("name", "NAME", "of the job, as `synod jobs` shows it")
+@_any_app
+@cell_options()
+def jobs_forget(name: str, app: str | None, cell: str, as_json: bool, timeout: float) -> None:
+    """Delete the cell's record of a job.
+
+    Use it for a job that no longer exists, or whose work must be done again.
+
+    Example: synod jobs forget shop/nightly-report
+    """
+
+    async def work(c: Cell) -> Known:
+        return await forget(c, name, app)
+
+    job = with_cell(cell, timeout, work)
+    if as_json:
+        print_json({"app": job.app, "name": job.name})
+
+
+@jobs.command("adopt")
+@argument("name", "NAME", "of one job; by default all jobs of the application", required=False)
+@option("--app", metavar="NAME", required=True, about="the application whose jobs change their environment")
+@flag("--force", about="also while processes of the application are up")
+@cell_options()
+def jobs_adopt(name: str | None, app: str, force: bool, cell: str, as_json: bool, timeout: float) -> None:
+    """Transfer job records to this SYNOD_ENV.
+
+    Use it after an environment was renamed, or has moved to a chroot. Finished revisions still count. Stop the processes of
+    the previous environment first.
+
+    Example: synod jobs adopt --app shop
+    """
+    environment = current_environment()
+    names = with_cell(cell, timeout, lambda c: adopt(c, app, name, environment, force=force))
+    if as_json:
+        print_json({"app": app, "environment": environment, "jobs": names})
+    else:
+        owner = f"with SYNOD_ENV={environment}" if environment else "without SYNOD_ENV"
+        print("\n".join(f"{app}/{job} now belongs to processes {owner}" for job in names))
 
 
 @dataclass(frozen=True)

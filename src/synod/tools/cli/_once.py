@@ -14,29 +14,129 @@ import sys
 from functools import partial
 from typing import Any, Final, Literal
 
-from synod.base import LockLost, NotApplied, SynodError
+import click
+
+from synod.base import LockLost, NotApplied, SynodError, UserError
 from synod.client import Cell, Claim, JobRecord, claims, clock_here, connect, is_local, waiting
 from synod.framework.jobs import CheckedClock, JobFailed, overdue, wait_done
 
-from ._command import Ended, outcome_of, run_command
+from ._connect import explain_delay
+from ._guarded_command import Ended, outcome_of, run_command
 from ._job_log import printed
-from ._job_names import job_path
-from ._locked import CONNECT_S, LEAVE_LOST_S, LEAVE_S, REACH_S
+from ._job_names import job_path, name_of
+from ._lock import CONNECT_S, LEAVE_LOST_S, LEAVE_S, REACH_S
+from ._options import (
+    Command,
+    Seconds,
+    app_option,
+    argument,
+    cell_or_local_option,
+    job_name_option,
+    option,
+    session_timeout_option,
+    time_limit_option,
+    words_of,
+)
 from ._output import DONE, REFUSED, USER, exit_code, print_error
-from ._run import explain_delay
 from ._signals import Signals
 from ._text import format_option_duration
-from ._time_limit import TIMED_OUT, run_limited
-
-ONCE: Final = "once"
-"""The schedule in the record of work that is done for each revision, as `synod.once` writes it."""
-
+from ._time_limit import TIMED_OUT, run_limited, time_limit_of
 
 CLOCK_MIN_S: Final = 60.0
 """With a shorter `--within`, this host's clock may still differ from the cell's by this time in seconds."""
 
 REPORT_AFTER_S: Final = 60.0
 """Minimum time in seconds before a command without a time limit is reported as still running."""
+
+_REVISION_CHARS_MIN: Final = 5
+"""A shorter revision may occur in a command by coincidence."""
+
+
+@click.command(cls=Command, context_settings={"allow_interspersed_args": False})
+@argument("command", "-- COMMAND...", nargs=-1, required=True)
+@option(
+    "--revision", metavar="TEXT", about="run it once for this text, such as a commit; other hosts wait until it is done"
+)
+@option(
+    "--within",
+    type=Seconds(is_finite=True),
+    metavar="SECONDS",
+    about="run it unless a host has begun it within this time before, or runs it now; other hosts do not wait",
+)
+@time_limit_option
+@job_name_option
+@app_option
+@cell_or_local_option
+@option(
+    "--timeout",
+    type=Seconds(),
+    metavar="SECONDS",
+    about="longest wait for the cell and other hosts; by default 10 for the cell, and no limit for hosts",
+)
+@option(
+    "-E",
+    "code",
+    type=click.IntRange(0, 255),
+    metavar="N",
+    default=3,
+    about="exit code when the cell was not reached, or contact to it was lost",
+)
+@session_timeout_option
+def once(
+    command: tuple[str, ...],
+    revision: str | None,
+    within: float | None,
+    time_limit: float | None,
+    name: str | None,
+    app: str,
+    cell: str,
+    timeout: float | None,
+    code: int,
+    session_timeout: float,
+) -> None:
+    """Run a command on one host, though several start it.
+
+    It runs once for each revision, or once within a time, as in a crontab with `--within 1h`.
+
+    The exit code is that of the command, and 0 if nothing was left to do. It is 1 if another host has failed for this revision
+    while this one waited, and 124 if the command was stopped at its time limit.
+
+    Example: synod once --revision "$(git rev-parse HEAD)" -- ./migrate.sh
+    """
+    words = words_of(command, "synod once", "COMMAND")
+    if (revision is None) == (within is None):
+        raise UserError("`synod once` wants --revision or --within, and not both; nothing was run")
+    if revision is not None and not revision.strip():
+        raise UserError("--revision is empty: has the command failed that prints it? Nothing was run")
+    if within == 0:
+        raise UserError("--within is a time above 0, such as 1h; nothing was run")
+
+    if name is None and revision is not None and len(revision) >= _REVISION_CHARS_MIN and revision in name_of(words):
+        print_error(
+            "the command contains the revision, so each release is a separate job: its record stays in the cell, and "
+            "releases do not wait for each other. Add a --name with the next release"
+        )
+
+    raise SystemExit(
+        asyncio.run(
+            run_once(
+                cell,
+                name_of(words) if name is None else name,
+                words,
+                app=app,
+                revision=revision,
+                within=within or 0.0,
+                timeout=timeout,
+                failure_code=code,
+                session_timeout_ms=round(session_timeout * 1000),
+                time_limit=time_limit_of(time_limit),
+            )
+        )
+    )
+
+
+ONCE: Final = "once"
+"""The schedule in the record of work that is done for each revision, as `synod.once` writes it."""
 
 
 def _now() -> float:

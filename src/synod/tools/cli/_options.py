@@ -9,12 +9,16 @@ from typing import Any, Final, TypeVar
 
 import click
 
+from synod.base import ConfigError, UserError
+
 from ._output import report_errors
 
 F = TypeVar("F", bound=Callable[..., Any])
 
+
 DEFAULT_CELL: Final = "127.0.0.1:2181,127.0.0.1:2182,127.0.0.1:2183"
 """The client addresses of `synod up`."""
+
 
 TEN_YEARS: Final = 3650
 """In days."""
@@ -108,7 +112,6 @@ def shared_cell(_context: click.Context, _parameter: click.Parameter, hosts: str
     """Check the value of `--cell`: a command needs a cell that other processes can reach."""
     if hosts is not None:
         with report_errors():
-            from synod.base import ConfigError
             from synod.client import is_local, parse_hosts
 
             if is_local(hosts):
@@ -145,9 +148,15 @@ _cell_option = partial(
     default=DEFAULT_CELL,
     about="HOST:PORT,HOST:PORT,... of the cell: name several, as one may be down; a /PATH after the last is a chroot",
 )
+
+
 cell_option = _cell_option(callback=_default_shared_cell)
+
+
 cell_or_local_option = _cell_option(callback=_default_cell)
 """For commands that also make sense with `local`, a cell inside the command's own process."""
+
+
 session_timeout_option = option(
     "--session-timeout",
     type=Seconds(is_finite=True),
@@ -155,9 +164,13 @@ session_timeout_option = option(
     default=10.0,
     about="time without contact to the cell after which the command is stopped, and another host may begin",
 )
+
+
 app_option = option(
     "--app", metavar="NAME", default="commands", about="the application to which the job belongs, as in `synod.Jobs`"
 )
+
+
 json_option = flag("--json", "as_json", about="print only JSON on stdout")
 
 
@@ -178,3 +191,64 @@ def cell_options(seconds: float = 10.0) -> Callable[[F], F]:
         return cell_option(json_option(timeout_option(seconds)(command)))
 
     return declare
+
+
+job_name_option = option("--name", metavar="NAME", about="names the job in the cell; by default its command")
+
+
+time_limit_option = option(
+    "--time-limit",
+    type=Seconds(),
+    metavar="SECONDS",
+    about="stop a run that takes longer than this, such as 30m, with SIGTERM and after 10 s SIGKILL; by default no limit",
+)
+
+
+class OptionsAround(Command):
+    """A command whose options may also follow its first argument, up to the `--` before COMMAND."""
+
+    def parse_args(self, ctx: click.Context, args: list[str]) -> list[str]:
+        """Move the options to the front."""
+        if "--" in args:
+            before = args[: args.index("--")]
+            with_value = {name for p in self.params if not getattr(p, "is_flag", True) for name in p.opts}
+            options: list[str] = []
+            words: list[str] = []
+            rest = iter(before)
+            for word in rest:
+                (options if word.startswith("-") else words).append(word)
+                if word in with_value:
+                    options += [value for value in [next(rest, None)] if value is not None]
+            if len(words) == 1:  # otherwise COMMAND has begun, and the `--` belongs to it
+                args = [*options, *words, *args[len(before) :]]
+        return super().parse_args(ctx, args)
+
+
+def words_of(command: tuple[str, ...], typed: str, before: str) -> list[str]:
+    """Return COMMAND without the `--` before it.
+
+    Args:
+        command: as click has parsed it.
+        typed: the command of synod.
+        before: the argument before COMMAND.
+
+    Raises:
+        UserError: there is none.
+    """
+    if command and command[0] != "--" and command[0].startswith("-"):
+        raise UserError(
+            f"{command[0]} stands where COMMAND begins; nothing was run: options of `{typed}` come before {before}, or between "
+            f"{before} and --"
+        )
+    words = list(command[1:] if command[:1] == ("--",) else command)
+    if not words:
+        raise UserError("there is no COMMAND behind --; nothing was run")
+    return words
+
+
+watch_option = flag("--watch", about="look again each second; without a terminal, print only changes")
+
+
+days_option = option(
+    "--days", type=click.IntRange(min=1), metavar="N", default=TEN_YEARS, about="how long the certificates are valid"
+)

@@ -21,8 +21,8 @@ import watchfiles
 
 from synod.base import UserError
 
-from ._instances import Instances
 from ._run_logging import log
+from ._supervisor import Instances
 
 PATTERNS: Final = ("*.py", ".env")
 """The files that are always watched. Databases, logs and uploads are not, since the application itself writes them."""

@@ -7,74 +7,127 @@ contents as a client would write them; docs/decisions/backup.md says what that o
 from __future__ import annotations
 
 import asyncio
-import hashlib
-import re
-import secrets
+import shlex
 import sys
-import time
-from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
-from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, replace
-from datetime import UTC, datetime
+from collections.abc import Sequence
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
-from synod.base import (
-    ZXIDS_PER_MILLISECOND,
-    NoAuth,
-    NodeExists,
-    NoNode,
-    NotApplied,
-    NotEmpty,
-    UserError,
-    counted,
-    host_of,
-)
-from synod.certs import SHARED, Bundle, CertError, Machine, checked_host, load, replica_uri
-from synod.client import parse_hosts, split_chroot
-from synod.wire import ACL, CREATE_CONTAINER, CREATE_TTL, OPEN_ACL, PERM_ALL, Create, Delete, SetData, Stat
+import click
 
-from ._backup import open_backup
+from synod.base import Configuration, UserError, host_of
+from synod.certs import SHARED, Bundle, Machine, checked_host
+from synod.client import parse_hosts
+
+from ._backup_file import open_backup
 from ._certs import context_of, pods_command
+from ._interrupts import raise_on_signals
 from ._operator import RefusedByCell
-from ._output import print_error, print_json
-from ._run import raise_on_signals, with_cell
+from ._options import Command, argument, flag, json_option, option, settings_option, shared_cell, timeout_option
+from ._output import print_json
+from ._restore_online import restore_online
+from ._restore_replica import begin_replica, check_clock, warn_of_repeated_tokens
 from ._survey import Login, ask, read
-from ._user import OPERATORS_ONLY, ROOM, identity_in, records, tokens_in
 
-if TYPE_CHECKING:
-    from synod.base import Configuration
-    from synod.client import Cell
-    from synod.core.storage import BackupHeader, BackupReader
-    from synod.core.tree import Tree
-    from synod.server import Config
-
-OPERATIONS_MAX: Final = 500
-"""Most changes in one transaction, so that a replica applies it in a few milliseconds."""
-
-BYTES_MAX: Final = 512 * 1024
-"""Most bytes in one transaction; a frame can hold twice as much."""
-
-ACL_ENTRY_BYTES: Final = 32
-"""Bytes that an entry of an access list counts for, beside its texts. So `BYTES_MAX` also keeps a transaction within the
-16,384 entries that a cell takes."""
-
-NUMBERED: Final = re.compile(r"\d{10}$")
-"""Ends the name of a sequential znode."""
-
-NUMBERS_MAX: Final = 200_000
-"""Maximum number of children that are created and deleted to raise a counter; a second or two for each 10,000. A higher one
-is mostly no counter: it may be a time."""
-
-ASKED_AT_ONCE: Final = 256
 ASK_S: Final = 3.0
 """Longest wait for the present cell, which a restore replaces."""
-RESERVED: Final = "/zookeeper"
+
 NO_BALLOT: Final = [0, 0]
 """The ballot in the status of a replica that has never voted."""
 
 
-# -- a new cell -----------------------------------------------------------------------------------------------
+@click.command(cls=Command)
+@argument("file", "FILE", "written by synod backup")
+@argument("config", "CONFIG", "of a replica of a new cell; its directory is formatted", required=False)
+@option("--data-dir", metavar="DIR", about="make a new local cell here, for synod up --data-dir DIR")
+@option("--replicas", type=click.IntRange(1, 7), metavar="N", default=3, about="with --data-dir: how many")
+@option(
+    "--client-port",
+    type=click.IntRange(1, 65_000),
+    metavar="PORT",
+    default=2181,
+    about="with --data-dir: of the first replica",
+)
+@option("--bundle", metavar="DIR", about="make a new cell on the machines of this directory, which synod init made")
+@option(
+    "--machine",
+    "machines",
+    metavar="HOST",
+    multiple=True,
+    about="with --bundle: only the machines that are named so, if others are gone",
+)
+@option("--cell", metavar="HOSTS", callback=shared_cell, about="write the contents into this running cell")
+@option("--below", metavar="PATH", default="/", about="with --cell: restore only this znode and its descendants")
+@flag("--force", about="with --cell: replace existing znodes; with --bundle: although the old cell runs")
+@settings_option("override a key of the config")
+@json_option
+@timeout_option()
+def restore(
+    file: str,
+    config: str | None,
+    data_dir: str | None,
+    replicas: int,
+    client_port: int,
+    bundle: str | None,
+    machines: tuple[str, ...],
+    cell: str | None,
+    below: str,
+    force: bool,
+    settings: tuple[str, ...],
+    as_json: bool,
+    timeout: float,
+) -> None:
+    """Restore a backup as a new cell, or into a running one.
+
+    Example: synod restore monday.synod --data-dir ./restored && synod up --data-dir ./restored
+    """
+    if sum(way is not None for way in (config, data_dir, bundle, cell)) != 1:
+        raise UserError(
+            "restore wants one of: the CONFIG of a new replica, --bundle DIR, --data-dir DIR, or --cell HOSTS"
+        )
+
+    if cell is not None:
+        restore_online(file, cell, below=below, force=force, timeout=timeout, as_json=as_json)
+    elif bundle is not None:
+        begin_machines(file, bundle, machines, force=force, as_json=as_json)
+    elif config is not None:
+        from synod.server import load_config
+
+        from ._data_dir import give_to_service
+
+        loaded = load_config(config, settings)
+        begin_replica(file, loaded)
+        how = ": sudo systemctl start synod" if give_to_service(config, loaded.data_dir) else ""
+        if as_json:
+            print_json({"cell_id": loaded.cell_id, "id": loaded.id, "data_dir": loaded.data_dir})
+        sys.stderr.write(
+            f"replica {loaded.id} of the cell {loaded.cell_id} begins with {file}; do the same with every replica, "
+            f"then start them{how}\n"
+        )
+    else:
+        from ._up import Up
+
+        made = Up(
+            replicas=replicas,
+            client_port=client_port,
+            data_dir=Path(str(data_dir)),
+            restart=False,
+            settings=list(settings),
+            as_json=as_json,
+        )
+        configs = made.make_from(file)
+        if as_json:
+            print_json(
+                {
+                    "cell_id": configs[0].cell_id,
+                    "replicas": replicas,
+                    "data_dir": str(Path(str(data_dir)).absolute()),
+                }
+            )
+        up = f"synod up --data-dir {shlex.quote(str(data_dir))}"
+        up += f" --replicas {replicas}" if replicas != 3 else ""
+        up += f" --client-port {client_port}" if client_port != 2181 else ""
+        sys.stderr.write(f"made a cell of {replicas} that begins with {file}; {up} runs it\n")
 
 
 def begin_machines(file: str, directory: str, hosts: Sequence[str], *, force: bool, as_json: bool) -> None:
@@ -94,12 +147,10 @@ def begin_machines(file: str, directory: str, hosts: Sequence[str], *, force: bo
         RefusedByCell: a replica of the present cell runs; nothing was changed.
         Damaged: the backup is damaged; nothing was changed.
     """
-    from synod.base import Configuration
-
     bundle = Bundle.open(Path(directory))
     with open_backup(file) as (reader, summary):
         header = reader.header
-        _check_clock(file, reader)
+        check_clock(file, reader)
     machines: Sequence[Machine] = bundle.machines
     later: Sequence[Machine] = ()
     if header.cell_id.hex() == bundle.cell_id:  # its members may have changed since `synod init`
@@ -226,491 +277,3 @@ async def _running(bundle: Bundle) -> str | None:
         if row.get("cell_id") in ids and not is_waiting:
             return str(address)
     return None
-
-
-def begin_replica(file: str, config: Config, *, part: tuple[int, int] | None = None) -> None:
-    """Format the directory of one replica of a new cell, with the backup as its initial state.
-
-    Args:
-        file: of the backup.
-        config: of the replica.
-        part: the position of the backup in the file; see `open_backup`.
-
-    Raises:
-        UserError: the file is not a backup, or the directory is not empty; nothing was changed.
-        Damaged: the backup is damaged; nothing was changed.
-    """
-    with open_backup(file, part=part) as (reader, _):
-        begin_from(reader, file, config)
-        warn_of_repeated_tokens(file, reader.header)
-
-
-def begin_from(reader: BackupReader, file: str, config: Config) -> None:
-    """Do the same with a backup that is open and checked."""
-    from synod.core.storage import Identity, RealFileSystem, begin_directory
-    from synod.core.tree import Tree
-
-    header = reader.header
-    by_bundle = "where `synod init` was run, `synod restore FILE --bundle DIR` writes a file for each machine"
-    if config.cell_id == header.cell_id.hex():
-        how = "`synod format --new-cell` prints a new cell_id for its configs" if config.tls is None else by_bundle
-        raise UserError(
-            f"{file} is of the cell {config.cell_id}, and the config names the same cell; a restored cell is another "
-            f"one: {how}"
-        )
-    if config.tls is not None and replica_uri(config.cell_id, config.id) not in load(config.tls).names:
-        raise CertError(
-            f"{config.tls.cert} is not the certificate of replica {config.id} of the cell {config.cell_id}, and the "
-            f"replica could not start; nothing was changed: {by_bundle}, with config, certificate and backup"
-        )
-    _check_clock(file, reader)
-    configuration = replace(config.configuration, backup=header.digest.hex(), begins_at=header.slot)
-    tree = Tree.restore(reader.chunks())
-    tree.begin_anew(configuration.encode())
-    tree.begin_snapshot()
-
-    def chunks() -> Iterator[bytes]:
-        while (chunk := tree.snapshot_step(BYTES_MAX)) is not None:
-            yield chunk
-
-    identity = Identity(config.id, 1, configuration, secrets.randbits(62))
-    begin_directory(RealFileSystem(), config.data_dir, identity, header.slot, chunks())
-
-
-def _check_clock(file: str, reader: BackupReader) -> None:
-    """Refuse a backup that is newer than this machine's time: zxids of the new cell begin with the present time.
-
-    Raises:
-        UserError: this machine's clock is behind.
-    """
-    taken_ms = reader.header.taken_ms
-    if time.time() * 1000 < taken_ms:
-        taken = datetime.fromtimestamp(taken_ms / 1000, UTC)
-        raise UserError(
-            f"{file} was made at {taken:%Y-%m-%d %H:%M} UTC, and the clock of this machine is behind that; nothing "
-            f"was changed: set it, because a new cell derives its zxids from the time, and must not repeat any"
-        )
-
-
-def warn_of_repeated_tokens(file: str, header: BackupHeader) -> None:
-    """Warn if the zxids of the old cell are ahead of the clock: the new cell then only counts on from the backup.
-
-    The restore is not refused, since that clock may have been years ahead, and the backup may be the only copy.
-    """
-    if header.zxid > time.time() * 1000 * ZXIDS_PER_MILLISECOND:
-        print_error(
-            f"the cell of {file} began while a clock was ahead, so the new cell repeats the fencing tokens that were issued "
-            f"after the backup: stop all clients of the old cell, then lower each token above {header.zxid} that a store keeps "
-            f"to that number"
-        )
-
-
-# -- a running cell -------------------------------------------------------------------------------------------
-
-
-@dataclass(frozen=True, slots=True)
-class Entry:
-    """The parts of a znode that a client can write."""
-
-    data: bytes
-    acl: tuple[ACL, ...]
-    container: bool = False
-    ttl_ms: int | None = None
-
-    def create(self, path: str, acl: tuple[ACL, ...]) -> Create:
-        """Make the request that creates it."""
-        if self.ttl_ms is not None:
-            return Create(path, self.data, acl, CREATE_TTL, with_stat=True, ttl_ms=self.ttl_ms)
-        return Create(path, self.data, acl, CREATE_CONTAINER if self.container else 0)
-
-
-@dataclass(slots=True)
-class Outcome:
-    """Numbers of znodes, by what happened to them."""
-
-    created: int = 0
-    changed: int = 0
-    deleted: int = 0
-    kept: int = 0
-    hidden: int = 0
-
-
-def persistent_znodes(tree: Tree, below: str) -> dict[str, Entry]:
-    """Return the persistent znodes of a state at and below a path, parents first."""
-    from synod.core.tree import ttl_of
-
-    found = {}
-    for raw, node in tree.nodes.items():
-        path = raw.decode()
-        if node.owner <= 0 and _is_within(path, below) and path != "/" and not _is_within(path, RESERVED):
-            acl = tuple(ACL(perms, scheme.decode(), who.decode()) for perms, scheme, who in node.acl.entries)
-            ttl_ms = ttl_of(node.owner) or None
-            found[path] = Entry(node.data or b"", acl, node.owner < 0 and ttl_ms is None, ttl_ms)
-    return dict(sorted(found.items()))
-
-
-def _is_within(path: str, top: str) -> bool:
-    return top == "/" or path == top or path.startswith(top + "/")
-
-
-def restore_online(file: str, hosts: str, *, below: str, force: bool, timeout: float, as_json: bool) -> None:
-    """Replace the persistent znodes of a running cell by those of a backup.
-
-    Raises:
-        UserError: the file or the path cannot be used; nothing was changed.
-        Damaged: the backup is damaged; nothing was changed.
-        RefusedByCell: the cell is not empty and `force` is off, or another client wrote at the same time.
-        NotApplied: the cell refused a change; earlier changes stay.
-        OutcomeUnknown: the connection to the cell was lost; running the same command again continues from there.
-    """
-    from synod.core.tree import Tree
-    from synod.wire import validate_path
-
-    validate_path(below)
-    addresses, chroot = split_chroot(hosts)
-    if chroot:
-        raise UserError(
-            f"a backup has the paths of the whole cell, so restore takes no chroot; nothing was changed: use "
-            f"`--cell {addresses} --below {chroot}{below.removesuffix('/')}`"
-        )
-    with open_backup(file) as (reader, _):
-        tree = Tree.restore(reader.chunks())
-        wanted = persistent_znodes(tree, below)
-        users = users_of(tree) if below == "/" else {}
-        slot, zxid = reader.header.slot, reader.header.zxid
-    if not wanted:
-        raise UserError(f"{file} holds nothing at {below}; nothing was changed")
-
-    async def work(cell: Cell) -> Outcome:
-        await cell.exists("/")
-        if cell.session.last_zxid < zxid:
-            print_error(
-                f"the fencing tokens of this cell will be lower than before: its last zxid is {cell.session.last_zxid}, "
-                f"and that of the backup is {zxid}. A store that compares tokens refuses every holder; if there is one, start a "
-                f"new cell with `synod restore FILE CONFIG` instead, or with `--bundle DIR` for one of `synod init`"
-            )
-        outcome = await OnlineRestore(cell, wanted, below, force=force).run()
-        await restore_users(cell, users)
-        return outcome
-
-    done = with_cell(hosts, timeout, work)
-    if as_json:
-        print_json(
-            {
-                "slot": slot,
-                "znodes": len(wanted),
-                "created": done.created,
-                "changed": done.changed,
-                "deleted": done.deleted,
-                "kept": done.kept,
-                "hidden": done.hidden,
-            }
-        )
-    else:
-        print(
-            f"{counted(len(wanted), 'znode')} {'is as it was' if len(wanted) == 1 else 'are as they were'} at slot {slot}: "
-            f"{done.created:,} created, {done.changed:,} changed, {done.deleted:,} deleted, "
-            f"{counted(done.kept, 'ephemeral')} kept; all were read back and compared"
-            + (f", except {done.hidden:,} that this login may not read" if done.hidden else "")
-        )
-
-
-def users_of(tree: Tree) -> dict[str, bytes]:
-    """Return the records of the users that log in with a token, by path."""
-    room = f"{ROOM}/".encode()
-    return {path.decode(): node.data or b"" for path, node in tree.nodes.items() if path.startswith(room)}
-
-
-async def restore_users(cell: Cell, users: dict[str, bytes]) -> None:
-    """Restore users if the cell has none; otherwise name the users that were not restored.
-
-    If the cell has users, a missing one may have been removed on purpose. It is restored as a removed one, so that
-    `synod user add` gives it the identity that the restored access lists name.
-    """
-    if not users:
-        return
-    try:
-        try:
-            there = {f"{ROOM}/{name}" for name in await cell.children(ROOM)}
-            wanted = {path: identity_in(record) for path, record in users.items() if path not in there}
-        except NoNode:
-            await cell.ensure_path(ROOM, acl=OPERATORS_ONLY)
-            wanted = users
-        for batch in _batches(Create(path, record, OPERATORS_ONLY, 0) for path, record in wanted.items()):
-            await cell.multi(batch)
-        known = await records(cell)
-    except NoAuth:
-        known = {}
-    missing = sorted({path.rpartition("/")[2] for path, record in users.items() if tokens_in(record)} - {*known})
-    if missing:
-        print_error(f"these users of the backup were not restored: {', '.join(missing)}; `synod user add` adds them")
-    others = [
-        name
-        for name, record in known.items()
-        if identity_in(users.get(f"{ROOM}/{name}", record)) != identity_in(record)
-    ]
-    if others:
-        print_error(
-            f"these users have another identity than in the backup: {', '.join(others)}; an operator must correct the access "
-            "lists that name them"
-        )
-
-
-def _permitted_by_both(one: Sequence[ACL], other: Sequence[ACL]) -> list[ACL]:
-    """Return the access list of what each of two lists permits."""
-
-    def permissions(acl: Sequence[ACL], who: tuple[str, str]) -> int:
-        found = 0
-        for perms, *identity in acl:
-            if tuple(identity) in (who, ("world", "anyone")):
-                found |= perms
-        return found
-
-    identities = dict.fromkeys((scheme, id_) for _, scheme, id_ in (*one, *other))
-    common = (ACL(permissions(one, who) & permissions(other, who), *who) for who in identities)
-    return [entry for entry in common if entry.perms]
-
-
-def _with_entry(acl: Sequence[ACL], entry: ACL) -> tuple[ACL, ...]:
-    """Return an access list with one more entry. A full list loses its last ones, and so permits less."""
-    from synod.core.tree import ACL_ENTRIES_MAX
-
-    return (*acl[: ACL_ENTRIES_MAX - 1], entry)
-
-
-class OnlineRestore:
-    """The restore of a backup into a running cell.
-
-    At no moment may a client read data that the znode's list does not permit, also if the restore is interrupted. But a
-    list may forbid this login to create children and to write. So the restore proves an identity of its own, which is in
-    these lists until the end. Its password comes from the contents: so a restore that is run again has the same one.
-    """
-
-    def __init__(self, cell: Cell, wanted: dict[str, Entry], below: str, *, force: bool) -> None:
-        self._cell = cell
-        self._wanted = wanted
-        self._below = below
-        self._force = force
-        self._asking = asyncio.Semaphore(ASKED_AT_ONCE)
-        self._hidden: set[str] = set()
-        self.outcome = Outcome()
-
-    async def _prove_identity(self) -> ACL:
-        """Log in with the identity of this restore as well, and return an entry that permits everything to it."""
-        from synod.core.replica import digest_identity
-
-        contents = hashlib.sha256()
-        for path, entry in self._wanted.items():
-            contents.update(repr((path, entry.acl, len(entry.data))).encode(errors="surrogatepass") + entry.data)
-        credentials = f"synod-restore:{contents.hexdigest()}"
-        identity = digest_identity(credentials.encode())
-        assert identity is not None
-        await self._cell.add_auth("digest", credentials)
-        return ACL(PERM_ALL, "digest", identity.decode())
-
-    async def run(self) -> Outcome:
-        """Read the cell, write the differences, and compare the result."""
-        self._check_lists()
-        own = await self._prove_identity()
-        present, living = await self._read()
-        if present and not self._force:
-            raise RefusedByCell(
-                f"the cell is not empty: there is {min(present)} and {len(present) - 1:,} more; --force "
-                f"replaces what is there (nothing was changed)"
-            )
-        for path in living:
-            if path in self._wanted:
-                raise RefusedByCell(
-                    f"{path} is an ephemeral of a live session and cannot be replaced; nothing was changed"
-                )
-        holding = {parent for path in living for parent in _parents(path)}
-        self.outcome.kept = len(living)
-        gone = [path for path in present if path not in self._wanted and path not in holding]
-        await self._write(Delete(path) for path in sorted(gone, reverse=True))
-        self.outcome.deleted = len(gone)
-        await self._make_parents()
-        missing = [
-            (path, entry) for path, entry in self._wanted.items() if path not in present and not self._is_hidden(path)
-        ]
-        above = {path.rpartition("/")[0] for path, _ in missing}
-        unfinished = {
-            path: _with_entry(entry.acl, own) for path, entry in missing if path in above and entry.acl != OPEN_ACL
-        }
-        await self._write(entry.create(path, unfinished.get(path, entry.acl)) for path, entry in missing)
-        await self._pass_numbers()
-        for path in reversed(unfinished):
-            await self._cell.set_acl(path, self._wanted[path].acl)
-        self.outcome.created = len(missing)
-        self.outcome.hidden = sum(map(self._is_hidden, self._wanted))
-        other = [path for path in present if path in self._wanted and present[path] != self._plain(path)]
-        new_data = [path for path in other if present[path].data != self._wanted[path].data]
-        new_acl = [path for path in other if present[path].acl != self._wanted[path].acl]
-        for path in {*new_data}.intersection(new_acl):
-            meanwhile = _permitted_by_both(present[path].acl, self._wanted[path].acl)
-            await self._cell.set_acl(path, _with_entry(meanwhile, own))
-        await self._write(SetData(path, self._wanted[path].data) for path in new_data)
-        for path in new_acl:
-            await self._cell.set_acl(path, self._wanted[path].acl)
-        self.outcome.changed = len(other)
-        await self._compare(holding)
-        return self.outcome
-
-    def _check_lists(self) -> None:
-        """Refuse an access list that no client can write: at feature level 1, `auth` could make a list that long."""
-        from synod.core.tree import ACL_ENTRIES_MAX
-
-        for path, entry in self._wanted.items():
-            if len(entry.acl) > ACL_ENTRIES_MAX:
-                raise UserError(
-                    f"the access list of {path} has {len(entry.acl):,} entries, and a client can write {ACL_ENTRIES_MAX}; "
-                    f"nothing was changed: begin a new cell with `synod restore FILE CONFIG`"
-                )
-
-    def _is_hidden(self, path: str) -> bool:
-        """Whether an access list prevents this login from reading the znode or one above it."""
-        return not self._hidden.isdisjoint({path, *_parents(path)})
-
-    def _plain(self, path: str) -> Entry:
-        entry = self._wanted[path]
-        return Entry(entry.data, entry.acl)
-
-    async def _make_parents(self) -> None:
-        """Create the missing znodes above the path that is restored, without data."""
-        if self._below != "/":
-            await self._cell.ensure_path(self._below.rpartition("/")[0] or "/")
-
-    async def _pass_numbers(self) -> None:
-        """Let the next sequential znodes get higher numbers than the restored ones have.
-
-        A znode numbers its children by counting them, and a new one has counted only those that were restored. So children
-        are created and deleted in one transaction until the count is high enough.
-        """
-        highest: dict[str, int] = {}
-        for path in self._wanted:
-            parent, _, name = path.rpartition("/")
-            if NUMBERED.search(name) and not self._is_hidden(path):
-                highest[parent] = max(highest.get(parent, 0), int(name[-10:]))
-        for parent, number in highest.items():
-            stat = await self._cell.exists(parent or "/")
-            if stat is None:
-                continue  # another client has deleted it, which the comparison reports
-            following = (stat.cversion + stat.children_count) // 2  # cversion counts deletions too
-            lacks = number + 1 - following
-            passing = f"{parent}/synod-restore"
-            if lacks <= NUMBERS_MAX:
-                with suppress(NoAuth):
-                    for batch in _batches(
-                        change for _ in range(lacks) for change in (Create(passing), Delete(passing))
-                    ):
-                        await self._cell.multi(batch)
-                    continue
-            print_error(
-                f"{parent or '/'}: the next sequential znode there gets the number {following:,}, though there is one with "
-                f"{number:,}: if these are numbers of sequential znodes, use another directory"
-            )
-
-    async def _compare(self, holding: set[str]) -> None:
-        """Read everything back.
-
-        Raises:
-            RefusedByCell: it differs from the backup.
-        """
-        present, _ = await self._read()
-        differing = [
-            path for path in self._wanted if present.get(path) != self._plain(path) and not self._is_hidden(path)
-        ]
-        differing += [path for path in present if path not in self._wanted and path not in holding]
-        if differing:
-            raise RefusedByCell(
-                f"{min(differing)} and {len(differing) - 1:,} more differ from the backup: another client writes to "
-                f"the cell; stop it, and run this again"
-            )
-
-    # -- reading -------------------------------------------------------------------------------------------
-
-    async def _read(self) -> tuple[dict[str, Entry], list[str]]:
-        """Return the persistent znodes of the cell, and the paths of the ephemeral ones."""
-        lasting: dict[str, Entry] = {}
-        living: list[str] = []
-        level = [self._below]
-        while level:
-            following: list[str] = []
-            for path, node in zip(level, await asyncio.gather(*map(self._read_one, level)), strict=True):
-                if node is None:
-                    continue
-                entry, stat, names = node
-                if path != "/":
-                    if stat.ephemeral_owner:
-                        living.append(path)
-                    else:
-                        lasting[path] = entry
-                below = [f"{path.rstrip('/')}/{name}" for name in names]
-                following += [child for child in below if child != RESERVED]
-            level = following
-            _show_progress(f"read {len(lasting):,} znodes")
-        _show_progress("")
-        return lasting, living
-
-    async def _read_one(self, path: str) -> tuple[Entry, Stat, list[str]] | None:
-        async with self._asking:
-            try:
-                (data, stat), (acl, _), names = await asyncio.gather(
-                    self._cell.get(path), self._cell.get_acl(path), self._cell.children(path)
-                )
-            except NoNode:
-                return None  # it was deleted in the meantime
-            except NoAuth:
-                self._hidden.add(path)
-                return None
-        return Entry(data, tuple(acl)), stat, names
-
-    # -- writing -------------------------------------------------------------------------------------------
-
-    async def _write(self, changes: Iterable[Create | Delete | SetData]) -> None:
-        """Apply changes in transactions, one after the other."""
-        done = 0
-        for batch in _batches(changes):
-            async with _explain_conflicts(done):
-                await self._cell.multi(batch)
-            done += len(batch)
-            _show_progress(f"wrote {done:,} changes")
-        _show_progress("")
-
-
-def _parents(path: str) -> Iterator[str]:
-    while path := path.rpartition("/")[0]:
-        yield path
-
-
-def _batches(changes: Iterable[Create | Delete | SetData]) -> Iterator[Sequence[Create | Delete | SetData]]:
-    batch: list[Create | Delete | SetData] = []
-    size = 0
-    for change in changes:
-        cost = len(change.path) + (0 if isinstance(change, Delete) else len(change.data))
-        if isinstance(change, Create):
-            cost += sum(ACL_ENTRY_BYTES + len(f"{scheme}{who}".encode()) for _, scheme, who in change.acl)
-        if batch and (len(batch) == OPERATIONS_MAX or size + cost > BYTES_MAX):
-            yield batch
-            batch, size = [], 0
-        batch.append(change)
-        size += cost
-    if batch:
-        yield batch
-
-
-@asynccontextmanager
-async def _explain_conflicts(done: int) -> AsyncIterator[None]:
-    try:
-        yield
-    except (NodeExists, NoNode, NotEmpty) as crossed:
-        raise RefusedByCell(
-            f"another client writes to the cell ({crossed}); {done:,} changes of this step were made: stop it, and run "
-            f"this again"
-        ) from crossed
-    except NotApplied as refused:
-        raise RefusedByCell(f"{refused}; {done:,} changes of this step were made") from refused
-
-
-def _show_progress(text: str) -> None:
-    if sys.stderr.isatty():
-        sys.stderr.write(f"\r\x1b[K{text}")

@@ -1,178 +1,263 @@
-"""Run a command's work with a cell: report early when no replica answers, and always close the session."""
+"""The command for services: `synod run`. The work is done in `_instances` and `_instance`."""
 
 from __future__ import annotations
 
-import asyncio
 import contextlib
+import os
 import signal
 import sys
-import threading
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from collections.abc import Callable
 from functools import partial
-from typing import Any, Final, TypeVar
+from pathlib import Path
+from typing import Any, Final
 
-from synod._platform import add_signal_handler, signals
-from synod.client import Cell, Unavailable, connect, parse_hosts
+import click
 
-from ._output import print_error
-from ._survey import NAME_OTHERS, Login, is_read_only, why_waiting
+from synod.base import UserError
 
-T = TypeVar("T")
+from ._options import Command, F, Seconds, argument, flag, option
 
-NOTICE_S: Final = 0.5
-"""Time after which a command that is still connecting tells the user why. A cell that serves answers much sooner."""
+START_S: Final = 60.0
 
-PROBE_S: Final = 0.4
-"""Longest wait for the reason, so that the message appears within a second."""
+LINGER_S: Final = 1.0
 
-SIGNAL_AGAIN_S: Final = 0.05
-"""Time in seconds after which a signal is repeated whose exception was dropped: the finalizer has ended by then."""
+HANG_S: Final = 60.0
+"""By then, proxies have given up on the request with their default timeouts."""
 
-SIGNAL_DELAY_S_MAX: Final = 0.5
-"""Maximum time in seconds for which a blocking call delays the handler of a signal. A person at a terminal waits that long."""
+RELOAD_DRAIN_S: Final = 1.0
+
+DEVELOPMENT_SESSION_MS: Final = 86_400_000
+"""Outlasts any pause in a debugger. `synod run` itself ends the sessions of an instance that dies."""
 
 
-def run(work: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine; SIGTERM and SIGHUP cancel it as Ctrl-C does, so that it releases its locks and session.
+def instance_options(command: F) -> F:
+    """Declare what `synod run` passes on to `synod instance`."""
+    declarations: tuple[Callable[[F], F], ...] = (
+        argument("app", "MODULE:APP", "the ASGI application, a synod.Service, or a function that returns one"),
+        option("--name", metavar="NAME", about="of the service, unless APP is a synod.Service"),
+        option(
+            "--key", "keys", multiple=True, metavar="TEMPLATE", about="writes below this path share a key: /items/{sku}"
+        ),
+        flag("--factory", about="call APP to create the application; by default its signature decides"),
+        option(
+            "--linger",
+            type=Seconds(),
+            metavar="SECONDS",
+            default=LINGER_S,
+            about="how long a leaving instance still accepts requests; 5 behind Kubernetes, whose proxies learn late",
+        ),
+        option(
+            "--drain",
+            type=Seconds(),
+            metavar="SECONDS",
+            about="longest wait for requests in flight when an instance leaves; by default the service's drain_s, "
+            "which is 30 or the longest run_s",
+        ),
+        option(
+            "--log-level",
+            type=click.Choice(["debug", "info", "warning", "error", "critical"], case_sensitive=False),
+            metavar="LEVEL",
+            about="debug, info, warning, error or critical; by default info for this command and warning for instances",
+        ),
+        flag("--access-log/--no-access-log", default=None, about="log each request; on by default with --reload"),
+    )
+    for declare in reversed(declarations):
+        command = declare(command)
+    return command
+
+
+@click.command("run", cls=Command)
+@instance_options
+@option("--instances", type=click.IntRange(1, 1000), metavar="N", default=1, about="how many processes")
+@option("--host", metavar="ADDRESS", default="127.0.0.1", about="public address")
+@option("--port", type=click.IntRange(0, 65535), metavar="PORT", default=8000, about="public port")
+@option(
+    "--internal-ports",
+    envvar="SYNOD_INTERNAL_PORTS",
+    show_envvar=True,
+    metavar="FIRST-LAST",
+    about="ports for traffic between instances, such as 7200-7210; by default any free ones",
+)
+@option(
+    "--cell",
+    envvar="SYNOD_CELL",
+    show_envvar=True,
+    metavar="HOSTS",
+    about="the cell; by default that of SYNOD_CELL or your login, else a new one for these instances only",
+)
+@option(
+    "--chdir",
+    type=click.Path(exists=True, file_okay=False, path_type=Path),
+    metavar="DIRECTORY",
+    about="working directory; each new instance follows the symbolic links in this path again",
+)
+@option(
+    "--start",
+    type=Seconds(min=0.001),
+    metavar="SECONDS",
+    default=START_S,
+    about="longest time for the start of an instance, such as to load a model or run a migration",
+)
+@option(
+    "--hang-timeout",
+    type=Seconds(),
+    metavar="SECONDS",
+    default=HANG_S,
+    about="replace an instance whose event loop is blocked for this long; 0 never does",
+)
+@flag("--reload", about="for development: restart when a Python file or .env changes")
+@option(
+    "--reload-dir",
+    "reload_dirs",
+    type=click.Path(exists=True, file_okay=False, resolve_path=True, path_type=Path),
+    multiple=True,
+    metavar="DIRECTORY",
+    about="watch this directory instead of the working directory; implies --reload",
+)
+@option(
+    "--reload-include",
+    "reload_patterns",
+    multiple=True,
+    metavar="GLOB",
+    about="also watch these files, such as '*.html'; implies --reload",
+)
+def run_service(
+    *,
+    instances: int,
+    host: str,
+    port: int,
+    internal_ports: str | None,
+    cell: str | None,
+    chdir: Path | None,
+    start: float,
+    hang_timeout: float,
+    reload: bool,
+    reload_dirs: tuple[Path, ...],
+    reload_patterns: tuple[str, ...],
+    **passed: Any,  # noqa: ANN401 -- the values of `instance_options`
+) -> None:
+    """Run several instances of a service with one public port.
+
+    A dead or hung instance is replaced, and its keys are released immediately. SIGHUP restarts the instances one by one, with
+    new code, and no request fails.
+
+    Example: synod run shop:app --name inventory --key '/items/{sku}' --instances 3
+    """
+    with contextlib.ExitStack() as stack:
+        signal.signal(signal.SIGHUP, signal.SIG_IGN)  # until there are instances to restart
+
+        import asyncio
+
+        from ._release import Releases, logical_directory
+        from ._run_logging import configure_supervisor
+        from ._supervisor import Instances, Options
+        from ._watchdog import Watchdog
+
+        configure_supervisor(passed["log_level"])
+        reload = reload or bool(reload_dirs or reload_patterns)
+        if reload:
+            _use_reload_defaults(passed)
+        started_in = logical_directory()
+        directory = started_in / (chdir or "")
+        os.chdir(directory)
+        releases = Releases(directory, started_in / sys.argv[0])
+        processes_max = _use_internal_ports(internal_ports, instances, is_reloading=reload)
+        hosts, end_sessions = _find_cell(stack, cell, instances, is_reloading=reload)
+        os.environ["SYNOD_CELL"] = hosts
+        options = Options(
+            count=instances,
+            hosts=hosts,
+            linger_s=passed["linger"],
+            drain_s=passed["drain"],
+            processes_max=processes_max,
+            is_reloading=reload,
+            end_sessions=end_sessions,
+        )
+        watchdog = Watchdog(start_s=start, hang_s=hang_timeout and max(hang_timeout, 1.0))
+        running = Instances(_arguments(passed), options, host=host, port=port, releases=releases, watchdog=watchdog)
+        if not reload:
+            raise SystemExit(asyncio.run(running.run(Instances.restart_on_signal)))
+
+        from ._reload import Sources, reload_on_changes
+
+        sources = Sources(reload_dirs or [directory], reload_patterns)
+        raise SystemExit(asyncio.run(running.run(partial(reload_on_changes, sources=sources))))
+
+
+def _use_reload_defaults(passed: dict[str, Any]) -> None:
+    """Prefer quick restarts and an access log, for the options that the user has not given."""
+    source = click.get_current_context().get_parameter_source
+    defaults = {"linger": 0.0, "drain": RELOAD_DRAIN_S, "access_log": True}
+    passed |= {name: value for name, value in defaults.items() if source(name) is click.core.ParameterSource.DEFAULT}
+
+
+def _arguments(passed: dict[str, Any]) -> list[str]:
+    """Return the arguments of `synod instance`. Unused options are left out: a rollback may start an earlier synod."""
+    arguments = [passed["app"], *(f"--key={key}" for key in passed["keys"])]
+    for name in ("name", "factory", "linger", "drain", "log_level", "access_log"):
+        word, value = "--" + name.replace("_", "-"), passed[name]
+        if value is True:
+            arguments.append(word)
+        elif value is not False and value not in (None, ""):
+            arguments.append(f"{word}={value}")
+    return arguments
+
+
+def _use_internal_ports(text: str | None, instances: int, *, is_reloading: bool) -> int | None:
+    """Check the range of internal ports and pass it to the instances; return its size, or None for any ports."""
+    from synod.framework.service import internal_ports_of
+
+    from ._run_logging import log
+
+    ports = internal_ports_of(text or None)
+    if text is None or ports is None:
+        return None
+    cure = f"use a range such as {ports.start}-{ports.start + 2 * instances - 1}"
+    if len(ports) < instances:
+        raise UserError(
+            f"--internal-ports {text} has fewer ports than the {instances} instances; nothing was started: {cure}"
+        )
+    if len(ports) == instances and not is_reloading:
+        log.warning("--internal-ports %s has no spare port, so a restart with SIGHUP will fail; %s", text, cure)
+    os.environ["SYNOD_INTERNAL_PORTS"] = text
+    return len(ports)
+
+
+def _find_cell(
+    stack: contextlib.ExitStack, cell: str | None, instances: int, *, is_reloading: bool
+) -> tuple[str, Callable[[], None] | None]:
+    """Find the cell that the user has named, or start a private one in this process.
+
+    Returns:
+        The cell's addresses. If its sessions do not time out, also a function that ends those of dead processes.
 
     Raises:
-        SystemExit: one of these signals arrived; the code is 128 plus its number.
+        ConfigError: the credentials file is unusable or names no cell. With a private cell instead, every machine would own
+            every key.
     """
-    told: list[int] = []
-    numbers = not_ignored(*signals("SIGTERM", "SIGHUP"))
-    before = {number: signal.getsignal(number) for number in numbers}
+    from synod.client import find_credentials, is_local, split_chroot
 
-    async def main() -> T:
-        task = asyncio.current_task()
-        assert task is not None
+    from ._heartbeat import DEVELOPMENT
+    from ._run_logging import log
 
-        def end(number: int) -> None:
-            told.append(number)
-            task.cancel()
+    credentials = find_credentials(cell or None)
+    if credentials.hosts is not None:
+        return cell or credentials.hosts, None
 
-        for number in numbers:
-            add_signal_handler(asyncio.get_running_loop(), number, partial(end, number))
-        return await work
+    from synod.server.embedded import local
 
-    try:
-        return asyncio.run(main())
-    except asyncio.CancelledError:
-        if told:
-            raise SystemExit(128 + told[0]) from None
-        raise
-    finally:
-        for number, handler in before.items():  # asyncio has reset them, and the caller may have files to clean up
-            signal.signal(number, handler)
-
-
-def not_ignored(*numbers: signal.Signals) -> list[signal.Signals]:
-    """Return the signals that this process does not ignore; `nohup` and a shell's `&` make it ignore some."""
-    return [number for number in numbers if signal.getsignal(number) is not signal.SIG_IGN]
-
-
-@contextlib.contextmanager
-def raise_on_signals() -> Iterator[None]:
-    """Let SIGTERM and SIGHUP raise an exception in the body, as Ctrl-C does, so that it can clean up its files.
-
-    Raises:
-        SystemExit: one of these signals arrived; the code is 128 plus its number.
-    """
-
-    def end(number: int, _frame: object) -> None:
-        raise SystemExit(128 + number)
-
-    def repeat(ignored: sys.UnraisableHookArgs) -> None:
-        """Send a signal again whose handler has run in a finalizer, where Python drops exceptions."""
-        error = ignored.exc_value
-        if isinstance(error, KeyboardInterrupt):
-            number: int = signal.SIGINT
-        elif isinstance(error, SystemExit) and isinstance(error.code, int) and error.code - 128 in before:
-            number = error.code - 128
-        else:
-            report(ignored)
-            return
-        again = threading.Timer(SIGNAL_AGAIN_S, signal.pthread_kill, (threading.get_ident(), number))
-        again.daemon = True
-        again.start()
-
-    before = {number: signal.signal(number, end) for number in not_ignored(signal.SIGTERM, signal.SIGHUP)}
-    report, sys.unraisablehook = sys.unraisablehook, repeat
-    try:
-        with _waking_up():
-            yield
-    finally:
-        sys.unraisablehook = report
-        for number, handler in before.items():
-            signal.signal(number, handler)
-
-
-@contextlib.contextmanager
-def _waking_up() -> Iterator[None]:
-    """Interrupt the blocking calls of the body again and again; Python runs pending handlers, and repeats the call.
-
-    A signal that arrives just before a call blocks does not interrupt it, so its handler would wait for the call's end.
-    """
-    handler = signal.signal(signal.SIGALRM, lambda *_: None)
-    timer = signal.setitimer(signal.ITIMER_REAL, SIGNAL_DELAY_S_MAX, SIGNAL_DELAY_S_MAX)
-    try:
-        yield
-    finally:
-        signal.setitimer(signal.ITIMER_REAL, *timer)
-        signal.signal(signal.SIGALRM, handler)
-
-
-def with_cell(hosts: str, timeout: float, work: Callable[[Cell], Awaitable[T]]) -> T:
-    """Connect to a cell, and run a function with it.
-
-    Args:
-        hosts: of the cell.
-        timeout: in seconds, for the connection and for each request.
-        work: gets the connected cell.
-
-    Raises:
-        Unavailable: no replica serves; nothing was changed.
-    """
-
-    async def worked() -> T:
-        cell = connect(hosts, timeout=timeout)
-        try:
-            async with explain_delay(hosts, timeout):
-                await cell.start()
-            async with cell:
-                return await work(cell)
-        except Unavailable as failure:
-            if await is_read_only(hosts):
-                raise Unavailable(
-                    "the disks of a majority of the replicas are full, so the cell is read-only and accepts no new clients; "
-                    "nothing was changed: free some space, see `synod status`"
-                ) from failure
-            raise
-
-    return run(worked())
-
-
-@contextlib.asynccontextmanager
-async def explain_delay(hosts: str, timeout: float | None) -> AsyncIterator[None]:  # noqa: ASYNC109 -- a limit
-    """While the body connects, tell the user on stderr what is wrong if it takes long.
-
-    Raises:
-        Unavailable: from the body, with a hint about `--cell`.
-    """
-    task = asyncio.create_task(_explain_delay(hosts, timeout))
-    try:
-        yield
-    except Unavailable as failure:
-        raise Unavailable(f"{failure} {NAME_OTHERS}") from failure
-    finally:
-        task.cancel()
-        await asyncio.wait({task})
-
-
-async def _explain_delay(hosts: str, timeout: float | None) -> None:  # noqa: ASYNC109 -- a limit
-    if timeout is not None and timeout <= NOTICE_S + PROBE_S:
-        return  # the error itself appears as early
-    await asyncio.sleep(NOTICE_S)
-    login = Login.find(hosts)
-    reasons = await asyncio.gather(*(why_waiting(address, PROBE_S, login) for address in parse_hosts(hosts)))
-    for_how_long = "" if timeout is None else f" for {timeout:g} s"
-    print_error(f"no replica of {hosts} serves yet ({', '.join(dict.fromkeys(reasons))}); trying again{for_how_long}")
+    is_chosen = is_local(credentials.named)
+    # With several instances, a paused one must lose its keys to the others, as it does in production.
+    may_pause = instances == 1 and (is_reloading or is_chosen or os.isatty(0))
+    os.environ[DEVELOPMENT] = "1" if may_pause else ""
+    private = local(session_timeout_ms_min=DEVELOPMENT_SESSION_MS) if may_pause else local()
+    hosts = stack.enter_context(private).hosts + split_chroot(credentials.named or "local")[1]
+    if is_chosen or is_reloading:
+        log.info("using a private cell at %s, which ends with this command", hosts)
+    else:
+        log.warning(
+            "no cell is named: these instances have a private one at %s, which ends with them; other machines need "
+            "SYNOD_CELL",
+            hosts,
+        )
+    return hosts, private.expire if may_pause else None

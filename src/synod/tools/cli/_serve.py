@@ -48,7 +48,7 @@ def serve(config: str, settings: Sequence[str], formats: bool = False) -> NoRetu
     found = read()
     log_to_stderr(found.log, found.id)
     if formats and _is_empty(found.data_dir):
-        from ._format import format_replica, give_to_service
+        from ._data_dir import format_replica, give_to_service
 
         format_replica(found, found.data_dir, config)
         give_to_service(config, found.data_dir)

@@ -13,8 +13,8 @@ from contextlib import contextmanager
 from typing import Final
 
 from . import _guard
+from ._interrupts import not_ignored
 from ._output import print_error
-from ._run import not_ignored
 
 ENDS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 

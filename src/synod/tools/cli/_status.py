@@ -11,6 +11,9 @@ import textwrap
 import time
 from typing import Final
 
+import click
+
+from ._options import Command, cell_options, flag
 from ._output import DONE, UNAVAILABLE, print_error, print_json
 from ._survey import NAME_OTHERS, UNREACHABLE, Row, survey
 from ._text import format_duration, format_table
@@ -28,6 +31,7 @@ COLUMNS: Final = (
     "age",
     "last election",
 )
+
 NARROW: Final = ("version", "level", "last election")
 """Columns that get lines of their own when the terminal is too narrow for the whole table."""
 
@@ -44,9 +48,21 @@ DETAILS: Final = (
     "stalls",
     "elections",
 )
+
 PUNCTUAL: Final = ("sync_seconds", "loop_lag_seconds", "heartbeat_gap_seconds")
 
 INDENT: Final = "      "
+
+
+@click.command(cls=Command)
+@flag("--details", about="also show batch sizes, disk syncs, delays and elections")
+@cell_options(5.0)
+def status(details: bool, cell: str, as_json: bool, timeout: float) -> None:
+    """Show role, progress and last election of each replica.
+
+    Example: synod status --cell 127.0.0.1:2181,127.0.0.1:2182,127.0.0.1:2183
+    """
+    raise SystemExit(show_status(cell, timeout=timeout, as_json=as_json, details=details))
 
 
 def show_status(hosts: str, *, timeout: float, as_json: bool, details: bool = False) -> int:

@@ -9,16 +9,34 @@ from http import HTTPStatus
 from typing import Final
 from urllib.parse import urlsplit
 
+import click
+
 from synod.base import UserError
 from synod.server import Config, load_config
 from synod.tools.processes import REQUEST_ERRORS, AdminClient, AdminResponse
 
 from ._operator import RefusedByCell
+from ._options import Command, Seconds, argument, option
 
 LOOK_AGAIN_S: Final = 1.0
+
 ANSWER_S: Final = 5.0
+
 REDIRECTS_MAX: Final = 10
 """During an election, each replica may take another one for the leader."""
+
+
+@click.command(cls=Command)
+@argument("config", "CONFIG", "the replica's TOML file")
+@option("--wait", type=Seconds(), metavar="SECONDS", default=0.0, about="longest wait for that")
+def stoppable(config: str, wait: float) -> None:
+    """Check that a replica can be stopped.
+
+    It can if the cell keeps a majority without it. Use it before a restart, or in Kubernetes's preStop.
+
+    Example: synod stoppable /etc/synod/replica.toml --wait 600 && systemctl restart synod
+    """
+    wait_until_stoppable(config, wait)
 
 
 def wait_until_stoppable(path: str, wait: float) -> None:

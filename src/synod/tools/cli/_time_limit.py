@@ -7,7 +7,7 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from ._command import Ended
+from ._guarded_command import Ended
 from ._output import print_error
 from ._signals import Signals
 

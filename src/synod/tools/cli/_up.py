@@ -25,13 +25,16 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final
 
+import click
+
 from synod.base import SynodError, UserError, counted, format_toml, split_address, text_of
 from synod.client import find_credentials
 from synod.tools.processes import REQUEST_ERRORS, AdminClient, ChildProcess, stop_all
 
+from ._interrupts import not_ignored, raise_on_signals
 from ._operator import operate
+from ._options import Command, flag, json_option, option, settings_option
 from ._output import DONE, REFUSED, UNAVAILABLE, USER, print_error, print_json
-from ._run import not_ignored, raise_on_signals
 
 if TYPE_CHECKING:
     from synod.server import Config
@@ -40,7 +43,9 @@ START_S: Final = 30.0
 """Longest wait for the first leader."""
 
 STOP_S: Final = 10.0
+
 RESTART_PAUSE_S: Final = 0.5
+
 LOOK_PAUSE_S: Final = 0.5
 """Pause between two searches for new directories, which also ask for the members."""
 
@@ -52,6 +57,30 @@ REMOVED: Final = "removed"
 
 DISK: Final = re.compile(rb'"disk": (\d+)')
 """The number of a disk in the identity of its replica."""
+
+
+@click.command(cls=Command)
+@option("--replicas", type=click.IntRange(1, 7), metavar="N", default=3, about="how many replicas")
+@option("--client-port", type=click.IntRange(1, 65_000), metavar="PORT", default=2181, about="of the first replica")
+@option("--data-dir", metavar="DIR", default="./synod-data", about="where the replicas' directories are")
+@flag("--restart", about="restart replicas that end unexpectedly")
+@settings_option("write a key into every replica's config")
+@json_option
+def up(replicas: int, client_port: int, data_dir: str, restart: bool, settings: tuple[str, ...], as_json: bool) -> None:
+    """Run a local cell, and stop it with Ctrl-C.
+
+    Example: synod up --replicas 3 --data-dir ./synod-data
+    """
+    raise SystemExit(
+        Up(
+            replicas=replicas,
+            client_port=client_port,
+            data_dir=Path(data_dir),
+            restart=restart,
+            settings=list(settings),
+            as_json=as_json,
+        ).run()
+    )
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,8 +253,8 @@ class Up:
             UserError: there is a cell already, or the file is not a backup; nothing was changed.
             Damaged: the backup is damaged; nothing was changed.
         """
-        from ._backup import open_backup
-        from ._restore import begin_from, warn_of_repeated_tokens
+        from ._backup_file import open_backup
+        from ._restore_replica import begin_from, warn_of_repeated_tokens
 
         with open_backup(file) as (reader, _):
             if self._existing_ids():

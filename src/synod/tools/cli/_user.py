@@ -13,14 +13,18 @@ from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
 from typing import TYPE_CHECKING, Final, TypeVar
 
+import click
+
 from synod.base import NoAuth, NodeExists, NoNode, OutcomeUnknown, SynodError, UserError
 from synod.certs import Bundle, certificates_in, checked_name, write_file
 from synod.client import find_credentials, parse_hosts, split_chroot
 from synod.wire import ACL, PERM_ALL
 
+from ._connect import with_cell
+from ._interrupts import raise_on_signals
 from ._operator import RefusedByCell
+from ._options import Group, argument, cell_option, json_option, option, timeout_option
 from ._output import print_json
-from ._run import raise_on_signals, with_cell
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -38,6 +42,72 @@ TOKENS_MAX: Final = 2
 
 MARK: Final = "ca:"
 """Begins a line of a user's record that names a CA. The other lines are hashes of tokens, which have no colon."""
+
+F = TypeVar("F", bound=Callable[..., object])
+
+
+@click.group(cls=Group)
+def user() -> None:
+    """Manage users that log in with a name and a token.
+
+    Example: synod user add app
+    """
+
+
+_user = argument("name", "NAME", "of the user or program")
+
+
+def _asks_for_login(command: F) -> F:
+    out = option("--out", metavar="FILE", about="where the login is written; by default NAME.toml")
+    return _user(out(cell_option(timeout_option()(command))))
+
+
+@user.command("add")
+@_asks_for_login
+def user_add(name: str, out: str | None, cell: str, timeout: float) -> None:
+    """Add a user, and write its login: one file for SYNOD_CONFIG.
+
+    Needs a cell with TLS, and an operator's login.
+
+    Example: synod user add app --out app.toml
+    """
+    add(name, out, cell, timeout)
+
+
+@user.command("renew")
+@_asks_for_login
+def user_renew(name: str, out: str | None, cell: str, timeout: float) -> None:
+    """Write a login with a new token.
+
+    The previous token works until the next renewal.
+
+    Example: synod user renew app --out app.toml
+    """
+    renew(name, out, cell, timeout)
+
+
+@user.command("remove")
+@_user
+@cell_option
+@timeout_option()
+def user_remove(name: str, cell: str, timeout: float) -> None:
+    """Remove a user: its login is no longer accepted.
+
+    Example: synod user remove app
+    """
+    remove(name, cell, timeout)
+
+
+@user.command("list")
+@cell_option
+@json_option
+@timeout_option()
+def user_list(cell: str, as_json: bool, timeout: float) -> None:
+    """Show the users and programs that can log in with a token.
+
+    Example: synod user list
+    """
+    show(cell, timeout, as_json=as_json)
 
 
 def marks(authorities: str) -> list[str]:

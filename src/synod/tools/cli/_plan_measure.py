@@ -11,7 +11,9 @@ from typing import Final
 from synod.base import UserError
 
 MEASURE_S: Final = 5.0
+
 WARM_WRITES: Final = 20
+
 VALUE: Final = b"x" * 100
 
 

@@ -15,6 +15,7 @@ from ._options import Command, Seconds, json_option, option
 from ._output import print_json
 
 _COUNT = click.IntRange(min=0)
+
 _RATE = click.FloatRange(min=0)
 
 
@@ -68,7 +69,7 @@ def plan(**given: Any) -> None:  # noqa: ANN401 -- one value for each option abo
         lock=None if given["hold"] is None else Lock(given["hold"], given["wanted"]),
     )
     if given["measure"] is not None:
-        from ._measure import write_ms
+        from ._plan_measure import write_ms
 
         needs = dataclasses.replace(needs, own_ms=write_ms(given["measure"]))
     made = make_plan(needs)

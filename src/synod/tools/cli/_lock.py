@@ -10,13 +10,16 @@ import contextlib
 import os
 from typing import Any, Final
 
+import click
+
 from synod.base import OutcomeUnknown, SynodError
 from synod.client import connect
 from synod.client.recipes import Lock
 
-from ._command import Ended, run_command
+from ._connect import explain_delay
+from ._guarded_command import Ended, run_command
+from ._options import OptionsAround, Seconds, argument, cell_option, flag, option, session_timeout_option, words_of
 from ._output import USER, exit_code, print_error
-from ._run import explain_delay
 from ._signals import Signals
 
 CONNECT_S: Final = 10.0
@@ -31,6 +34,69 @@ lease."""
 
 LEAVE_LOST_S: Final = 0.5
 """The same when the lease was lost: the cell is unreachable, and the lock becomes free by itself."""
+
+
+@click.command(cls=OptionsAround, context_settings={"allow_interspersed_args": False})
+@argument("path", "PATH", "of the lock")
+@argument("command", "-- COMMAND...", nargs=-1, required=True)
+@cell_option
+@option(
+    "--timeout",
+    type=Seconds(),
+    metavar="SECONDS",
+    about="longest wait for the cell and the lock; by default 10 for the cell, and no limit for the lock",
+)
+@flag("--try", "try_", about="do not wait for the lock")
+@option(
+    "-E",
+    "code",
+    type=click.IntRange(0, 255),
+    metavar="N",
+    default=3,
+    about="exit code when the lock was not acquired, or was lost",
+)
+@option(
+    "--at-least",
+    type=Seconds(is_finite=True),
+    metavar="SECONDS",
+    default=0.0,
+    about="hold the lock for this time, also when the command ends sooner",
+)
+@session_timeout_option
+def lock(
+    path: str,
+    command: tuple[str, ...],
+    cell: str,
+    timeout: float | None,
+    try_: bool,
+    code: int,
+    at_least: float,
+    session_timeout: float,
+) -> None:
+    """Run a command while holding a lock.
+
+    The lock's token is in SYNOD_FENCING_TOKEN.
+
+    The command is stopped (TERM, then KILL) before another client could acquire the lock.
+
+    Example: synod lock --timeout 30 /locks/backup -- ./backup.sh
+    """
+    words = words_of(command, "synod lock", "PATH")
+
+    raise SystemExit(
+        asyncio.run(
+            run_locked(
+                cell,
+                path,
+                words,
+                timeout=timeout,
+                blocking=not try_,
+                failure_code=code,
+                session_timeout_ms=round(session_timeout * 1000),
+                at_least=at_least,
+            )
+        )
+    )
 
 
 async def run_locked(

@@ -9,7 +9,7 @@ import socket
 import sys
 from collections.abc import Awaitable, Callable, Iterable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, TypeVar
 
 import click
 
@@ -24,8 +24,12 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_path = argument("path", "PATH", "of the settings, such as /settings/shop")
 _environment = option("--env", "environment", metavar="NAME", default="", about="only for this environment")
+
+
+_path = argument("path", "PATH", "of the settings, such as /settings/shop")
+
+
 _why = option("--why", metavar="TEXT", default="", about="the reason, for the history")
 
 
@@ -173,7 +177,7 @@ def _with_editor(
     """Call a function with an editor whose versions a running instance tries. `environment` is the `--env` of a change."""
     from synod.framework.settings import Editor, running_environments, try_elsewhere
 
-    from ._run import with_cell
+    from ._connect import with_cell
 
     async def connected(cell: Cell) -> T:
         async def check(version: Version) -> None:
@@ -209,6 +213,3 @@ def _show(versions: Iterable[Version], *, as_json: bool, is_one: bool) -> None:
                 where = f"  (only {environment})" if environment else ""
                 shown = name[1:].replace("/", ".") if name.startswith("/") and "~" not in name else name
                 print(printable(f"  {shown} = {json.dumps(value, ensure_ascii=False)}{where}"))
-
-
-GROUPS: Final = (settings,)

@@ -32,10 +32,10 @@ from typing import Any, Final
 
 from synod.base import UserError, counted
 
-from ._hangs import Watchdog
 from ._instance_process import Process
 from ._release import Releases
 from ._run_logging import log
+from ._watchdog import Watchdog
 
 AGAIN_S: Final = 0.1
 """Pause before a dead instance is started again. It doubles up to `AGAIN_S_MAX` if new ones die soon."""

@@ -15,6 +15,7 @@ from ._text import format_table
 if TYPE_CHECKING:
     from synod.framework.service import RouteKey
 
+
 _INSTEAD_OF_A_KEY: Final = {
     "creates": "(one for each Idempotency-Key)",
     "unkeyed": "(needs none)",

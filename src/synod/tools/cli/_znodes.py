@@ -1,16 +1,21 @@
-"""The commands that read and change znodes."""
+"""`synod get`, `set`, `create`, `ls` and `rm`: read and change znodes.
+
+Each command validates its path before it connects, so that an unreachable cell does not hide the mistake.
+"""
 
 from __future__ import annotations
 
+import asyncio
 import sys
-from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import TYPE_CHECKING
 
 import click
 
 from synod.base import NoNode, NotEmpty, SessionExpired, UserError, text_of
+from synod.client import VALUE_BYTES_MAX, validate_path
 
+from ._connect import with_cell
 from ._options import Command, argument, cell_options, flag, option
 from ._output import print_json
 
@@ -18,30 +23,16 @@ if TYPE_CHECKING:
     from synod.client import Cell
     from synod.wire import Stat
 
-T = TypeVar("T")
 
 _path = argument("path", "PATH", "of the znode, beginning with /")
+
 _value = argument("value", "VALUE", "the value; - reads standard input", required=False)
+
 _file = option("--file", metavar="FILE", about="read the value from a file")
+
 _hex = flag("--hex", "hexadecimal", about="values are hexadecimal digits")
+
 _version = option("--version", type=int, metavar="N", default=-1, about="only if the znode has this version")
-
-
-def _check_path(path: str, *, sequential: bool = False) -> None:
-    """Check a path before connecting: otherwise an unreachable cell would hide the mistake.
-
-    Raises:
-        BadArguments: the path is invalid; nothing was sent.
-    """
-    from synod.client import validate_path
-
-    validate_path(path, sequential=sequential)
-
-
-def _with_cell(hosts: str, timeout: float, work: Callable[[Cell], Awaitable[T]]) -> T:
-    from ._run import with_cell
-
-    return with_cell(hosts, timeout, work)
 
 
 async def _missing_parent(cell: Cell, path: str) -> NoNode | None:
@@ -69,8 +60,6 @@ def _read_value(value: str | None, file: str | None, *, hexadecimal: bool, missi
     Raises:
         UserError: the value cannot be read, or is too large for a cell.
     """
-    from synod.client import VALUE_BYTES_MAX
-
     if (value is None) == (file is None):
         if value is not None:
             raise UserError("give a VALUE or --file, not both")
@@ -127,10 +116,10 @@ def get(path: str, raw: bool, hexadecimal: bool, cell: str, as_json: bool, timeo
 
     Example: synod get /config/limits
     """
-    _check_path(path)
+    validate_path(path)
     if raw and (hexadecimal or as_json):
         raise UserError("--raw prints the bytes of the value and nothing else: leave out --hex and --json")
-    value, stat = _with_cell(cell, timeout, lambda c: c.get(path))
+    value, stat = with_cell(cell, timeout, lambda c: c.get(path))
     if as_json:
         print_json({"path": path, **_json_value(value, hexadecimal=hexadecimal), "stat": _stat(stat)})
     elif raw:
@@ -164,9 +153,9 @@ def set_(
 
     Example: echo '{"rate": 5}' | synod set /config/limits -
     """
-    _check_path(path)
+    validate_path(path)
     data = _read_value(value, file, hexadecimal=hexadecimal)
-    stat = _with_cell(cell, timeout, lambda c: c.set(path, data, version=version))
+    stat = with_cell(cell, timeout, lambda c: c.set(path, data, version=version))
     if as_json:
         print_json({"path": path, "stat": _stat(stat)})
 
@@ -196,7 +185,7 @@ def create(
 
     Example: synod create -p -s /orders/order- first
     """
-    _check_path(path, sequential=sequential)
+    validate_path(path, sequential=sequential)
     data = _read_value(value, file, hexadecimal=hexadecimal, missing=b"")
 
     async def work(c: Cell) -> None:
@@ -209,8 +198,6 @@ def create(
         else:
             click.echo(created)
         if ephemeral:
-            import asyncio
-
             sys.stdout.flush()
             sys.stderr.write("it lives until Ctrl-C\n")
             expired = asyncio.Event()
@@ -218,7 +205,7 @@ def create(
             await expired.wait()
             raise SessionExpired(f"the session is over, and {created} is gone: run this command again")
 
-    _with_cell(cell, timeout, work)
+    with_cell(cell, timeout, work)
 
 
 @click.command("ls", cls=Command)
@@ -229,8 +216,8 @@ def list_(path: str, cell: str, as_json: bool, timeout: float) -> None:
 
     Example: synod ls /services
     """
-    _check_path(path)
-    names = _with_cell(cell, timeout, lambda c: c.children(path))
+    validate_path(path)
+    names = with_cell(cell, timeout, lambda c: c.children(path))
     if as_json:
         print_json({"path": path, "children": names})
     else:
@@ -248,11 +235,11 @@ def remove(path: str, recursive: bool, version: int, cell: str, as_json: bool, t
 
     Example: synod rm -r /orders
     """
-    _check_path(path)
+    validate_path(path)
     if path == "/":
         raise UserError("the root cannot be deleted; nothing was changed: name a znode below it")
     try:
-        _with_cell(cell, timeout, lambda c: c.delete(path, version=version, recursive=recursive))
+        with_cell(cell, timeout, lambda c: c.delete(path, version=version, recursive=recursive))
     except NotEmpty:
         if recursive:  # another client creates znodes there
             raise
@@ -261,6 +248,3 @@ def remove(path: str, recursive: bool, version: int, cell: str, as_json: bool, t
         ) from None
     if as_json:
         print_json({"path": path})
-
-
-COMMANDS: Final = (get, set_, create, list_, remove)

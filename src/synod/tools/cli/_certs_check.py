@@ -26,8 +26,8 @@ from synod.certs import (
 )
 from synod.client import Credentials, credentials_file, credentials_in
 
-from ._format import CONFIG as NAME
-from ._format import ETC, USER
+from ._data_dir import CONFIG as NAME
+from ._data_dir import ETC, USER
 from ._output import DONE, REFUSED, print_json
 from ._user import bundle_here
 

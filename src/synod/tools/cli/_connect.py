@@ -1,0 +1,79 @@
+"""Run a command's work with a cell: report early when no replica answers, and always close the session."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Awaitable, Callable
+from typing import Final, TypeVar
+
+from synod.client import Cell, Unavailable, connect, parse_hosts
+
+from ._interrupts import run
+from ._output import print_error
+from ._survey import NAME_OTHERS, Login, is_read_only, why_waiting
+
+T = TypeVar("T")
+
+NOTICE_S: Final = 0.5
+"""Time after which a command that is still connecting tells the user why. A cell that serves answers much sooner."""
+
+PROBE_S: Final = 0.4
+"""Longest wait for the reason, so that the message appears within a second."""
+
+
+def with_cell(hosts: str, timeout: float, work: Callable[[Cell], Awaitable[T]]) -> T:
+    """Connect to a cell, and run a function with it.
+
+    Args:
+        hosts: of the cell.
+        timeout: in seconds, for the connection and for each request.
+        work: gets the connected cell.
+
+    Raises:
+        Unavailable: no replica serves; nothing was changed.
+    """
+
+    async def worked() -> T:
+        cell = connect(hosts, timeout=timeout)
+        try:
+            async with explain_delay(hosts, timeout):
+                await cell.start()
+            async with cell:
+                return await work(cell)
+        except Unavailable as failure:
+            if await is_read_only(hosts):
+                raise Unavailable(
+                    "the disks of a majority of the replicas are full, so the cell is read-only and accepts no new clients; "
+                    "nothing was changed: free some space, see `synod status`"
+                ) from failure
+            raise
+
+    return run(worked())
+
+
+@contextlib.asynccontextmanager
+async def explain_delay(hosts: str, timeout: float | None) -> AsyncIterator[None]:  # noqa: ASYNC109 -- a limit
+    """While the body connects, tell the user on stderr what is wrong if it takes long.
+
+    Raises:
+        Unavailable: from the body, with a hint about `--cell`.
+    """
+    task = asyncio.create_task(_explain_delay(hosts, timeout))
+    try:
+        yield
+    except Unavailable as failure:
+        raise Unavailable(f"{failure} {NAME_OTHERS}") from failure
+    finally:
+        task.cancel()
+        await asyncio.wait({task})
+
+
+async def _explain_delay(hosts: str, timeout: float | None) -> None:  # noqa: ASYNC109 -- a limit
+    if timeout is not None and timeout <= NOTICE_S + PROBE_S:
+        return  # the error itself appears as early
+    await asyncio.sleep(NOTICE_S)
+    login = Login.find(hosts)
+    reasons = await asyncio.gather(*(why_waiting(address, PROBE_S, login) for address in parse_hosts(hosts)))
+    for_how_long = "" if timeout is None else f" for {timeout:g} s"
+    print_error(f"no replica of {hosts} serves yet ({', '.join(dict.fromkeys(reasons))}); trying again{for_how_long}")

@@ -1,0 +1,101 @@
+"""`synod locks` and `synod services`: the data of the live page, in a terminal."""
+
+from __future__ import annotations
+
+import base64
+import sys
+import time
+from collections.abc import Callable, Sequence
+from typing import Any, Final
+from urllib.parse import quote
+
+from synod.base import UserError, printable
+from synod.client import Unavailable, find_credentials, split_chroot
+from synod.tools.processes import REQUEST_ERRORS
+
+from ._operator import Deadline, connected, find_member
+from ._output import print_error, print_json
+from ._text import format_table
+
+WATCH_S: Final = 1.0
+"""Pause between two looks with `--watch`."""
+
+TICKING: Final = frozenset({"now_ms", "looked_ms", "silent_ms", "passes_in_ms"})
+"""Fields of the answers that change all the time."""
+
+CLEAR: Final = "\x1b[H\x1b[2J"
+
+CUT_OFF: Final = "the replica hears no majority of the cell: this is what it last knew\n"
+
+
+def look(hosts: str, page: str, timeout: float) -> dict[str, Any]:
+    """Return the data of one page from a replica that answers, for the chroot in `hosts` if there is one.
+
+    Raises:
+        Unavailable: none answers, or it shows its page only to others.
+        UserError: the replica is too old to know chroots.
+    """
+    _, chroot = split_chroot(hosts)
+    if chroot:
+        page += f"{'&' if '?' in page else '?'}chroot={quote(chroot, safe='')}"
+    deadline = Deadline(timeout)
+    replica = find_member(hosts, deadline)
+    connection = connected(replica.http, deadline.left, replica.tls)
+    headers = {}
+    for _, credentials in find_credentials(hosts).auth(has_tls=replica.tls is not None):
+        headers["Authorization"] = f"Basic {base64.b64encode(credentials.encode()).decode()}"
+    try:
+        answer = connection.request(f"/page/{page}", headers=headers)
+        if answer.status != 200:
+            raise Unavailable(f"replica {replica.id} shows nothing: {answer.text[:300]}")
+        if chroot and "X-Chroot" not in answer.headers:
+            raise UserError(
+                f"replica {replica.id} cannot show a chroot; nothing was changed: upgrade the cell to synod 0.3.0 or later"
+            )
+        document: dict[str, Any] = {**answer.json(), "now_ms": int(answer.headers["X-Time"])}
+        document["readable"] = answer.headers["X-Readable"] != "false"
+    except REQUEST_ERRORS as failure:
+        raise Unavailable(f"replica {replica.id} did not answer: {failure}") from failure
+    finally:
+        connection.close()
+    return document
+
+
+def show(
+    look_once: Callable[[], dict[str, Any]], text: Callable[[dict[str, Any]], str], *, as_json: bool, watch: bool
+) -> None:
+    """Print what a look finds, once or again and again; without a terminal only when more than the times has changed."""
+    before: object = None
+    while True:
+        try:
+            found = look_once()
+        except Unavailable as away:
+            if before is None:
+                raise
+            print_error(str(away))  # a replica restarts, or the cell elects a leader: that is what many watch
+            time.sleep(WATCH_S)  # until the next look
+            continue
+        notice = "" if found.get("readable", True) else CUT_OFF
+        if watch and not as_json and sys.stdout.isatty():
+            print(f"{CLEAR}{notice}{text(found)}", flush=True)
+        elif _timeless(found) != before:
+            if as_json:
+                print_json(found)
+            else:
+                print(f"{notice}{text(found)}", flush=True)
+        before = _timeless(found)
+        if not watch:
+            return
+        time.sleep(WATCH_S)  # until the next look
+
+
+def _timeless(found: Any) -> Any:  # noqa: ANN401 -- any value of JSON
+    """Return what was found without what changes as time passes."""
+    if isinstance(found, dict):
+        return {key: _timeless(value) for key, value in found.items() if key not in TICKING}
+    return [_timeless(one) for one in found] if isinstance(found, list) else found
+
+
+def escaped_table(rows: Sequence[tuple[str, ...]]) -> list[str]:
+    """Format a table of strings that clients have chosen, and escape control characters in them."""
+    return format_table([[printable(cell) for cell in row] for row in rows])

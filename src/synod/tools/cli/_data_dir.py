@@ -1,0 +1,96 @@
+"""Format a replica's data directory, and make the service's user its owner."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import pwd
+import secrets
+from dataclasses import replace
+from pathlib import Path
+from typing import TYPE_CHECKING, Final
+
+from synod.base import DataDirError
+from synod.certs import BACKUP
+from synod.core.storage import Identity, RealFileSystem, format_directory
+
+if TYPE_CHECKING:
+    from synod.server import Config
+
+USER: Final = "synod"
+"""The user that runs the service of `synod install`."""
+
+ETC: Final = Path("/etc/synod")
+
+CONFIG: Final = "replica.toml"
+
+
+def format_replica(config: Config, data_dir: str, path: str | None = None) -> None:
+    """Format an empty or missing directory for the replica of a config.
+
+    Args:
+        config: of the replica.
+        data_dir: the directory.
+        path: of the config file. A replica that starts from a backup finds it beside this file, as `synod restore
+            --bundle` packs them.
+
+    Raises:
+        DataDirError: the directory is in use, the backup is missing, or the replica has lost its data; nothing was changed.
+    """
+    first = config.configuration
+    has_run = first.holds(config.id, config.incarnation)
+    if has_run and {contact.id for contact in config.contacts} - {member.id for member in first.members}:
+        raise DataDirError(
+            f"the config of replica {config.id} lists members that have joined its cell since it began, so that its data is "
+            f"elsewhere or lost; nothing was changed: copy its data to {data_dir}, or re-admit it with `synod member replace "
+            f"{config.id}`"
+        )
+    identity = Identity(config.id, config.incarnation, config.configuration, secrets.randbits(62) + 1)
+    backup = None if path is None else Path(path).parent / BACKUP
+    if identity.needs_snapshot and backup is not None and backup.exists():
+        from ._restore_replica import begin_replica
+
+        begin_replica(str(backup), replace(config, data_dir=data_dir))
+        return
+    if identity.needs_snapshot:
+        raise DataDirError(
+            f"replica {config.id} begins with a backup, which formatting does not put into {data_dir}; nothing was "
+            f"changed: run `synod restore FILE CONFIG` with that backup"
+        )
+    format_directory(RealFileSystem(), data_dir, identity)
+
+
+def give_to_service(config: str, data_dir: str) -> bool:
+    """Make the service's user the owner of a directory that root has created for this machine's replica.
+
+    Args:
+        config: the config file. Nothing is changed unless it is the one that `synod install` writes.
+        data_dir: the directory.
+
+    Returns:
+        Whether the config belongs to a service.
+    """
+    if os.geteuid() != 0 or Path(config).resolve() != (ETC / CONFIG).resolve():
+        return False
+    try:
+        owner = pwd.getpwnam(USER)
+    except KeyError:
+        return False
+    if Path(data_dir).stat().st_uid == 0:
+        give_away(Path(data_dir), owner)
+    return True
+
+
+def give_away(directory: Path, owner: pwd.struct_passwd) -> None:
+    """Make a user the owner of a directory, and of everything in it that belongs to root or to the directory's last owner.
+
+    The directory itself may be a link. Those in it are not followed: the service's user can write there, and could
+    make one to a file of root.
+    """
+    given = {os.geteuid(), directory.stat().st_uid}
+    os.chown(directory, owner.pw_uid, owner.pw_gid)
+    for _, _, files, at in os.fwalk(directory.resolve()):
+        for name in (".", *files):
+            with contextlib.suppress(FileNotFoundError):  # a running replica deletes files
+                if os.stat(name, dir_fd=at, follow_symlinks=False).st_uid in given:
+                    os.chown(name, owner.pw_uid, owner.pw_gid, dir_fd=at, follow_symlinks=False)

@@ -1,0 +1,165 @@
+"""`synod locks` and `synod services`: the data of the live page, in a terminal."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import partial
+from typing import Any
+from urllib.parse import quote
+
+import click
+
+from synod.base import counted, printable
+from synod.client import split_chroot, validate_path
+
+from ._dashboard import escaped_table, look, show
+from ._operator import Deadline, RefusedByCell, find_member, operate
+from ._options import Command, argument, cell_options, flag, option, watch_option
+from ._text import format_duration
+
+
+@click.command(cls=Command)
+@argument("path", "PATH", "of one lock, to see its whole queue", required=False)
+@option("--find", metavar="TEXT", default="", about="all locks with this text in their path or their clients")
+@flag("--break", "breaks", about="take the lock at PATH from its holder")
+@option("--why", metavar="TEXT", default="", about="with --break: the reason, for the log")
+@watch_option
+@cell_options()
+def locks(
+    path: str | None, find: str, breaks: bool, why: str, watch: bool, cell: str, as_json: bool, timeout: float
+) -> None:
+    """Show locks, their holders and waiting clients.
+
+    Deadlocks come first.
+
+    Example: synod locks /locks/nightly
+    """
+    if path:
+        validate_path(path)
+    if breaks:
+        _break(cell, path or "", why, timeout)
+    show(
+        partial(look_at_locks, cell, path=path or "", find=find, timeout=timeout),
+        lambda found: locks_text(found, path or "", finds=bool(find)),
+        as_json=as_json,
+        watch=watch,
+    )
+
+
+def _break(cell: str, path: str, why: str, timeout: float) -> None:
+    """Take a lock from its holder.
+
+    Raises:
+        RefusedByCell: no client holds it.
+    """
+    found = look_at_locks(cell, path=path, find="", timeout=timeout)["locks"] if path else []
+    if not found:
+        raise RefusedByCell(f"no client holds a lock at {path or 'a path that you did not name'}; nothing was changed")
+    replica = find_member(cell, Deadline(timeout))
+    asked = {"path": in_cell(cell, path), "node": found[0]["queue"][0]["node"], "why": why}
+    operate(replica.http, "break-lock", asked, timeout, replica.tls)
+
+
+def look_at_locks(hosts: str, *, path: str, find: str, timeout: float) -> dict[str, Any]:
+    """Return the lock at a path, or a list of locks. All paths are relative to the chroot in `hosts`.
+
+    Raises:
+        Unavailable, UserError: as for `look`.
+    """
+    _, chroot = split_chroot(hosts)
+    query = f"?path={quote(in_cell(hosts, path), safe='')}" if path else f"?find={quote(find, safe='')}" if find else ""
+    found = look(hosts, f"locks{query}", timeout)
+    if chroot:
+        for lock in found["locks"]:
+            lock["path"] = lock["path"].removeprefix(chroot) or "/"
+        for kind in ("deadlocks", "suspected"):
+            found[kind] = [[one.removeprefix(chroot) or "/" for one in circle] for circle in found[kind]]
+    return found
+
+
+def in_cell(hosts: str, path: str) -> str:
+    """Return the cell's path for a path below the chroot in `hosts`."""
+    return (split_chroot(hosts)[1] + path).removesuffix("/") or "/"
+
+
+def locks_text(found: dict[str, Any], path: str, *, finds: bool = False) -> str:
+    """Return a table of locks, or the queue of one.
+
+    Args:
+        found: the answer of a replica.
+        path: of the lock that was asked for; empty for a list.
+        finds: whether the list has what a search has found.
+    """
+    now = found["now_ms"]
+    circles = [f"stuck: the holders of {' and '.join(circle)} wait for each other" for circle in found["deadlocks"]]
+    circles += [
+        f"check: the holders of {' and '.join(circle)} may wait for each other" for circle in found["suspected"]
+    ]
+    lines = [*map(printable, circles)]
+    if path:
+        for lock in found["locks"]:
+            lines += [f"token {lock['token']}, its holder came {span(now - lock['since_ms'])} ago", *_queue(lock, now)]
+            left = lock["holders"] + lock["waiting"] - len(lock["queue"])
+            lines += [f"{counted(left, 'more client')} {'waits' if left == 1 else 'wait'}"] * bool(left)
+        if not found["locks"]:
+            lines.append("your login may not read this lock" if found.get("is_hidden") else "no client holds this lock")
+        return "\n".join([*lines, *_former(found.get("before", ()), now)])
+    rows = [
+        (
+            lock["path"],
+            _client_name(lock["queue"][0]),
+            span(now - lock["since_ms"]),
+            str(lock["waiting"]),
+            span(now - lock["waiting_since_ms"]) if lock["waiting"] else "",
+            f"not heard for {span(lock['queue'][0]['silent_ms'])}" if lock["queue"][0]["silent_ms"] else "",
+        )
+        for lock in found["locks"]
+    ]
+    if rows:
+        lines += escaped_table([("lock", "held by", "here for", "waiting", "longest", ""), *rows])
+    if found["more"]:
+        lines.append(
+            f"{counted(found['more'], 'more lock')} {'matches' if found['more'] == 1 else 'match'}: name more of the path"
+            if finds
+            else f"clients wait for {counted(found['more'], 'more lock')}: use --find"
+        )
+    if finds:
+        return "\n".join(lines or ["no lock matches"])
+    idle = found["idle"]
+    if idle:
+        more = "lock is" if idle == 1 else "more locks are" if rows else "locks are"
+        lines.append(
+            f"{idle} {more} held, and no client waits for {'it' if idle == 1 else 'them'}: name a path to see one"
+        )
+    return "\n".join(lines or ["no lock is held"])
+
+
+def _queue(lock: dict[str, Any], now: int) -> Iterator[str]:
+    rows = []
+    for number, one in enumerate(lock["queue"]):
+        place = "holds" if number < lock["holders"] else str(number - lock["holders"] + 1)
+        silent = f"not heard for {span(one['silent_ms'])}" if one["silent_ms"] else ""
+        rows.append((place, _client_name(one), span(now - one["since_ms"]), silent))
+    yield from escaped_table(rows)
+
+
+def _former(before: Sequence[dict[str, Any]], now: int) -> Iterator[str]:
+    """Yield who lost a lock, and why."""
+    for one in before:
+        reason = f"not heard for {span(one['silent_ms'])}"
+        if one["reason"] == "operator":
+            reason = f"taken by {one['by'] or 'an operator'}" + (f": {one['why']}" if one["why"] else "")
+        elif one["reason"] == "client":
+            reason = f"deleted by the client of session {one['by']}"
+        yield printable(f"before: {_client_name(one)} lost it {span(now - one['lost_ms'])} ago, {reason}")
+
+
+def span(ms: float) -> str:
+    """Format milliseconds as the dashboard does."""
+    return format_duration(ms / 1_000, units=2)
+
+
+def _client_name(one: dict[str, Any]) -> str:
+    place = f"{one['host']}:{one['pid']}" if one["host"] else f"session {one['session']}"
+    name = one["name"].removeprefix(f"{place} ")  # the identifier of `synod lock` begins with its place
+    return f"{name} {place}".strip()

@@ -1,0 +1,40 @@
+"""The commands for jobs that run once in the cluster: `synod once`, `synod cron`, `synod migrate`, `synod jobs`."""
+
+from __future__ import annotations
+
+import traceback
+
+import click
+
+from ._options import Command, Seconds, cell_or_local_option, option
+from ._output import REFUSED
+
+
+@click.command(cls=Command)
+@option("-c", "--alembic-config", "config", metavar="FILE", default="alembic.ini", about="alembic's configuration")
+@option(
+    "--wait", type=Seconds(), metavar="SECONDS", default=3600.0, about="longest wait for another host that migrates"
+)
+@option("--lock", metavar="PATH", about="path of the lock; by default derived from the project's first revision")
+@cell_or_local_option
+def migrate(config: str, wait: float, lock: str | None, cell: str) -> None:
+    """Run alembic's migrations on one host.
+
+    Each host first checks the database, and needs the cell only if a revision is missing. Then one host migrates while the
+    others wait.
+
+    Example: synod migrate -c alembic.ini
+    """
+    from synod.framework.jobs import migrate_once
+
+    from ._job_log import printed
+
+    try:
+        with printed():
+            has_migrated = migrate_once(config, cell=cell, lock=lock, wait=wait)
+    except (
+        OSError
+    ):  # from the database driver; `report_errors` would take a broken pipe for a closed stdout, and exit with 0
+        traceback.print_exc()
+        raise SystemExit(REFUSED) from None
+    print("migrated the database" if has_migrated else "no migration was needed")

@@ -1,0 +1,22 @@
+"""The commands that test synod under faults: `sim`, `replay`, `demo` and `torment`."""
+
+from __future__ import annotations
+
+import click
+
+from ._options import Command, argument, json_option
+
+
+@click.command(cls=Command)
+@argument("file", "FILE", "recording-*.synodrec in a replica's data directory")
+@json_option
+def replay(file: str, as_json: bool) -> None:
+    """Replay a replica's recording and compare every output.
+
+    `[recorder] bytes` in its config turns recording on.
+
+    Example: synod replay synod-data/replica-1/data/recording-00000001.synodrec
+    """
+    from synod.server import replay_command
+
+    raise SystemExit(replay_command(file, json_output=as_json))

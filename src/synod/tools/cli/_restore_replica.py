@@ -1,0 +1,104 @@
+"""`synod restore`: start a new cell from a backup, or write a backup's contents into a running cell.
+
+A new cell gets the complete state, because the replicas' directories are formatted with it. A running cell gets the
+contents as a client would write them; docs/decisions/backup.md says what that omits, and why.
+"""
+
+from __future__ import annotations
+
+import secrets
+import time
+from collections.abc import Iterator
+from dataclasses import replace
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Final
+
+from synod.base import ZXIDS_PER_MILLISECOND, UserError
+from synod.certs import CertError, load, replica_uri
+
+from ._backup_file import open_backup
+from ._output import print_error
+
+if TYPE_CHECKING:
+    from synod.core.storage import BackupHeader, BackupReader
+    from synod.server import Config
+
+CHUNK_BYTES: Final = 512 * 1024
+"""Size of the pieces in which the first snapshot is written."""
+
+
+def begin_replica(file: str, config: Config, *, part: tuple[int, int] | None = None) -> None:
+    """Format the directory of one replica of a new cell, with the backup as its initial state.
+
+    Args:
+        file: of the backup.
+        config: of the replica.
+        part: the position of the backup in the file; see `open_backup`.
+
+    Raises:
+        UserError: the file is not a backup, or the directory is not empty; nothing was changed.
+        Damaged: the backup is damaged; nothing was changed.
+    """
+    with open_backup(file, part=part) as (reader, _):
+        begin_from(reader, file, config)
+        warn_of_repeated_tokens(file, reader.header)
+
+
+def begin_from(reader: BackupReader, file: str, config: Config) -> None:
+    """Do the same with a backup that is open and checked."""
+    from synod.core.storage import Identity, RealFileSystem, begin_directory
+    from synod.core.tree import Tree
+
+    header = reader.header
+    by_bundle = "where `synod init` was run, `synod restore FILE --bundle DIR` writes a file for each machine"
+    if config.cell_id == header.cell_id.hex():
+        how = "`synod format --new-cell` prints a new cell_id for its configs" if config.tls is None else by_bundle
+        raise UserError(
+            f"{file} is of the cell {config.cell_id}, and the config names the same cell; a restored cell is another "
+            f"one: {how}"
+        )
+    if config.tls is not None and replica_uri(config.cell_id, config.id) not in load(config.tls).names:
+        raise CertError(
+            f"{config.tls.cert} is not the certificate of replica {config.id} of the cell {config.cell_id}, and the "
+            f"replica could not start; nothing was changed: {by_bundle}, with config, certificate and backup"
+        )
+    check_clock(file, reader)
+    configuration = replace(config.configuration, backup=header.digest.hex(), begins_at=header.slot)
+    tree = Tree.restore(reader.chunks())
+    tree.begin_anew(configuration.encode())
+    tree.begin_snapshot()
+
+    def chunks() -> Iterator[bytes]:
+        while (chunk := tree.snapshot_step(CHUNK_BYTES)) is not None:
+            yield chunk
+
+    identity = Identity(config.id, 1, configuration, secrets.randbits(62))
+    begin_directory(RealFileSystem(), config.data_dir, identity, header.slot, chunks())
+
+
+def check_clock(file: str, reader: BackupReader) -> None:
+    """Refuse a backup that is newer than this machine's time: zxids of the new cell begin with the present time.
+
+    Raises:
+        UserError: this machine's clock is behind.
+    """
+    taken_ms = reader.header.taken_ms
+    if time.time() * 1000 < taken_ms:
+        taken = datetime.fromtimestamp(taken_ms / 1000, UTC)
+        raise UserError(
+            f"{file} was made at {taken:%Y-%m-%d %H:%M} UTC, and the clock of this machine is behind that; nothing "
+            f"was changed: set it, because a new cell derives its zxids from the time, and must not repeat any"
+        )
+
+
+def warn_of_repeated_tokens(file: str, header: BackupHeader) -> None:
+    """Warn if the zxids of the old cell are ahead of the clock: the new cell then only counts on from the backup.
+
+    The restore is not refused, since that clock may have been years ahead, and the backup may be the only copy.
+    """
+    if header.zxid > time.time() * 1000 * ZXIDS_PER_MILLISECOND:
+        print_error(
+            f"the cell of {file} began while a clock was ahead, so the new cell repeats the fencing tokens that were issued "
+            f"after the backup: stop all clients of the old cell, then lower each token above {header.zxid} that a store keeps "
+            f"to that number"
+        )

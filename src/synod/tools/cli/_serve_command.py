@@ -1,0 +1,38 @@
+"""The commands that run replicas: their options; each does its work elsewhere."""
+
+from __future__ import annotations
+
+import json
+
+import click
+
+from ._options import Command, argument, flag, settings_option
+from ._serve import serve as run
+
+
+def _print_keys(context: click.Context, _parameter: click.Parameter, wanted: bool) -> None:
+    if wanted:
+        from synod.server import config_keys
+
+        for key, (default, allowed) in config_keys().items():
+            click.echo(f"{f'{key} = {json.dumps(default)}':<44}# {allowed}")
+        context.exit()
+
+
+@click.command(cls=Command)
+@argument("config", "CONFIG", "the replica's TOML file")
+@settings_option("override a key of the config")
+@flag("--format", "formats", about="format the data directory first if it is empty, as in a container")
+@flag(
+    "--keys",
+    callback=_print_keys,
+    is_eager=True,
+    expose_value=False,
+    about="print the config keys that have a default, and exit",
+)
+def serve(config: str, settings: tuple[str, ...], formats: bool) -> None:
+    """Run one replica in the foreground, until SIGTERM.
+
+    Example: synod serve replica-1.toml --set session.timeout_ms_min=1000
+    """
+    run(config, settings, formats)

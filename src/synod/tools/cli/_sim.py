@@ -1,0 +1,25 @@
+"""The commands that test synod under faults: `sim`, `replay`, `demo` and `torment`."""
+
+from __future__ import annotations
+
+import click
+
+from ._options import Command, json_option, option
+
+
+@click.command(cls=Command)
+@option("--seeds", type=click.IntRange(min=1), metavar="N", about="how many seeds to run")
+@option("--jobs", type=click.IntRange(min=1), metavar="N", default=1, about="processes")
+@option("--from", "start", type=int, metavar="SEED", default=0, about="the first seed")
+@option("--seed", type=int, metavar="SEED", about="run this seed and print its trace hash")
+@json_option
+def sim(seeds: int | None, jobs: int, start: int, seed: int | None, as_json: bool) -> None:
+    """Run whole cells in a simulator that injects faults.
+
+    Each seed is one run.
+
+    Example: synod sim --seeds 200 --jobs 2
+    """
+    from synod.tools.sim import command
+
+    raise SystemExit(command(seeds=seeds, jobs=jobs, start=start, seed=seed, json=as_json))

@@ -1,0 +1,55 @@
+"""The commands that test synod under faults: `sim`, `replay`, `demo` and `torment`."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from typing import Literal
+
+import click
+
+from synod.base import UserError
+
+from ._options import Command, Seconds, flag, json_option, option, shared_cell
+
+
+@click.command(cls=Command)
+@option("--seconds", type=Seconds(1, is_finite=True), metavar="N", default=60.0, about="how long faults are injected")
+@option("--replicas", type=click.IntRange(3, 7), metavar="N", default=3, about="how many replicas")
+@option("--seed", type=int, metavar="SEED", about="of the faults and the clients' requests")
+@option("--faults", metavar="NAME,...", about="inject only these faults")
+@option(
+    "--network",
+    type=click.Choice(["proxy", "namespaces"]),
+    default="proxy",
+    about="how faults reach the network; namespaces can lose packets, and need root",
+)
+@flag("--tls", about="use TLS everywhere, and replace certificates during the run")
+@option("--cell", metavar="HOSTS", callback=shared_cell, about="load and check this cell, and inject no faults")
+@option("--history", metavar="FILE", about="write the clients' history to a file")
+@option("--check", metavar="FILE", about="check a history that was written before")
+@json_option
+def torment(
+    seconds: float,
+    replicas: int,
+    seed: int | None,
+    faults: str | None,
+    network: Literal["proxy", "namespaces"],
+    tls: bool,
+    cell: str | None,
+    history: str | None,
+    check: str | None,
+    as_json: bool,
+) -> None:
+    """Inject faults into a real cell under load.
+
+    Then checks that the cell has kept every guarantee.
+
+    Example: synod torment --seconds 60 --replicas 5 --faults kill,pause,partition
+    """
+    from synod.tools.torment import Options, command
+
+    if check is None and not Path("/proc/self/fd").is_dir():
+        raise UserError("`synod torment` injects faults through features of Linux: use `synod sim` on this system")
+
+    options = Options(seconds, replicas, seed, faults, network, cell, history, check, as_json, tls=tls)
+    raise SystemExit(command(options))
