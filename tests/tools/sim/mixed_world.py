@@ -59,11 +59,11 @@ def main() -> None:
     assert is_compiled(), "this Python has no compiled core"
     sys.meta_path.insert(0, Finder(Path(source)))
     # There is no such package but for the finder of a moment ago, which a checker of types does not run.
-    import pure.replica._peer_history as peer_history  # type: ignore[import-not-found]
-    import pure.replica._peers as peers  # type: ignore[import-not-found]
-    import pure.replica._replica as replica  # type: ignore[import-not-found]
-    from pure.replica import Replica as PureReplica  # type: ignore[import-not-found]
-    from pure.sim._machine import Machine as PureMachine  # type: ignore[import-not-found]
+    import pure.core.replica._peer_history as peer_history  # type: ignore[import-not-found]
+    import pure.core.replica._peers as peers  # type: ignore[import-not-found]
+    import pure.core.replica._replica as replica  # type: ignore[import-not-found]
+    from pure.core.replica import Replica as PureReplica  # type: ignore[import-not-found]
+    from pure.tools.sim._machine import Machine as PureMachine  # type: ignore[import-not-found]
 
     from synod.core.replica import CallAgain, Departed, Overtaken, RolledBackDisk
 

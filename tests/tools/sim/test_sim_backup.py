@@ -15,8 +15,10 @@ from synod.core.storage import open_snapshot, parse_snapshot
 from synod.core.tree import Tree, summarize
 from synod.server import _backup as server
 from synod.sim import Plan, World
-from synod.tools.sim._faulty_disk import DIRECTORY  # a test of the simulator may open its machines
-from synod.tools.sim._machine import Machine
+from synod.tools.sim._machine import (
+    DIRECTORY,  # a test of the simulator may open its machines
+    Machine,
+)
 from synod.tools.sim._network import Network
 
 CALM = Plan.calm(replicas=3, clients=4)

@@ -12,8 +12,10 @@ from test_sim_members import CALM, ask, end, join, leader_of, make
 from synod.base import MILLISECOND, SECOND, ConfigError
 from synod.server._admin import _stoppable
 from synod.sim import World
-from synod.tools.sim._faulty_disk import DIRECTORY  # a test of the simulator may open its machines
-from synod.tools.sim._machine import Machine
+from synod.tools.sim._machine import (
+    DIRECTORY,  # a test of the simulator may open its machines
+    Machine,
+)
 from synod.wire import Delete
 
 IN_FLIGHT = 8

@@ -10,8 +10,10 @@ from synod.base import SECOND, StorageError
 from synod.core.storage import MemoryFileSystem
 from synod.core.storage._memory import MemoryFile
 from synod.sim import Plan, World
-from synod.tools.sim._faulty_disk import DIRECTORY  # a test of the simulator may open its machines
-from synod.tools.sim._machine import Machine
+from synod.tools.sim._machine import (
+    DIRECTORY,  # a test of the simulator may open its machines
+    Machine,
+)
 
 CALM = Plan.calm(replicas=3, clients=3)
 

@@ -6,8 +6,10 @@ import dataclasses
 
 from synod.base import SECOND
 from synod.sim import Plan, World
-from synod.tools.sim._faulty_disk import DIRECTORY  # a test of the simulator may open its machines
-from synod.tools.sim._machine import SEGMENT_BYTES
+from synod.tools.sim._machine import (
+    DIRECTORY,  # a test of the simulator may open its machines
+    SEGMENT_BYTES,
+)
 
 PLAN = dataclasses.replace(Plan.calm(replicas=3, clients=4), snapshots=True)
 

@@ -17,8 +17,10 @@ from synod.core.replica._snapshots import REPLACE_PAUSE
 from synod.core.replica._transfer import ROOM_PAUSE
 from synod.core.storage import Store
 from synod.sim import Plan, World
-from synod.tools.sim._faulty_disk import DIRECTORY  # a test of the simulator may open its machines
-from synod.tools.sim._machine import Machine
+from synod.tools.sim._machine import (
+    DIRECTORY,  # a test of the simulator may open its machines
+    Machine,
+)
 from synod.tools.sim._network import Network
 from synod.wire import Create
 

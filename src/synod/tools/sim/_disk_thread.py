@@ -11,13 +11,15 @@ from synod.core.disk_jobs import Job, JobRunner
 from synod.core.replica import DiskWrite, LogRead, Ready, Replica, SnapshotRead, SnapshotWrite, TransferWrite
 from synod.core.storage import Store
 
-from ._faulty_disk import PowerLost
-
 if TYPE_CHECKING:
     from ._machine import Machine
 
 ROOM_PAUSE: Final[Micros] = 500_000
 """Time until the next look for room on a full disk."""
+
+
+class PowerLost(BaseException):
+    """The machine has no power any more, between two operations of its disk."""
 
 
 def _bytes_written(job: DiskWrite | Job) -> int:

@@ -12,7 +12,7 @@ from zlib import crc32
 
 from synod.wire import Reader, ReplyHeader, SetData
 
-from ._faulty_disk import BLOCK, DIRECTORY, SECTOR
+from ._machine import BLOCK, DIRECTORY, SECTOR
 
 if TYPE_CHECKING:
     from ._clients import Client

@@ -10,7 +10,7 @@ from synod.core.storage import Identity, MemoryFileSystem, begin_directory
 from synod.core.tree import Tree
 from synod.wire import CREATE_EPHEMERAL, Create
 
-from ._faulty_disk import DIRECTORY
+from ._machine import DIRECTORY
 
 if TYPE_CHECKING:
     from ._world import World

@@ -9,11 +9,14 @@ Read `run_seed`, then `World.run`.
 
 from __future__ import annotations
 
+import hashlib
+import heapq
 import random
 import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Final
+from zlib import crc32
 
 from synod.base import (
     MILLISECOND,
@@ -42,10 +45,14 @@ from ._outcome import Outcome, Violation
 from ._plan import FAULTS, Plan
 from ._processes import Process
 from ._restored import Restored
-from ._schedule import Handler, Schedule
 from ._stories import Stories
 from ._transactions import Transaction
 from ._trials import Trials
+
+Handler = Callable[..., None]
+
+TRACED_AT_ONCE: Final = 64
+"""Number of events that are hashed together: a call for each would cost more than the hash."""
 
 SAFETY_TIME: Final = 15 * SECOND
 
@@ -80,11 +87,18 @@ LATE_MAX: Final = 6 * SECOND
 CELL_ID: Final = "5e" * 16
 
 
-class World(Schedule):
+class World:
     """Machines, links, clients, faults and judges of one seed."""
 
     def __init__(self, seed: int, plan: Plan | None = None) -> None:
-        super().__init__()
+        # Virtual time.
+        self.now: Micros = SECOND
+        self._handlers: dict[str, Handler] = {}
+        self._events: list[tuple[Micros, int, str, tuple[object, ...]]] = []
+        self._count = 0
+        self._trace = hashlib.blake2b(digest_size=16)
+        self._untraced: list[tuple[object, ...]] = []
+        # The plan, and the state of the run.
         self.seed = seed
         self.rng = random.Random(seed)
         self.plan = plan if plan is not None else Plan.draw(self.stream("plan"))
@@ -139,6 +153,54 @@ class World(Schedule):
     def stream(self, name: str) -> random.Random:
         """Chance of its own for one concern, so that one more draw here changes nothing there."""
         return random.Random(f"{self.seed}/{name}")
+
+    # -- virtual time --------------------------------------------------------------------------------------
+
+    def at(self, when: Micros, kind: str, *what: object) -> None:
+        """Have something happen at a time."""
+        self._count += 1
+        heapq.heappush(self._events, (when, self._count, kind, what))
+
+    def after(self, delay: Micros, kind: str, *what: object) -> None:
+        """Have something happen after a while."""
+        self.at(self.now + delay, kind, *what)
+
+    def drop_events(self, *kinds: str) -> None:
+        """Have none of the pending events of these kinds happen."""
+        self._events[:] = [event for event in self._events if event[2] not in kinds]  # `run` holds this very list
+        heapq.heapify(self._events)
+
+    def run(self, until: Micros) -> None:
+        """Let time pass."""
+        events, handlers, untraced, pop = self._events, self._handlers, self._untraced, heapq.heappop
+        while events and events[0][0] <= until:
+            when, _, kind, what = pop(events)
+            if when > self.now:
+                self.now = when
+            # Bytes are the last argument of an event that has any.
+            if what and type(what[-1]) is bytes:
+                untraced.append((when, kind, *what[:-1], crc32(what[-1])))
+            else:
+                untraced.append((when, kind, what))
+            if len(untraced) >= TRACED_AT_ONCE:
+                self._hash_on()
+            handlers[kind](*what)
+        self.now = until
+
+    def mark(self, *what: object) -> None:
+        """Add something that happened to the trace."""
+        self._untraced.append((self.now, *what))
+        if len(self._untraced) >= TRACED_AT_ONCE:
+            self._hash_on()
+
+    def _hash_on(self) -> None:
+        self._trace.update(repr(self._untraced).encode())
+        self._untraced.clear()
+
+    def trace(self) -> str:
+        """The hash of everything that has happened."""
+        self._hash_on()
+        return self._trace.hexdigest()
 
     # -- events --------------------------------------------------------------------------------------------
 
