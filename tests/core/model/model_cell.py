@@ -77,7 +77,7 @@ class Wrong(AssertionError):
 
 
 @dataclass
-class NoChance:
+class FixedRng:
     """An Rng without randomness. Each replica always draws its own number, so that their timeouts differ."""
 
     id: int
@@ -109,7 +109,7 @@ class Truth:
             return  # a slot that is chosen at an earlier ballot
         self.accepted[slot, ballot] = self.accepted.get((slot, ballot), frozenset()) | {who}
         if slot <= len(self.values):
-            self.judge(slot, ballot)
+            self.check_value(slot, ballot)
         while self.advance():
             pass
 
@@ -117,7 +117,7 @@ class Truth:
         members = self.members[slot - 1]
         return 2 * sum(members.votes(*who) for who in self.accepted[slot, ballot]) > len(members.voters)
 
-    def judge(self, slot: int, ballot: Ballot) -> None:
+    def check_value(self, slot: int, ballot: Ballot) -> None:
         if self.proposed[slot, ballot] != self.values[slot - 1] and self.has_quorum(slot, ballot):
             raise Wrong(f"two values are chosen in slot {slot}, at ballots {self.ballots[slot - 1]} and {ballot}")
 
@@ -133,7 +133,7 @@ class Truth:
         self.ballots.append(first)
         self.members.append(members.after(value) if is_change(value) else members)
         for ballot in ballots:
-            self.judge(slot, ballot)
+            self.check_value(slot, ballot)
         return True
 
     def relies(self, who: str, slot: int, value: bytes) -> None:
@@ -389,7 +389,7 @@ class Cell:
             recovered=recovered,
             tree=snapshot or Tree(configuration=self.first.encode()),
             boot=store.boot,
-            rng=NoChance(node.id),
+            rng=FixedRng(node.id),
             draw_secret=bytes,
             now=self.now,
             wall_ms=self.wall_ms(node),

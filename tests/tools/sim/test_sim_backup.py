@@ -96,7 +96,7 @@ def test_a_backup_under_load_is_the_state_at_its_slot(seed: int, of_leader: bool
     assert made.digest == summary.digest.to_bytes(16, "big") == twin.digest().to_bytes(16, "big")
     machine.replica.end_backup()
     world.demand_progress()
-    world.judge()
+    world.check_histories()
 
 
 def test_a_replica_that_is_behind_does_not_back_up_the_past() -> None:

@@ -15,7 +15,7 @@ import synod
 from synod.base import SECOND, Change, Micros
 from synod.sim import Plan, Simulation, World
 from synod.tools.sim._machine import Machine  # a test of the simulator may open its machines
-from synod.tools.sim._world import judged
+from synod.tools.sim._world import run_world
 from synod.wire import (
     CREATE_EPHEMERAL,
     ConnectRequest,
@@ -228,7 +228,7 @@ def test_no_fault_makes_a_state_older_than_told(seeds: range) -> None:
                 simulation.process(read, f"replica-{id_}:2181", ledger, forever=True)
 
         world.scenario = begin
-        outcome = judged(world, 30 * SECOND)
+        outcome = run_world(world, 30 * SECOND)
         assert outcome.violation is None, f"seed {seed}: {outcome.violation}"
         assert ledger.reads > 300
 

@@ -70,7 +70,7 @@ def test_with_a_majority_full_the_cell_reads_refuses_writes_and_recovers(full: t
     assert all(m.replica is not None and m.replica.can_read for m in world.machines.values())
     reader = world.clients[1]
     del reader._begin  # from now on it wants to write as well
-    reader.secrets._asked = True  # credentials cannot be taken now: the connection would be closed
+    reader.acls._asked = True  # credentials cannot be taken now: the connection would be closed
     connection, finished, writes = reader.conn, reader.finished, done(world, "write")
     before = {client.id: client.finished for client in world.clients.values()}
     world.run(world.now + 10 * SECOND)
@@ -89,7 +89,7 @@ def test_with_a_majority_full_the_cell_reads_refuses_writes_and_recovers(full: t
     assert done(world, "write") > writes
     world.heal()
     world.demand_progress()
-    world.judge()
+    world.check_histories()
 
 
 def test_a_leader_without_room_that_was_silent_for_a_moment_is_not_unseated_for_nothing() -> None:

@@ -36,7 +36,7 @@ def test_a_leader_whose_disk_hangs_is_replaced_and_follows_when_it_goes_on() -> 
     world.run(world.now + 3 * SECOND)
     world.heal()
     world.demand_progress()
-    world.judge()
+    world.check_histories()
 
 
 def test_a_replica_that_hears_a_quorum_learns_from_peers_whose_disks_work() -> None:

@@ -142,7 +142,7 @@ def at_last(world: World) -> None:
     """Healed, all come to one state, and what clients saw was right."""
     world.heal()
     world.demand_progress()
-    world.judge()
+    world.check_histories()
 
 
 def pings_until(world: World, time: int) -> None:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from _cases import in_one_test
 from synod.sim import NEVER
-from synod.tools.sim._access import OPEN, Access, AccessOutcome, Rule, admitted
-from synod.tools.sim._checkers import Event, Span, watches_complete
-from synod.tools.sim._transactions import Transaction, serializable
+from synod.tools.sim._acl_checker import OPEN, Access, AccessOutcome, Rule, admitted
+from synod.tools.sim._lock_watch_checkers import Event, Span, watches_complete
+from synod.tools.sim._serializability import Transaction, serializable
 from synod.wire import EVENT_CHILDREN_CHANGED, EVENT_CREATED, EVENT_DATA_CHANGED, PERM_READ
 
 

@@ -63,7 +63,7 @@ def promote(world: World, machine: Machine) -> None:
 def end(world: World) -> None:
     world.heal()
     world.demand_progress()
-    world.judge()
+    world.check_histories()
 
 
 def test_three_grow_to_five_and_one_that_is_wiped_is_replaced() -> None:

@@ -56,7 +56,7 @@ class Story:
         if self.leader() not in (None, old):  # the leader must outlive the next second
             self.put_back()
         if old.refused and len(world.members.voters) <= 2:
-            world.judge()  # the other voter is no quorum
+            world.check_histories()  # the other voter is no quorum
         else:
             end(world)
         return old.refused

@@ -14,9 +14,9 @@ from synod.core.tree._acl import OPEN_ACL, Acl
 from synod.core.tree._watches import PERSISTENT, RECURSIVE
 from synod.core.tree._znode import Znode
 from synod.sim import Holding, Oracles, Plan, Seen, Violation, World
-from synod.tools.sim._checkers import Event, Span
+from synod.tools.sim._lock_watch_checkers import Event, Span
 from synod.tools.sim._machine import Machine  # a test of the simulator may open its machines
-from synod.tools.sim._transactions import Transaction
+from synod.tools.sim._serializability import Transaction
 from synod.wire import EVENT_DATA_CHANGED, WatcherEvent, encode_event
 
 
@@ -32,7 +32,7 @@ def to_the_end(world: World) -> None:
     world.run(world.now + SECOND)
     world.heal()
     world.demand_progress()
-    world.judge()
+    world.check_histories()
 
 
 def follower(world: World) -> Machine:
@@ -49,19 +49,19 @@ def an_early_acceptance(world: World) -> None:
     machine = follower(world)
     assert machine.replica is not None
     slot = machine.replica.paxos.chosen_mark + 5
-    machine.witness.check(encode(Accepted(machine.witness.promised, slot, 0, 0)))
+    machine.durability.check(encode(Accepted(machine.durability.promised, slot, 0, 0)))
 
 
 def an_early_promise(world: World) -> None:
     machine = follower(world)
-    ballot = Ballot(machine.witness.promised.round + 1, machine.id)
-    machine.witness.check(encode(Promise(ballot, 1, 0, 0, (), ())))
+    ballot = Ballot(machine.durability.promised.round + 1, machine.id)
+    machine.durability.check(encode(Promise(ballot, 1, 0, 0, (), ())))
 
 
 def a_vote_before_promotion(world: World) -> None:
     machine = follower(world)
     machine.incarnation += 1
-    machine.witness.check(encode(Promise(machine.witness.promised, 1, 0, 0, (), ())))
+    machine.durability.check(encode(Promise(machine.durability.promised, 1, 0, 0, (), ())))
 
 
 def a_vote_with_another_disk(world: World) -> None:
@@ -73,21 +73,21 @@ def a_vote_with_another_disk(world: World) -> None:
 def a_forgotten_acceptance(world: World) -> None:
     machine = follower(world)
     told = world.oracles.votes(machine.id, machine.incarnation, machine.disk)
-    world.oracles.accepts(machine.id, told, Accepted(machine.witness.promised, 1 << 40, 0, 0), 0)
-    machine.witness.check(encode(Promise(machine.witness.promised, 1, 0, 0, (), ())))
+    world.oracles.accepts(machine.id, told, Accepted(machine.durability.promised, 1 << 40, 0, 0), 0)
+    machine.durability.check(encode(Promise(machine.durability.promised, 1, 0, 0, (), ())))
 
 
 def an_acceptance_below_a_promise(world: World) -> None:
     machine = follower(world)
     told = world.oracles.votes(machine.id, machine.incarnation, machine.disk)
     world.oracles.promises(machine.id, told, Promise(Ballot(99, 1), 1 << 40, 0, 0, (), ()))
-    world.oracles.accepts(machine.id, told, Accepted(machine.witness.promised, 1 << 40, 0, 0), 0)
+    world.oracles.accepts(machine.id, told, Accepted(machine.durability.promised, 1 << 40, 0, 0), 0)
 
 
 def a_lost_value_taught(world: World) -> None:
     machine = follower(world)
-    lost = Entry(max(world.oracles.values), machine.witness.promised, b"what lost")
-    machine.witness.check(encode(Slots(lost.slot, lost.slot, snapshot=False, entries=(lost,))))
+    lost = Entry(max(world.oracles.values), machine.durability.promised, b"what lost")
+    machine.durability.check(encode(Slots(lost.slot, lost.slot, snapshot=False, entries=(lost,))))
 
 
 def a_lost_value_taught_first(world: World) -> None:
@@ -153,7 +153,7 @@ def an_event_for_nobody(world: World) -> None:
     while not client._watched:
         world.run(world.now + 10_000)
     client._watched.clear()
-    client.lasting._wanted.clear()
+    client.persistent_watches._wanted.clear()
 
 
 def an_event_too_late(world: World) -> None:
@@ -218,7 +218,7 @@ def a_lasting_watch_that_is_lost(world: World) -> None:
             for conn in list(here):
                 watches.remove(conn, path, PERSISTENT | RECURSIVE)
     for client in world.clients.values():
-        client.lasting.begin = lambda: None  # type: ignore[method-assign] -- it would find that there is none
+        client.persistent_watches.begin = lambda: None  # type: ignore[method-assign] -- it would find that there is none
     world.run(world.now + 2 * SECOND)
 
 
@@ -361,7 +361,7 @@ def test_a_voter_that_was_replaced_and_does_not_know_it_may_vote() -> None:
     again = world.members.replaced(machine.id, "127.0.0.1:7999")
     world._members_changed(again.promoted(machine.id, machine.disk))
     world._members_changed(again.replaced(machine.id, "127.0.0.1:7998"))
-    machine.witness.check_voter(Ballot(0, 0))
+    machine.durability.check_voter(Ballot(0, 0))
 
 
 def test_every_oracle_has_a_plant() -> None:

@@ -68,7 +68,7 @@ def test_a_damaged_value_on_one_disk_is_fetched_and_written_again() -> None:
     world.run(world.now + SECOND)
     assert not machine.replica.paxos.unknown
     world.demand_progress()
-    world.judge()
+    world.check_histories()
     machine.kill(power_cut=True)
     machine.start()
     assert not machine.replica.paxos.unknown, "it was written again"
@@ -89,7 +89,7 @@ def test_a_replica_that_lost_its_snapshots_does_not_vote_until_it_has_fetched_on
     world.run(world.now + 2 * SECOND)
     assert not machine.replica.paxos.repairing
     world.demand_progress()
-    world.judge()
+    world.check_histories()
     machine.kill(power_cut=True)
     machine.start()
     assert not machine.replica.paxos.repairing, "it is durable again"

@@ -39,4 +39,4 @@ def test_the_judge_misses_contents_of_the_backup() -> None:
     world.begin()
     world.machines[1].replica.tree.nodes[KEPT.encode()].data = b""
     with pytest.raises(Violation, match="was in the backup"):
-        world.judge()
+        world.check_histories()

@@ -67,7 +67,7 @@ def test_a_cell_whose_disks_are_slow_keeps_its_leader_and_elects_another_one(
     world.sync = 0
     world.heal()
     world.demand_progress()
-    world.judge()
+    world.check_histories()
 
 
 def test_a_write_that_waits_behind_other_syncs_is_no_sign_of_a_hung_disk() -> None:
@@ -164,7 +164,7 @@ def test_the_backlog_of_a_hanging_disk_is_bounded(monkeypatch: pytest.MonkeyPatc
     assert not hung.replica.paxos.abstaining
     world.heal()
     world.demand_progress()
-    world.judge()
+    world.check_histories()
 
 
 def test_a_disk_that_is_full_for_long_has_no_queue_of_writes() -> None:
@@ -183,7 +183,7 @@ def test_a_disk_that_is_full_for_long_has_no_queue_of_writes() -> None:
     assert not full.replica.paxos.abstaining
     world.heal()
     world.demand_progress()
-    world.judge()
+    world.check_histories()
 
 
 def test_a_cell_writes_on_disks_that_are_slow_and_quick_by_turns() -> None:

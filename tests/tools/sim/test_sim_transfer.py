@@ -14,7 +14,7 @@ from synod.core.replica import Ready, ReplicaOptions, SnapshotAsk, SnapshotChunk
 from synod.core.replica._loans import Loans
 from synod.core.replica._messages import KIND_FIRST
 from synod.core.replica._snapshots import REPLACE_PAUSE
-from synod.core.replica._transfer import ROOM_PAUSE
+from synod.core.replica._transfer import DISK_FULL_RETRY
 from synod.core.storage import Store
 from synod.sim import Plan, World
 from synod.tools.sim._machine import (
@@ -98,7 +98,7 @@ def test_a_broken_transfer_goes_on_where_it_was(told) -> None:
     sent = sum(len(what.data) for _, b, what in told if isinstance(what, SnapshotChunk) and b == machine.id)
     assert sent <= total - come + 2 * machine.replica.options.transfer_chunk_bytes
     world.demand_progress()
-    world.judge()
+    world.check_histories()
 
 
 def test_a_source_that_does_not_come_back_is_given_up(told) -> None:
@@ -115,7 +115,7 @@ def test_a_source_that_does_not_come_back_is_given_up(told) -> None:
     assert {b for a, b, what in told if isinstance(what, SnapshotAsk)} == set(world.machines) - {machine.id}
     source.start()
     world.demand_progress()
-    world.judge()
+    world.check_histories()
 
 
 def test_a_snapshot_of_ones_own_is_given_up_for_one_from_a_peer() -> None:
@@ -142,7 +142,7 @@ def test_a_snapshot_of_ones_own_is_given_up_for_one_from_a_peer() -> None:
     kept = [n for n in machine.fs.list_dir(DIRECTORY) if n.endswith(".snap")]
     assert len(kept) <= 2
     world.demand_progress()
-    world.judge()
+    world.check_histories()
 
 
 def test_a_snapshot_without_room_is_fetched_again_after_a_pause_and_from_whom_it_was(told) -> None:
@@ -167,7 +167,7 @@ def test_a_snapshot_without_room_is_fetched_again_after_a_pause_and_from_whom_it
     assert replica.transfer.download is None
     assert not machine.fs.exists(partial), "its room is given back"
     del told[:]
-    world.run(world.now + ROOM_PAUSE - SECOND)
+    world.run(world.now + DISK_FULL_RETRY - SECOND)
     assert machine.replica is replica, "it lives"
     assert [what for a, _, what in told if isinstance(what, SnapshotAsk) and a == machine.id] == []
     assert replica.transfer.bad_sources == {}
@@ -176,7 +176,7 @@ def test_a_snapshot_without_room_is_fetched_again_after_a_pause_and_from_whom_it
     assert {b for a, b, what in told if isinstance(what, SnapshotAsk) and a == machine.id} <= {source, leader(world)}
     assert replica.snapshot_slot > 0, "it catches up when there is room"
     world.demand_progress()
-    world.judge()
+    world.check_histories()
 
 
 def test_a_late_refusal_of_a_transfer_that_was_given_up_is_not_one_of_the_present_one() -> None:
@@ -199,7 +199,7 @@ def test_a_late_refusal_of_a_transfer_that_was_given_up_is_not_one_of_the_presen
     replica.snapshot_refused(download.slot, 0, False, machine.now())
     assert replica.transfer.bad_sources == {}, "it has long been installed"
     world.demand_progress()
-    world.judge()
+    world.check_histories()
 
 
 def with_real_chunks(monkeypatch: pytest.MonkeyPatch) -> World:

@@ -20,9 +20,9 @@ import pytest
 
 from _cells import wait_for
 from synod.tools.torment import CLIENTS, FAULTS, FaultProxy, draw_plan
-from synod.tools.torment import _clocked as clocked
-from synod.tools.torment import _named as named
-from synod.tools.torment._processes import wait_paused
+from synod.tools.torment import _clocks as clocked
+from synod.tools.torment import _hostnames as named
+from synod.tools.torment._replicas import wait_paused
 
 QUIET_S = 0.3
 """Wait after which data counts as blocked. Data that is not blocked arrives within a thousandth of this time."""
@@ -307,7 +307,7 @@ CLOCKS = """
 import sys, time
 sys.argv[1:1] = [None]
 from pathlib import Path
-from synod.tools.torment._clocked import take_over
+from synod.tools.torment._clocks import take_over
 take_over(Path(sys.argv[2]))
 for _ in sys.stdin:
     print(time.time_ns(), time.time(), time.monotonic_ns(), time.monotonic(), flush=True)

@@ -8,7 +8,7 @@ import random
 import pytest
 from torment_world import REGISTERS, Record, good_history
 
-from synod.tools.torment import judge
+from synod.tools.torment import check_history
 
 ORDER = "each register is linearizable, by the order that answers name"
 SEARCH = "each register is linearizable, by search"
@@ -367,20 +367,20 @@ def test_a_concurrent_deletion_explains_a_missing_ephemeral() -> None:
     """Another client was deleting a znode of that name at the same time."""
     history = History(1)
     ephemeral_gone(history)
-    assert not judge(history.records).holds
+    assert not check_history(history.records).holds
     (gone,) = history.events("vanished")
     at = history.records.index(gone)
     asked = {"client": 99, "call": "delete", "key": "ephemeral-0"}
     history.records.insert(at, {"at": gone["at"] - 1, "id": 99_999, **asked})
-    assert judge(history.records).holds
+    assert check_history(history.records).holds
     history.records.insert(at + 1, {"at": gone["at"] - 1, "id": 99_999, "refused": "NoNode"})
-    assert not judge(history.records).holds
+    assert not check_history(history.records).holds
 
 
 @pytest.mark.parametrize("seed", range(10))
 def test_a_correct_history_has_no_findings(seed: int) -> None:
     """False alarms would make the judge useless."""
-    verdict = judge(good_history(seed))
+    verdict = check_history(good_history(seed))
     assert verdict.findings == []
     assert min(verdict.examined.values()) > 0, verdict.examined
 
@@ -391,20 +391,22 @@ def test_each_planted_error_is_found(plant, seed: int) -> None:
     """The checks of the broken promises find it, and no others do."""
     history = History(seed)
     plant(history)
-    found = {finding.promise for finding in judge(history.records).findings}
+    found = {finding.promise for finding in check_history(history.records).findings}
     assert found == set(PLANTED[plant])
 
 
 def test_every_promise_has_a_planted_error() -> None:
     """Otherwise its check would be untested."""
-    assert {promise for broken in PLANTED.values() for promise in broken} == judge(good_history()).examined.keys()
+    assert {promise for broken in PLANTED.values() for promise in broken} == check_history(
+        good_history()
+    ).examined.keys()
 
 
 def test_a_truncated_history_is_judged_as_far_as_it_goes() -> None:
     """A truncated correct history has no findings, and an error before the end is found."""
     good = good_history(3)
     for end in range(1, len(good), 97):
-        assert judge(good[:end]).findings == []
+        assert check_history(good[:end]).findings == []
     spoilt = History(3)
     stale_read(spoilt)
-    assert not judge(spoilt.records[:-6]).holds
+    assert not check_history(spoilt.records[:-6]).holds

@@ -19,9 +19,9 @@ import pytest
 
 from _cells import PATIENCE_S
 from synod.client import Cell, connect
-from synod.tools.torment import FaultProxy, History, judge, read_history
-from synod.tools.torment._load import Registers, _read_of, _written
-from synod.tools.torment._processes import Replicas
+from synod.tools.torment import FaultProxy, History, check_history, read_history
+from synod.tools.torment._replicas import Replicas
+from synod.tools.torment._workloads import Registers, _read_of, _written
 
 ROOT = Path(__file__).resolve().parents[3]
 RUN_S = 280
@@ -115,7 +115,7 @@ async def test_stale_reads_are_caught(tmp_path: Path, monkeypatch: pytest.Monkey
     finally:
         replicas.stop()
         wires.stop()
-    verdict = judge(read_history(path).records)
+    verdict = check_history(read_history(path).records)
     assert {finding.promise.partition(",")[0] for finding in verdict.findings} == {REGISTERS}
     assert len({finding.promise for finding in verdict.findings}) == 2
     # Checking the kept history gives the same result.

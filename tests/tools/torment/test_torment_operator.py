@@ -8,7 +8,7 @@ import pytest
 
 from synod.tools.torment import _operator as operator_module
 from synod.tools.torment._operator import MemberChanger
-from synod.tools.torment._processes import whole_answer
+from synod.tools.torment._replicas import whole_answer
 
 SPARE = 4
 

@@ -13,7 +13,7 @@ import pytest
 
 from _cells import PATIENCE_S
 from synod.core.storage import Ring
-from synod.tools.torment._unsynced import SECTOR, Notes, lose_power
+from synod.tools.torment._power_cut import SECTOR, Notes, lose_power
 
 OLD, NEW = b"o" * SECTOR, b"n" * SECTOR
 SEEDS = 40

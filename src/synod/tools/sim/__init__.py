@@ -6,9 +6,9 @@ pure functions that work on your histories as well. Read `_world.run_seed` first
 
 from __future__ import annotations
 
-from ._checkers import Holding, Seen, exclusive, watches_ordered
 from ._command import command
-from ._linear import NEVER, STEPS_MAX, Attempt, explain, linearizable, witnessed
+from ._linearizability import NEVER, STEPS_MAX, Attempt, explain, linearizable, witnessed
+from ._lock_watch_checkers import Holding, Seen, exclusive, watches_ordered
 from ._oracles import Oracles
 from ._outcome import Outcome, Violation
 from ._plan import FAULTS, Plan

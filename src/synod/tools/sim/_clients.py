@@ -1,7 +1,7 @@
 """Simulated clients that speak the protocol's bytes, move between replicas, and keep a history for the judges.
 
 A client does one thing at a time: it reads or writes a register, takes a lock and writes under it, or watches a znode.
-`_loads` has transactions, access control lists and lasting watches. Values are unique, so that a read shows which write it
+`_workloads` has transactions, access control lists and lasting watches. Values are unique, so that a read shows which write it
 has seen.
 """
 
@@ -54,12 +54,12 @@ from synod.wire import (
     take_stat,
 )
 
-from ._checkers import Event, Holding, Seen
-from ._forgeries import Forgeries
-from ._limited import Limited
-from ._linear import NEVER, Attempt
-from ._loads import HIDDEN, LastingWatches, Secrets, Transactions
-from ._transactions import Transaction
+from ._forged_records import ForgedRecords
+from ._linearizability import NEVER, Attempt
+from ._lock_watch_checkers import Event, Holding, Seen
+from ._quota_workload import QuotaWorkload
+from ._serializability import Transaction
+from ._workloads import HIDDEN, AclWorkload, PersistentWatchWorkload, TransactionWorkload
 
 if TYPE_CHECKING:
     from ._machine import Machine
@@ -111,13 +111,13 @@ class Client:
         self._held_since: Micros = 0
         self._holding = False
         self._filled = False
-        # What it does besides: see `_loads`.
+        # What it does besides: see `_workloads`.
         self._roll = world.stream(f"loads {id_}")
-        self.transactions = Transactions(self)
-        self.secrets = Secrets(self)
-        self.lasting = LastingWatches(self)
-        self.forgeries = Forgeries(self)
-        self.limited = Limited(self)
+        self.transactions = TransactionWorkload(self)
+        self.acls = AclWorkload(self)
+        self.persistent_watches = PersistentWatchWorkload(self)
+        self.forged_records = ForgedRecords(self)
+        self.quotas = QuotaWorkload(self)
 
     # -- connection ----------------------------------------------------------------------------------------
 
@@ -170,7 +170,7 @@ class Client:
         self._sets_watches = False
         self._connect_sent = self.world.now
         self._pings.clear()
-        self.secrets.connected()
+        self.acls.connected()
         request = ConnectRequest(self.last_zxid, self.timeout_ms, self.session, self.password)
         self._send(framed(encode_connect_request(request)))
 
@@ -206,7 +206,7 @@ class Client:
             self._use_up(event, -1)
         self._same.clear()
         self._writes_sent.clear()
-        self.lasting.lost()
+        self.persistent_watches.lost()
         waiting, self._waiting = self._waiting, []
         for _, answer in waiting:
             answer(None, Reader(b""))
@@ -238,8 +238,8 @@ class Client:
         self.world.oracles.session_served(self.id, self.session)
         self.lease_until = max(self.lease_until, self._connect_sent + self.timeout_ms * MILLISECOND)
         self._pinged = self._connect_sent
-        if self._watched or self.lasting:
-            persistent, recursive = self.lasting.set_anew if self.lasting else (None, None)
+        if self._watched or self.persistent_watches:
+            persistent, recursive = self.persistent_watches.set_anew if self.persistent_watches else (None, None)
             request = SetWatches(self.last_zxid, tuple(self._watched), (), (), persistent, recursive)
             self._sets_watches = True
             self._send(frame(XID_SET_WATCHES, request.op, request.encode()))
@@ -255,7 +255,7 @@ class Client:
         self.last_zxid = 0
         self._contender = ""
         self._watched.clear()
-        self.lasting.forget()
+        self.persistent_watches.forget()
         self.seen.append(Seen("reply", "", 0))
         self.world.watch_break(self)
 
@@ -276,9 +276,9 @@ class Client:
         if header.xid == XID_SET_WATCHES:
             self._sets_watches = False
             if header.err == 0:
-                self.lasting.are_set_again = True
+                self.persistent_watches.are_set_again = True
             return
-        self.lasting.stands(header.zxid)
+        self.persistent_watches.stands(header.zxid)
         if not self._waiting or self._waiting[0][0] != header.xid:
             self.world.violated(f"client {self.id} got an answer to request {header.xid} out of order")
             return
@@ -302,9 +302,9 @@ class Client:
             self.world.violated(
                 f"client {self.id} was told of {event.path} at zxid {zxid} after an answer of zxid {self.last_zxid}"
             )
-        lasting = self.lasting.hear(event, zxid)
+        lasting = self.persistent_watches.hear(event, zxid)
         if event.path == HIDDEN:
-            self.secrets.heard(zxid)
+            self.acls.heard(zxid)
         if not self._use_up(event, zxid) and not lasting:
             self.world.violated(f"client {self.id} got an event for {event.path}, which it does not watch")
 
@@ -340,15 +340,15 @@ class Client:
         if self.id == 1 and self.world.plan.big_state and not self._filled:
             self._fill()
             return
-        if self.limited.begins():
+        if self.quotas.begins():
             return
         forged = self.world.plan.forged_values
         if forged and self._roll.random() < forged:
-            self.forgeries.begin()
+            self.forged_records.begin()
             return
         special = self._roll.random()
         if special < 0.18:
-            load = self.transactions if special < 0.1 else self.secrets if special < 0.16 else self.lasting
+            load = self.transactions if special < 0.1 else self.acls if special < 0.16 else self.persistent_watches
             load.begin()
             return
         roll = self.rng.random()
@@ -538,7 +538,7 @@ class Client:
 
     def finish(self) -> None:
         """The run is over: close what is still open."""
-        self.lasting.lost()
+        self.persistent_watches.lost()
         self._let_go(self.world.now)
         for _, answer in self._waiting:
             answer(None, Reader(b""))

@@ -14,7 +14,7 @@ from synod.core.storage import Store
 if TYPE_CHECKING:
     from ._machine import Machine
 
-ROOM_PAUSE: Final[Micros] = 500_000
+DISK_FULL_RETRY: Final[Micros] = 500_000
 """Time until the next look for room on a full disk."""
 
 
@@ -99,7 +99,7 @@ class DiskThread:
             self._busy = self._busy[:written]
             self._say_room(has_room=False)
             self.waits_for_room = True
-            world.after(ROOM_PAUSE, "retry", machine.id, machine.life)
+            world.after(DISK_FULL_RETRY, "retry", machine.id, machine.life)
             if not self._busy:
                 return
         except StorageError:
@@ -138,7 +138,7 @@ class DiskThread:
             store.sync()
             self._other_syncs = 0  # their time has passed
             writes = [job for job in jobs if isinstance(job, DiskWrite)]
-            machine.witness.synced(writes)
+            machine.durability.synced(writes)
             for job in jobs:
                 if not isinstance(job, DiskWrite):
                     machine.light_fuse()
@@ -151,7 +151,7 @@ class DiskThread:
                 self._say_room(has_room=True)
             except NoSpace:
                 self._say_room(has_room=False)
-                machine.world.after(ROOM_PAUSE, "room", machine.id, machine.life)
+                machine.world.after(DISK_FULL_RETRY, "room", machine.id, machine.life)
         except PowerLost:
             machine.lose_power()
             return
@@ -174,7 +174,7 @@ class DiskThread:
             self._machine.world.count("room reclaimed")
             self._store.prepare()
 
-    def look_for_room(self) -> None:
+    def check_free_space(self) -> None:
         """The disk was full: see whether there is room again."""
         if self._machine.replica is None:
             return
@@ -183,7 +183,7 @@ class DiskThread:
             self._prepare()
             self._say_room(has_room=True)
         except NoSpace:
-            machine.world.after(ROOM_PAUSE, "room", machine.id, machine.life)
+            machine.world.after(DISK_FULL_RETRY, "room", machine.id, machine.life)
         except StorageError:
             machine.die()
             return
@@ -248,7 +248,7 @@ class _Results:
     def snapshot_installed(self, slot: Slot) -> None:
         machine, world, replica = self._machine, self._machine.world, self._replica
         world.count("snapshot installed")
-        machine.witness.check_history(self._store, slot)  # as the next start will see it
+        machine.durability.check_history(self._store, slot)  # as the next start will see it
         replica.snapshot_installed(slot, machine.now())
         if replica.snapshot_slot < slot <= replica.tree.slot:  # the log was faster: its state stays
             world.violated(f"replica {machine.id} has installed the snapshot of slot {slot}, and offers it to none")

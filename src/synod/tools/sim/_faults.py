@@ -1,7 +1,7 @@
 """Faults of processes, networks, clocks and clients, drawn one at a time.
 
 A plan switches classes on; every `fault_every` or so one of them strikes a machine. Faults that take something durable
-away are in `_losses`, and whole histories in `_stories`.
+away are in `_data_loss`, and whole histories in `_scenarios`.
 
 Read `on_fault`.
 """
@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Final
 from synod.base import SECOND, Micros
 
 from ._clients import Client
-from ._losses import Losses
+from ._data_loss import DataLoss
 from ._machine import LEVEL_NEW, SEGMENT_BYTES, Machine
 from ._processes import Process
 
@@ -33,7 +33,7 @@ class Faults:
     def __init__(self, world: World) -> None:
         self._world = world
         self._rng = world.chance
-        self.losses = Losses(world)
+        self.losses = DataLoss(world)
         classes: dict[str, Fault] = {
             "crashes": self.crash,
             "pauses": self._pause,

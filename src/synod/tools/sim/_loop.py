@@ -42,7 +42,7 @@ TURN: Final = 30
 CLOSES_MAX: Final = 100
 
 
-class Buried(BaseException):
+class ProcessKilled(BaseException):
     """Ends what a dead process was doing. Unlike `close` it may be thrown again where a `finally` awaits something."""
 
 
@@ -163,7 +163,7 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
         """Close the coroutines that have not finished, after the end of the run."""
         self._dead = True
         for thread in self._threads:
-            thread.end(Buried())
+            thread.end(ProcessKilled())
         asyncio._set_running_loop(self)  # noqa: SLF001 -- tasks that a `finally` starts are closed here too
         while self._tasks:
             task, _ = self._tasks.popitem()
@@ -172,7 +172,7 @@ class SimulatedLoop(asyncio.AbstractEventLoop):
             for _ in range(CLOSES_MAX):
                 try:
                     if coroutine is not None:
-                        coroutine.throw(Buried())
+                        coroutine.throw(ProcessKilled())
                 except KeyboardInterrupt:
                     raise
                 except BaseException:  # noqa: BLE001 -- the run is over, its outcome is dropped

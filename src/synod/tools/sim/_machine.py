@@ -35,7 +35,7 @@ from synod.core.storage import (
 from synod.core.tree import FEATURE_LEVEL, Tree
 
 from ._disk_thread import DiskThread, PowerLost
-from ._witness import CHECKED, Witness
+from ._durability import CHECKED, DurabilityChecker
 
 if TYPE_CHECKING:
     from ._world import World
@@ -119,7 +119,7 @@ class Machine:
         self._image_of = (0, 0)  # the incarnation and the disk that it is of
         self._more_to_do = False  # the next turn of the core has its own time
         self.gone: str | None = None  # its process refuses to start from what the disk holds
-        self.witness = Witness(self)
+        self.durability = DurabilityChecker(self)
         self.configuration = configuration
         self.disk_thread: DiskThread | None = None  # of this life of the process
         self._tree: Tree | None = None
@@ -214,7 +214,7 @@ class Machine:
         )
         self.disk_thread = DiskThread(self, store)
         recovered = store.recovered
-        self.witness.check_history(store, recovered.chosen_mark)
+        self.durability.check_history(store, recovered.chosen_mark)
         if recovered.snapshot_slot:
             tree = Tree.restore(store.snapshot_chunks(), self.level)
         else:
@@ -223,7 +223,7 @@ class Machine:
             self.world.count("slot unknown")
         if recovered.lost_upto:
             self.world.count("snapshot lost")
-        self.witness.started(recovered.promised, recovered.entries)
+        self.durability.started(recovered.promised, recovered.entries)
         self.fuse = 0
         self.replica = Replica(
             id=self.id,
@@ -435,7 +435,7 @@ class Machine:
     def _forget_all(self) -> None:
         self.gone = None
         self.unproved = ""
-        self.witness.promised = BALLOT_ZERO
+        self.durability.promised = BALLOT_ZERO
         self.forgetful = True
         self.world.forgotten(self)
 
@@ -510,7 +510,7 @@ class Machine:
                 return
         invariant(False, "the core comes to rest")
 
-    def go_on(self) -> None:
+    def next_turn(self) -> None:
         """Give the core its next turn, as it had more to do."""
         self._more_to_do = False
         self.drain()
@@ -536,7 +536,7 @@ class Machine:
             return  # the disk failed at once: nothing more leaves
         for peer, message, _bulk in ready.messages:
             if message[0] in CHECKED:
-                self.witness.check(message)
+                self.durability.check(message)
             world.network.send(self.id, peer, message)
         for peer in ready.peer_closes:
             world.network.close_gently(self.id, peer)
@@ -568,12 +568,12 @@ class Machine:
         if self.disk_thread is not None:
             self.disk_thread.retry()
 
-    def look_for_room(self) -> None:
+    def check_free_space(self) -> None:
         """See whether a disk that was full has room again."""
         if self.world.healed:
             self.make_room()
         if self.store is not None and self.disk_thread is not None:
-            self.disk_thread.look_for_room()
+            self.disk_thread.check_free_space()
 
     def die(self) -> None:
         """Stop the process at once, because the disk failed, and start it again later."""

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 from synod.base import MILLISECOND, Micros, RemoteProtocolError
 from synod.core.replica import CallAgain, Departed, Hello, RolledBackDisk, SnapshotAsk, SnapshotChunk, encode_message
 
-from ._looks import Looks
+from ._disk_checks import DiskChecks
 
 if TYPE_CHECKING:
     from ._machine import Machine
@@ -55,7 +55,8 @@ class Network:
         self._world = world
         self._rng = world.stream("network")
         self._late = world.stream("late hellos")
-        self.looks = Looks(world)
+        self.disk_checks = DiskChecks(world)
+        self.looks = self.disk_checks  # TEMPORARY
         self._delay_min = world.plan.delay // 2
         self._span = 2 * world.plan.delay - self._delay_min
         self._span_bits = self._span.bit_length()
@@ -104,7 +105,7 @@ class Network:
             return False
         if (a, b) in self.cut or (b, a) in self.cut:
             return False
-        if self.looks.exchange(one, two):
+        if self.disk_checks.exchange(one, two):
             return False
         first = self._greets(two, one)
         second = self._greets(one, two) if one.replica is not None else None

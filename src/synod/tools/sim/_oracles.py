@@ -1,7 +1,7 @@
 """What must hold at every step, looked at from outside the replicas.
 
 Each method is told one thing that a replica or a client did, and speaks through `violated` when it contradicts
-anything that was told before. The judges of whole histories are in `_checkers` and `_linear`. Nothing here asks a
+anything that was told before. The judges of whole histories are in `_lock_watch_checkers` and `_linearizability`. Nothing here asks a
 replica what it believes: what two of them say is compared.
 """
 
@@ -27,7 +27,7 @@ DRIFT_MAX: Final = 500
 """Two clocks differ by at most one part in this many: twice the largest drift of a plan."""
 
 
-class Told:
+class VoteRecord:
     """What one incarnation of a member has promised, and accepted behind its chosen slots."""
 
     __slots__ = ("accepted", "disk", "promised")
@@ -50,7 +50,7 @@ class Oracles:
         self.values: dict[Slot, bytes] = {}
         """The value that was applied in each slot."""
         self._taught: dict[Slot, bytes] = {}
-        self._told: dict[tuple[int, int], Told] = {}
+        self._told: dict[tuple[int, int], VoteRecord] = {}
         self._applied: dict[int, Slot] = {}
         self._leaders: dict[Ballot, int] = {}
         self._states: dict[Slot, tuple[int, int]] = {}
@@ -61,16 +61,16 @@ class Oracles:
 
     # -- votes ---------------------------------------------------------------------------------------------
 
-    def votes(self, machine: int, incarnation: int, disk: int) -> Told:
+    def votes(self, machine: int, incarnation: int, disk: int) -> VoteRecord:
         """A replica votes: one incarnation does so with one disk."""
         told = self._told.get((machine, incarnation))
         if told is None:
-            told = self._told[machine, incarnation] = Told(disk)
+            told = self._told[machine, incarnation] = VoteRecord(disk)
         if told.disk != disk:
             self._violated(f"replica {machine} votes again, and its disk has forgotten what it voted before")
         return told
 
-    def accepts(self, machine: int, told: Told, accepted: Accepted, mark: Slot) -> None:
+    def accepts(self, machine: int, told: VoteRecord, accepted: Accepted, mark: Slot) -> None:
         """A replica that knows slots up to `mark` as chosen says that it accepted a slot: it had promised no more."""
         if accepted.slot <= mark:
             return  # it says again what it knows to be chosen
@@ -79,7 +79,7 @@ class Oracles:
         if accepted.ballot > told.accepted.get(accepted.slot, BALLOT_ZERO):
             told.accepted[accepted.slot] = accepted.ballot
 
-    def promises(self, machine: int, told: Told, promise: Promise) -> None:
+    def promises(self, machine: int, told: VoteRecord, promise: Promise) -> None:
         """A replica promises a ballot: it shows everything that it said it had accepted, or says that it cannot."""
         shown = {entry.slot: entry.ballot for entry in promise.entries}
         for slot in [slot for slot in told.accepted if slot <= promise.mark]:

@@ -147,7 +147,7 @@ class Plan:
         restores: the cell begins with the backup of an earlier one. An emptied first member is restored from it again.
         looks: hellos by which a disk is judged travel beside the main connection, and they and their answers come late.
         one_sided: nearly all clients connect to one replica.
-        stories: whole histories of several steps, see `_stories`.
+        stories: whole histories of several steps, see `_scenarios`.
         turns: the maximum pause of a core that has more to do, in which messages may arrive.
         bulk: the maximum delay of a part of a snapshot, in addition to that of a message.
         crowded_disks: other files take nearly all room of a disk for a while, and then leave as much as a replica needs for
@@ -300,7 +300,7 @@ class Plan:
             unwritten=0,
         )
         if plan.stories and on(0.6):
-            plan = plan._for_stories(rng)
+            plan = plan._for_scenarios(rng)
         # The last draws: plans without these classes are what they would be if there were none.
         if on(0.3):
             plan = replace(plan, apart=True, snapshots=True)
@@ -319,7 +319,7 @@ class Plan:
             plan = replace(plan, looks=True)
         return plan
 
-    def _for_stories(self, rng: random.Random) -> Plan:
+    def _for_scenarios(self, rng: random.Random) -> Plan:
         """Leave the world to its stories: other faults are off but for a few, and what stories need is there."""
         kept = rng.sample([name for name in FAULTS if name not in DRAWN_LAST], 3)
         off = {name: type(getattr(self, name))(0) for name in (*STRIKES, "versions") if name not in kept}

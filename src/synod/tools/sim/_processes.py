@@ -218,14 +218,14 @@ def run(
         seconds: how long things go wrong, in simulated time.
         patience: once everything is healed, all processes must finish within so many simulated seconds.
     """
-    from ._world import World, judged
+    from ._world import World, run_world
 
     if plan is None:  # a scenario expects an empty cell
         plan = replace(Plan.draw(random.Random(f"{seed}/plan")), restores=False)
     world = World(seed, replace(plan, clients=0))
     world.patience = round(patience * SECOND)
     world.scenario = lambda: scenario(Simulation(world))
-    return judged(world, round(seconds * SECOND))
+    return run_world(world, round(seconds * SECOND))
 
 
 def check(

@@ -47,7 +47,7 @@ class Restored:
         """Make the data directory of a first member, as `synod restore` does."""
         begin_directory(fs, DIRECTORY, identity, self.first.begins_at, iter(self._chunks))
 
-    def judge(self, world: World, tree: Tree) -> None:
+    def check(self, world: World, tree: Tree) -> None:
         """Check that the state at rest has the contents of the backup, and that no write has repeated a zxid.
 
         Raises:

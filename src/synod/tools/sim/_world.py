@@ -30,13 +30,13 @@ from synod.base import (
 )
 from synod.wire import STATE_EXPIRED
 
-from ._access import Access
+from ._acl_checker import Access
 from ._app_sockets import Address, Listener
-from ._checkers import Event, Holding, Seen, Span
+from ._client_links import ClientLinks, Endpoint
 from ._clients import Client
 from ._faults import Faults
-from ._judges import judge
-from ._links import ClientLinks, Endpoint
+from ._history_checks import check_histories
+from ._lock_watch_checkers import Event, Holding, Seen, Span
 from ._machine import LEVEL_NEW, Machine
 from ._network import Network
 from ._operator import Operator
@@ -44,14 +44,14 @@ from ._oracles import Oracles
 from ._outcome import Outcome, Violation
 from ._plan import FAULTS, Plan
 from ._processes import Process
+from ._recovery_checks import RecoveryChecks
 from ._restored import Restored
-from ._stories import Stories
-from ._transactions import Transaction
-from ._trials import Trials
+from ._scenarios import Scenarios
+from ._serializability import Transaction
 
 Handler = Callable[..., None]
 
-TRACED_AT_ONCE: Final = 64
+TRACE_BATCH: Final = 64
 """Number of events that are hashed together: a call for each would cost more than the hash."""
 
 SAFETY_TIME: Final = 15 * SECOND
@@ -140,8 +140,8 @@ class World:
         # Faults, and the trials at the end.
         self.faults = Faults(self)
         self.operator = Operator(self)
-        self.stories = Stories(self)
-        self.trials = Trials(self)
+        self.fault_scenarios = Scenarios(self)
+        self.recovery_checks = RecoveryChecks(self)
         self._handlers = self._table()
 
     def _restore(self, members: Configuration) -> Restored:
@@ -182,24 +182,24 @@ class World:
                 untraced.append((when, kind, *what[:-1], crc32(what[-1])))
             else:
                 untraced.append((when, kind, what))
-            if len(untraced) >= TRACED_AT_ONCE:
-                self._hash_on()
+            if len(untraced) >= TRACE_BATCH:
+                self._hash_batch()
             handlers[kind](*what)
         self.now = until
 
     def mark(self, *what: object) -> None:
         """Add something that happened to the trace."""
         self._untraced.append((self.now, *what))
-        if len(self._untraced) >= TRACED_AT_ONCE:
-            self._hash_on()
+        if len(self._untraced) >= TRACE_BATCH:
+            self._hash_batch()
 
-    def _hash_on(self) -> None:
+    def _hash_batch(self) -> None:
         self._trace.update(repr(self._untraced).encode())
         self._untraced.clear()
 
     def trace(self) -> str:
         """The hash of everything that has happened."""
-        self._hash_on()
+        self._hash_batch()
         return self._trace.hexdigest()
 
     # -- events --------------------------------------------------------------------------------------------
@@ -242,9 +242,9 @@ class World:
             "connect": self._on_connect,
             "late_hello": network.hear_late,
             "left": network.leave,
-            "look": network.looks.on_look,
-            "look_answered": network.looks.on_answered,
-            "look_refused": network.looks.on_refused,
+            "look": network.disk_checks.on_hello,
+            "look_answered": network.disk_checks.on_accepted,
+            "look_refused": network.disk_checks.on_refused,
             "message": network.deliver,
             "second": network.deliver_second,
             # Between clients and machines.
@@ -256,10 +256,10 @@ class World:
             "hung_up": links.on_hung_up,
             # Within a machine.
             "disk": self._on_disk,
-            "go_on": partial(self._when_awake, "go_on", lambda machine: machine.go_on()),
+            "go_on": partial(self._when_awake, "go_on", lambda machine: machine.next_turn()),
             "restart": self._on_restart,
             "retry": partial(self._when_awake, "retry", lambda machine: machine.retry()),
-            "room": partial(self._when_awake, "room", lambda machine: machine.look_for_room()),
+            "room": partial(self._when_awake, "room", lambda machine: machine.check_free_space()),
             "wake": self._on_wake,
             # Clients, and processes of a scenario.
             "client": self._on_client,
@@ -278,7 +278,7 @@ class World:
             "rebuild": faults.on_rebuild,
             "reformat": losses.on_reformat,
             "room_again": faults.on_room_again,
-            "story": self.stories.on_story,
+            "story": self.fault_scenarios.on_step,
         }
 
     def _on_wake(self, id_: int, life: int) -> None:
@@ -511,7 +511,7 @@ class World:
             Violation: they do not, in a time that is many times an election timeout.
         """
         if self.plan.crash_loops:
-            self.trials.expiry_beside_a_crash_loop()
+            self.recovery_checks.expiry_beside_a_crash_loop()
         until = self.now + self.patience
         while stuck := self._unfinished():
             if self.now >= until:
@@ -571,7 +571,7 @@ class World:
 
     def _is_blank(self, machine: Machine) -> bool:
         """Whether a disk looks like a wiped one: it never got anything, and the members may have changed."""
-        return self.plan.members and machine.witness.is_blank
+        return self.plan.members and machine.durability.is_blank
 
     def _must_wait(self, machine: Machine) -> bool:
         """Whether a replica with a wiped disk must wait: a peer refuses it, or one that might do so is not there."""
@@ -584,21 +584,35 @@ class World:
         repaired = all(r is not None and not r.paxos.unknown and not r.paxos.repairing for r in replicas)
         return len(slots) == 1 and marks == slots and repaired
 
-    def judge(self) -> None:
+    def check_histories(self) -> None:
         """Ask the judges of whole histories.
 
         Raises:
             Violation: one of them finds something.
         """
-        judge(self)
+        check_histories(self)
+
+    def judge(self) -> None:
+        """An alias of `check_histories`."""
+        self.check_histories()
+
+    @property
+    def stories(self) -> Scenarios:
+        """An alias of `fault_scenarios`."""
+        return self.fault_scenarios
+
+    @property
+    def trials(self) -> RecoveryChecks:
+        """An alias of `recovery_checks`."""
+        return self.recovery_checks
 
 
 def run_seed(seed: int, plan: Plan | None = None) -> Outcome:
     """Run one seed, both phases and all judges."""
-    return judged(World(seed, plan), SAFETY_TIME)
+    return run_world(World(seed, plan), SAFETY_TIME)
 
 
-def judged(world: World, safety_time: Micros) -> Outcome:
+def run_world(world: World, safety_time: Micros) -> Outcome:
     """Run a world through both phases and past all judges."""
     began = time.process_time()
     violation = None
@@ -607,9 +621,9 @@ def judged(world: World, safety_time: Micros) -> Outcome:
         world.run(world.now + safety_time)
         world.heal()
         world.demand_progress()
-        world.judge()
+        world.judge()  # by its released name, which a subclass may override
         if world.plan.emptied:
-            world.trials.emptied_majority()
+            world.recovery_checks.emptied_majority()
     except (Violation, InvariantViolation) as found:
         violation = f"{type(found).__name__}: {found}"
     except Exception as broken:  # noqa: BLE001 -- whatever the system under test raises is a finding

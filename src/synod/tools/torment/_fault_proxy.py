@@ -27,8 +27,8 @@ from typing import Final, cast
 from synod.base import RemoteProtocolError
 from synod.core.replica import Hello, decode_message
 
-from ._network import CLIENTS, Link, Place
-from ._processes import NotStarted
+from ._network import CLIENTS, Addresses, Link
+from ._replicas import NotStarted
 
 PORTS: Final = (20_000, 30_000)
 """Below the range of ephemeral ports, so that a replica finds its port free after a restart."""
@@ -72,7 +72,7 @@ class FaultProxy:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._thread: threading.Thread | None = None
 
-    def lay(self, ids: Sequence[int]) -> dict[int, Place]:
+    def lay(self, ids: Sequence[int]) -> dict[int, Addresses]:
         """See `Network`; each replica gets three ports of its own and two of the proxy."""
         places = {}
         self._reserved = reserved(3 * len(ids))
@@ -83,7 +83,7 @@ class FaultProxy:
             self._listening.append((sock, i, client, CLIENTS))
             front = sock.getsockname()[1]
             own = (f"127.0.0.1:{port}" for port in (client, peer, http, front))
-            places[i] = Place(*(*own, self._peer_front(i, peer, ids)))
+            places[i] = Addresses(*(*own, self._peer_front(i, peer, ids)))
         return places
 
     def _peer_front(self, i: int, port: int, ids: Sequence[int]) -> str:

@@ -1,7 +1,7 @@
 """Start a replica with its own clocks and names: `python -P _launch.py CLOCK HOSTS DATA NOTES ARGUMENTS...`.
 
-This runs `synod ARGUMENTS...`, after `_clocked` has replaced the functions of `time`, `_named` the lookup of names, and
-`_unsynced` the functions of `os` that change files. These modules are loaded by path, because importing the package
+This runs `synod ARGUMENTS...`, after `_clocks` has replaced the functions of `time`, `_hostnames` the lookup of names, and
+`_power_cut` the functions of `os` that change files. These modules are loaded by path, because importing the package
 `synod.tools.torment` would load much of synod before the clocks are replaced.
 """
 
@@ -27,9 +27,9 @@ def main() -> None:
     """Replace clocks, name lookup and file functions, then run the command."""
     clock, hosts, data, notes = (Path(word) for word in sys.argv[1:5])
     del sys.argv[1:5]
-    _beside("_clocked").take_over(clock)
-    _beside("_named").take_over(hosts)
-    noting = _beside("_unsynced").Notes(data, notes)
+    _beside("_clocks").take_over(clock)
+    _beside("_hostnames").take_over(hosts)
+    noting = _beside("_power_cut").Notes(data, notes)
     noting.take_over()
 
     # The tests of upgrades also start earlier releases this way, whose packages have other paths.

@@ -22,8 +22,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
-from ._network import CLIENTS, Link, Place
-from ._processes import NotStarted
+from ._network import CLIENTS, Addresses, Link
+from ._replicas import NotStarted
 
 CLONE_NEWNET: Final = 0x40000000
 OWN: Final = "/proc/thread-self/ns/net"
@@ -56,7 +56,7 @@ class NetworkNamespaces:
         self._namespaces: dict[int, int] = {}  # descriptors; the hub is that of CLIENTS
         self._before = -1
 
-    def lay(self, ids: Sequence[int]) -> dict[int, Place]:
+    def lay(self, ids: Sequence[int]) -> dict[int, Addresses]:
         """See `Network`.
 
         Raises:
@@ -188,9 +188,9 @@ def _address(i: int) -> str:
     return f"{NETWORK}.{HUB if i == CLIENTS else i}"
 
 
-def _place(host: str) -> Place:
+def _place(host: str) -> Addresses:
     client, peer, http = (f"{host}:{port}" for port in (CLIENT_PORT, PEER_PORT, HTTP_PORT))
-    return Place(client=client, peer=peer, http=http, client_front=client, peer_front=peer)
+    return Addresses(client=client, peer=peer, http=http, client_front=client, peer_front=peer)
 
 
 def _route_loopback(device: str) -> None:

@@ -24,12 +24,12 @@ from ._history import History
 from ._network import CLIENTS, Link, Network
 from ._operator import MemberChanger
 from ._plan import FAULTS, Planned
-from ._processes import STOP_S, Replicas
+from ._replicas import STOP_S, Replicas
 
 NEEDS_STRACE: Final = ("sync-error", "write-error", "slow-disk", "disk-hang")
 NEEDS_ROOT: Final = ("disk-full",)
 
-JUDGED_S: Final = 60.0
+DISK_CHECK_S: Final = 60.0
 """Longest wait for a replica that starts with an older disk: on a busy machine a start can take 15 s."""
 
 LATE_LOOK_S: Final = 3.0
@@ -709,7 +709,7 @@ class Nemesis:
 
         On a busy machine, a peer may check its disk shortly after it has begun to serve, and make it end then.
         """
-        until = time.monotonic() + JUDGED_S
+        until = time.monotonic() + DISK_CHECK_S
         while time.monotonic() < until:
             if await self._replicas.wait_ended(i, 0.05) is not None:
                 return True

@@ -18,7 +18,7 @@ CLIENTS: Final = 0
 
 
 @dataclass(frozen=True, slots=True)
-class Place:
+class Addresses:
     """The addresses of a replica, each `host:port`.
 
     Args:
@@ -42,7 +42,7 @@ class Network(Protocol):
     missing: Mapping[str, str]
     """Faults that this kind of network cannot inject, with the reason."""
 
-    def lay(self, ids: Sequence[int]) -> dict[int, Place]:
+    def lay(self, ids: Sequence[int]) -> dict[int, Addresses]:
         """Assign addresses to the replicas; called once, before `start`."""
         ...
 

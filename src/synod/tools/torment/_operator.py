@@ -11,7 +11,7 @@ import asyncio
 import time
 from typing import Any, Final
 
-from ._processes import Replicas
+from ._replicas import Replicas
 
 LOOK_S: Final = 0.1
 FAREWELL_S: Final = 8.0

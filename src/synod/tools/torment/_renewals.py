@@ -13,7 +13,7 @@ from typing import Final
 from ._certificates import Certificates
 from ._history import History
 from ._network import CLIENTS
-from ._processes import Replicas
+from ._replicas import Replicas
 
 PAUSE_S: Final = (0.5, 3.0)
 """Pause between two steps."""

@@ -7,8 +7,8 @@ import sys
 from collections import Counter
 from typing import Any
 
+from ._checker import Verdict
 from ._history import Record, Recorded
-from ._judge import Verdict
 
 
 def figures(records: list[Record]) -> dict[str, Any]:

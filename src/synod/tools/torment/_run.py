@@ -20,17 +20,17 @@ from synod.base import OutcomeUnknown, SynodError, UserError
 from synod.client import Unavailable, connect
 from synod.server import event_loop
 
+from ._checker import check_history
 from ._fault_proxy import FaultProxy
 from ._history import History, read_history
-from ._judge import judge
-from ._load import ROOT, SESSION_TIMEOUT_MS, Load, ephemerals_left, read_final
 from ._namespaces import NetworkNamespaces, why_no_namespaces
 from ._nemesis import Nemesis, chosen
 from ._network import Network
 from ._plan import draw_plan
-from ._processes import NotStarted, Replicas
 from ._renewals import Renewals
+from ._replicas import NotStarted, Replicas
 from ._report import report
+from ._workloads import ROOT, SESSION_TIMEOUT_MS, Load, ephemerals_left, read_final
 
 HOLDS: Final = 0
 BROKEN: Final = 1
@@ -82,7 +82,7 @@ def command(options: Options) -> int:
     """
     if options.check is not None:
         recorded = read_history(Path(options.check))
-        verdict = judge(recorded.records)
+        verdict = check_history(recorded.records)
         report(recorded, verdict, as_json=options.json, path=options.check)
         return HOLDS if verdict.holds else BROKEN
     seed = secrets.randbits(32) if options.seed is None else options.seed
@@ -101,7 +101,7 @@ def command(options: Options) -> int:
             raise KeyboardInterrupt
         run.stop()
         recorded = read_history(path)
-        verdict = judge(recorded.records)
+        verdict = check_history(recorded.records)
         kept = not verdict.holds
         told = str(path) if kept or options.history is not None else None
         report(recorded, verdict, as_json=options.json, path=told)

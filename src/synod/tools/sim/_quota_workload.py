@@ -32,7 +32,7 @@ QUOTA: Final = "/zookeeper/quota/limited"
 NAMES: Final = 4
 
 
-class Limited:
+class QuotaWorkload:
     """Makes, writes and deletes such znodes, and sets quotas."""
 
     def __init__(self, client: Client) -> None:

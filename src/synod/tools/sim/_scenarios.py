@@ -4,7 +4,7 @@ The steps are general: split the network, write where nothing can be chosen, let
 snapshot, change the leader, restart, damage. A story puts some of them in an order in which a replica could take
 something for chosen that was not, or forget what it told. No other fault strikes during a story.
 
-Read `on_story`, then `_lost_write`.
+Read `on_step`, then `_lost_write`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ Steps = Generator[Micros, None, None]
 STEP: Final[Micros] = 3 * MILLISECOND
 """Time between two checks whether a condition holds."""
 
-PATIENCE: Final[Micros] = 4 * SECOND
+WAIT_MAX: Final[Micros] = 4 * SECOND
 """Maximum time that a story waits for a condition; then it goes on without it."""
 
 CATCH_UP_MAX: Final[Micros] = 3 * SECOND
@@ -39,7 +39,7 @@ TRANSFERS_MAX: Final = 2
 """Number of transfers for which a story waits under each leader: one may begin again, and the snapshot grows."""
 
 
-class Stories:
+class Scenarios:
     """Tells one story after the other."""
 
     def __init__(self, world: World) -> None:
@@ -47,7 +47,7 @@ class Stories:
         self._rng = world.stream("stories")
         self._steps: Steps | None = None
 
-    def on_story(self) -> None:
+    def on_step(self) -> None:
         """Take the next step; begin another story when one is over."""
         world, rng = self._world, self._rng
         if self._steps is None:
@@ -85,7 +85,7 @@ class Stories:
 
     # -- steps -----------------------------------------------------------------------------------------------
 
-    def _until(self, happened: Callable[[], bool], patience: Micros = PATIENCE) -> Steps:
+    def _until(self, happened: Callable[[], bool], patience: Micros = WAIT_MAX) -> Steps:
         """Wait for a condition, up to a time."""
         until = self._world.now + patience
         while not happened() and self._world.now < until:

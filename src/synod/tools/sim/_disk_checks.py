@@ -22,7 +22,7 @@ FIRST_SHARE: Final = 0.3
 """The share of calls in which the hellos arrive in time, and the main connection is made later."""
 
 
-class Looks:
+class DiskChecks:
     """The hellos of one world that travel beside the main connections."""
 
     def __init__(self, world: World) -> None:
@@ -44,24 +44,26 @@ class Looks:
     def _delay(self, is_prompt: bool) -> Micros:
         return self._world.plan.delay if is_prompt else self._rng.randrange(LATE_WITHIN)
 
-    def on_look(self, host: int, guest: int, life: int, hello: bytes, back: Micros) -> None:
+    def on_hello(self, host: int, guest: int, life: int, hello: bytes, back: Micros) -> None:
         """A hello arrives, perhaps after its sender's process has ended. The answer takes the time `back`."""
         world = self._world
-        judge = world.machines[host]
-        if judge.replica is None or not judge.running:
+        checker = world.machines[host]
+        if checker.replica is None or not checker.running:
             return
         world.count("look")
         try:
-            judge.replica.check_hello(hello)
+            checker.replica.check_hello(hello)
         except RolledBackDisk as refusal:
             world.after(back, "look_refused", host, guest, life, str(refusal))
         except RemoteProtocolError:
             pass  # the call of the main connection is refused for the same reason
         else:
-            world.after(back, "look_answered", host, guest, life, judge.replica.hello(guest))
-        judge.drain()
+            world.after(back, "look_answered", host, guest, life, checker.replica.hello(guest))
+        checker.drain()
 
-    def on_answered(self, host: int, guest: int, life: int, hello: bytes) -> None:
+    on_look = on_hello  # TEMPORARY
+
+    def on_accepted(self, host: int, guest: int, life: int, hello: bytes) -> None:
         """The hello of a peer that has accepted this disk arrives."""
         machine = self._world.machines[guest]
         if machine.life != life or machine.replica is None or not machine.running:

@@ -1,6 +1,6 @@
 """Judges of locks and watches, pure: they work on the simulator's histories, on recorded ones, and on yours.
 
-Registers have judges of their own, in `_linear`.
+Registers have judges of their own, in `_linearizability`.
 """
 
 from __future__ import annotations

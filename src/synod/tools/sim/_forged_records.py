@@ -29,7 +29,7 @@ _NONCE: Final = slice(39, 47)
 _TAG: Final = 4
 
 
-class Forgeries:
+class ForgedRecords:
     """Stores values that hold, in the log of one replica, what looks like a later record."""
 
     def __init__(self, client: Client) -> None:

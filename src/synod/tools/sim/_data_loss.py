@@ -21,7 +21,7 @@ PUT_BACK_TRIES: Final = 30
 PUT_BACK_PAUSE: Final[Micros] = 100_000
 
 
-class Losses:
+class DataLoss:
     """Decides which disks may lose something, and takes it away."""
 
     def __init__(self, world: World) -> None:
@@ -39,7 +39,7 @@ class Losses:
 
     def _is_blank(self, machine: Machine) -> bool:
         """Whether a first voter has missed the beginning: once the members have changed, it must be replaced."""
-        return machine.late or (machine.witness.is_blank and machine.incarnation == 1)
+        return machine.late or (machine.durability.is_blank and machine.incarnation == 1)
 
     def may_hit(self, machine: Machine) -> bool:
         """Whether a disk may lose something: only those of a minority, and the same ones for the whole run.
@@ -53,7 +53,7 @@ class Losses:
                 return machine.hurt
             machine.hurt = True
             return True
-        if any(other.witness.is_blank for other in world.machines.values()):
+        if any(other.durability.is_blank for other in world.machines.values()):
             return machine.hurt
         hurt = sum(1 for other in world.machines.values() if other.hurt)
         if not machine.hurt and 2 * (hurt + 1) >= len(world.machines):
@@ -141,7 +141,7 @@ class Losses:
         machines = list(world.machines.values())
         if any(m.replica is not None and m.replica.paxos.ballot > BALLOT_ZERO for m in machines):
             return
-        if any(not m.witness.is_blank or m.leads for m in machines) or world.oracles.values:
+        if any(not m.durability.is_blank or m.leads for m in machines) or world.oracles.values:
             return
         for machine in machines:
             if machine.replica is not None and self._rng.random() < 0.5:

@@ -1,7 +1,7 @@
 """What simulated clients do besides single registers, locks and watches that fire once.
 
 Transactions over several registers, a znode whose access control list they change, and watches that stay. Each keeps
-what its judge needs: `_transactions.serializable`, `_access.admitted`, `_checkers.watches_complete`.
+what its judge needs: `_serializability.serializable`, `_acl_checker.admitted`, `_lock_watch_checkers.watches_complete`.
 
 Chance is each load's own, so that one more draw here changes nothing elsewhere.
 """
@@ -49,10 +49,10 @@ from synod.wire import (
     take_stat,
 )
 
-from ._access import OPEN, Access, AccessOutcome, Kind, Rule
-from ._checkers import Event, Span
-from ._linear import NEVER
-from ._transactions import Transaction
+from ._acl_checker import OPEN, Access, AccessOutcome, Kind, Rule
+from ._linearizability import NEVER
+from ._lock_watch_checkers import Event, Span
+from ._serializability import Transaction
 
 if TYPE_CHECKING:
     from ._clients import Client
@@ -61,7 +61,7 @@ HIDDEN: Final = "/hidden"
 NO_SUCH_VERSION: Final = 1_000_000
 
 
-class Transactions:
+class TransactionWorkload:
     """Several registers at once: written together, written if another has a version, read together."""
 
     def __init__(self, client: Client) -> None:
@@ -178,7 +178,7 @@ class Transactions:
         client.ask(MultiRead(tuple(GetData(path) for path in paths)), answer)
 
 
-class Secrets:
+class AclWorkload:
     """A znode whose access control list clients change, while all of them try to read and write it."""
 
     def __init__(self, client: Client) -> None:
@@ -337,7 +337,7 @@ def _rule(entries: tuple[ACL, ...]) -> Rule:
     return Rule(owners[0] if owners else 0, others)
 
 
-class LastingWatches:
+class PersistentWatchWorkload:
     """Watches that stay: on a register, on the lock, or on everything."""
 
     def __init__(self, client: Client) -> None:

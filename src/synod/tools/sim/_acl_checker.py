@@ -64,11 +64,11 @@ class Access:
 
 def admitted(accesses: Sequence[Access], initial: Rule = OPEN) -> str | None:
     """Whether each was let in or refused by the list in force where its answer stands; else what is wrong."""
-    judge = _Judge(accesses, initial)
-    return judge.ordered() or judge.shown() or judge.judged()
+    checker = _Checker(accesses, initial)
+    return checker.ordered() or checker.shown() or checker.decided()
 
 
-class _Judge:
+class _Checker:
     def __init__(self, accesses: Sequence[Access], initial: Rule) -> None:
         self._accesses = accesses
         self._known: dict[int, Rule] = {0: initial}
@@ -116,7 +116,7 @@ class _Judge:
         place, version, changed = self._evidence[at]
         return range(lowest, version if changed and place > zxid else version + 1)
 
-    def judged(self) -> str | None:
+    def decided(self) -> str | None:
         """Every access was decided as the list says."""
         for a in self._accesses:
             if a.outcome == "unknown":

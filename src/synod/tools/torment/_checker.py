@@ -1,6 +1,6 @@
 """Check a history against the guarantees of a cell, from its records alone.
 
-Read `judge`. Each promise is checked by one function, which returns a sentence for each violation.
+Read `check_history`. Each promise is checked by one function, which returns a sentence for each violation.
 """
 
 from __future__ import annotations
@@ -104,14 +104,14 @@ class Facts:
 
 Kind = Literal["armed", "event", "reply"]
 
-Judge = Callable[[Facts], tuple[int, list[str]]]
+Checker = Callable[[Facts], tuple[int, list[str]]]
 """Returns the number of facts that were checked, and a sentence for each violation."""
 
 
-def judge(records: Sequence[Record], *, steps_max: int = STEPS_MAX) -> Verdict:
+def check_history(records: Sequence[Record], *, steps_max: int = STEPS_MAX) -> Verdict:
     """Check a history against every promise."""
     facts = Facts(records)
-    promises: dict[str, Judge] = {
+    promises: dict[str, Checker] = {
         "each register is linearizable, by the order that answers name": _witnessed,
         "each register is linearizable, by search": lambda f: _searched(f, steps_max),
         "a lock has one holder, and its tokens rise": _locks,

@@ -29,7 +29,7 @@ CHECKED: Final = _VOTES | {_SLOTS}
 """The first bytes of the messages that `check` looks at."""
 
 
-class Witness:
+class DurabilityChecker:
     """What one machine has made durable, and the checks of its votes and lessons against that."""
 
     def __init__(self, machine: Machine) -> None:

@@ -25,7 +25,7 @@ MAJORITY_TIME: Final[Micros] = 5 * SECOND
 """Many election timeouts: emptied disks that may begin a new cell have begun it by then."""
 
 
-class Trials:
+class RecoveryChecks:
     """The trials of one world."""
 
     def __init__(self, world: World) -> None:

@@ -1,6 +1,6 @@
 """The clients: each worker has its own session, sends one request after another, and records all of them.
 
-Read `Worker.attempt`, then the workers from `Registers` on. `_judge` checks what they record.
+Read `Worker.attempt`, then the workers from `Registers` on. `_checker` checks what they record.
 """
 
 from __future__ import annotations

@@ -24,7 +24,7 @@ from synod._platform import stop_signal
 from synod.base import SynodError
 from synod.client import credentials_in
 
-from . import _clocked, _launch, _unsynced
+from . import _clocks, _launch, _power_cut
 from ._certificates import SUBJECT, Certificates
 from ._network import Network
 
@@ -122,16 +122,16 @@ class Replicas:
         self._expected: set[int] = set()
         self._kept: defaultdict[int, list[Connection]] = defaultdict(list)
         # One more than there are, for a replica that is added later.
-        self._places = network.lay([*self.ids, count + 1])
-        self._wall_ns = dict.fromkeys(self._places, 0)
+        self._addresses = network.lay([*self.ids, count + 1])
+        self._wall_ns = dict.fromkeys(self._addresses, 0)
         self._disks: dict[int, Path] = {}
         self._cell_id = secrets.token_hex(16)
         self._first = self._peers("peers", self.ids)
-        for i in self._places:
+        for i in self._addresses:
             self._home(i).mkdir(mode=0o700, parents=True)
             names = network.names(i).items()
             self._hosts(i).write_text("".join(f"{address} {name}\n" for name, address in names))
-        hosts = {i: [place.client.rpartition(":")[0]] for i, place in self._places.items()}
+        hosts = {i: [place.client.rpartition(":")[0]] for i, place in self._addresses.items()}
         self.certificates = Certificates(directory, self._cell_id, hosts) if tls else None
         self._login = None if self.certificates is None else credentials_in(self.certificates.login)
         for i in self.ids:
@@ -140,7 +140,7 @@ class Replicas:
     @property
     def spare(self) -> int:
         """The replica that has an address and is not a member."""
-        return next(i for i in self._places if i not in self.ids)
+        return next(i for i in self._addresses if i not in self.ids)
 
     @property
     def threads(self) -> list[int]:
@@ -148,26 +148,26 @@ class Replicas:
 
         strace can tamper with their system calls. The others use io_uring.
         """
-        return [i for i in self._places if i % 2]
+        return [i for i in self._addresses if i % 2]
 
     @property
     def hosts(self) -> str:
         """The addresses of the cell for clients."""
-        return ",".join(place.client_front for place in self._places.values())
+        return ",".join(place.client_front for place in self._addresses.values())
 
     def host(self, i: int) -> str:
         """Return the address of one replica without the proxy."""
-        return self._places[i].client
+        return self._addresses[i].client
 
     def _home(self, i: int) -> Path:
         return self._directory / f"replica-{i}"
 
     def _peers(self, section: str, ids: Sequence[int]) -> str:
-        return "".join(f'[[{section}]]\nid = {i}\naddress = "{self._places[i].peer_front}"\n' for i in ids)
+        return "".join(f'[[{section}]]\nid = {i}\naddress = "{self._addresses[i].peer_front}"\n' for i in ids)
 
     def _format(self, i: int, incarnation: int, contacts: str) -> None:
         """Write the config of a replica, and format a new data directory for this incarnation."""
-        home, place = self._home(i), self._places[i]
+        home, place = self._home(i), self._addresses[i]
         disk = home / "disk"
         if i in self.small_disks and disk not in self._mounted:
             disk.mkdir()
@@ -203,7 +203,7 @@ class Replicas:
         identity = Identity(i, config.incarnation, config.configuration, secrets.randbits(62) + 1)
         format_directory(RealFileSystem(), config.data_dir, identity)
         self._disks[i] = Path(config.data_dir)
-        _unsynced.forget(self._disks[i], self._notes(i))
+        _power_cut.forget(self._disks[i], self._notes(i))
 
     def _data(self, i: int, incarnation: int) -> Path:
         return self._home(i) / ("disk" if i in self.small_disks else "") / f"data-{incarnation}"
@@ -216,11 +216,11 @@ class Replicas:
         Each start gets a new monotonic clock, as if the machine had been replaced.
         """
         self._expected.discard(i)
-        _clocked.write_clock(
+        _clocks.write_clock(
             self._clock(i),
             wall_ns=self._wall_ns[i],
             epoch_ns=self._rng.randrange(EPOCH_NS),
-            rate=_clocked.MILLION + self._rng.randint(-DRIFT, DRIFT),
+            rate=_clocks.MILLION + self._rng.randint(-DRIFT, DRIFT),
         )
         with (self._home(i) / "log").open("ab") as log:
             self._running[i] = subprocess.Popen(
@@ -307,7 +307,7 @@ class Replicas:
         """Return the number of elections won, and how often replicas had each reason to hold one."""
         led = 0
         reasons = dict.fromkeys(REASONS, 0)
-        for i in (i for i in self._places if (self._home(i) / "log").exists()):
+        for i in (i for i in self._addresses if (self._home(i) / "log").exists()):
             for line in (self._home(i) / "log").read_text(errors="replace").splitlines():
                 led += LEADS.search(line) is not None
                 for reason, pattern in REASONS.items():
@@ -345,7 +345,7 @@ class Replicas:
 
     async def operate(self, action: str, i: int) -> None:
         """Ask the leader for a change of one member. `members` shows whether it was made."""
-        leader, place = await self.leader(), self._places[i]
+        leader, place = await self.leader(), self._addresses[i]
         if leader is not None:
             asked = {"id": i, "address": place.peer_front, "client": place.client, "http": place.http}
             await self._ask(leader, f"/operator/{action}", asked, OPERATE_S)
@@ -375,20 +375,20 @@ class Replicas:
         shutil.rmtree(self._disks[i])
         shutil.copytree(self._copy(i), self._disks[i])
         shutil.rmtree(self._copy(i))
-        _unsynced.forget(self._disks[i], self._notes(i))
+        _power_cut.forget(self._disks[i], self._notes(i))
 
     def _copy(self, i: int) -> Path:
         return self._home(i) / "copy"
 
     def writes(self, i: int) -> bool:
         """Whether it has unsynced writes."""
-        return _unsynced.pending(self._notes(i))
+        return _power_cut.pending(self._notes(i))
 
     def lose_power(self, i: int, rng: random.Random) -> dict[str, int]:
-        """Undo part of the unsynced writes of a replica that does not run; see `_unsynced.lose_power`."""
+        """Undo part of the unsynced writes of a replica that does not run; see `_power_cut.lose_power`."""
         if not self._disks[i].exists():  # deleted by another fault, and not yet replaced
             return {}
-        return _unsynced.lose_power(self._disks[i], self._notes(i), rng)
+        return _power_cut.lose_power(self._disks[i], self._notes(i), rng)
 
     def fill_disk(self, i: int) -> bool:
         """Make its small disk full; return whether that worked."""
@@ -433,7 +433,7 @@ class Replicas:
 
         With `asked`, it is an operator's request.
         """
-        host = self._places[i].http.rpartition(":")[0]
+        host = self._addresses[i].http.rpartition(":")[0]
         head = f"{'GET' if asked is None else 'POST'} {path} HTTP/1.1\r\nHost: {host}\r\n"
         body = b""
         if asked is not None:
@@ -449,7 +449,7 @@ class Replicas:
         return None
 
     async def _connect(self, i: int) -> Connection:
-        host, _, port = self._places[i].http.rpartition(":")
+        host, _, port = self._addresses[i].http.rpartition(":")
         reader, writer = await asyncio.open_connection(host, int(port))
         tls = None if self._login is None else self._login.tls()
         if tls is not None:

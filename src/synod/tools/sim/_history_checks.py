@@ -1,7 +1,7 @@
 """The judges of a world's whole histories, asked once at its end.
 
 Each of them takes what clients did and saw, and the state on which the replicas agree. The judges themselves are pure
-functions, in `_checkers`, `_linear`, `_transactions` and `_access`.
+functions, in `_lock_watch_checkers`, `_linearizability`, `_serializability` and `_acl_checker`.
 """
 
 from __future__ import annotations
@@ -10,17 +10,17 @@ from typing import TYPE_CHECKING
 
 from synod.core.tree import Tree
 
-from ._access import Access, admitted
-from ._checkers import exclusive, watches_complete, watches_ordered
-from ._linear import Attempt, explain, witnessed
-from ._loads import HIDDEN
-from ._transactions import Transaction, serializable
+from ._acl_checker import Access, admitted
+from ._linearizability import Attempt, explain, witnessed
+from ._lock_watch_checkers import exclusive, watches_complete, watches_ordered
+from ._serializability import Transaction, serializable
+from ._workloads import HIDDEN
 
 if TYPE_CHECKING:
     from ._world import World
 
 
-def judge(world: World) -> None:
+def check_histories(world: World) -> None:
     """Ask the judges of whole histories.
 
     Raises:
@@ -38,14 +38,14 @@ def judge(world: World) -> None:
         world.violated(wrong)
     for check in world.checks:
         check()
-    _judge_watches(world)
-    _judge_registers(world)
-    _judge_loads(world)
+    _check_watches(world)
+    _check_registers(world)
+    _check_workloads(world)
     if world.restored is not None:
-        world.restored.judge(world, _at_rest(world))
+        world.restored.check(world, _at_rest(world))
 
 
-def _judge_watches(world: World) -> None:
+def _check_watches(world: World) -> None:
     """Check that no event is missing: at rest, no watch is still armed for a change that every replica has applied."""
     tree = _at_rest(world)
     for client in world.clients.values():
@@ -63,7 +63,7 @@ def _at_rest(world: World) -> Tree:
     return next(machine.replica.tree for machine in world.sound() if machine.replica is not None)
 
 
-def _judge_registers(world: World) -> None:
+def _check_registers(world: World) -> None:
     histories: dict[str, list[Attempt]] = {}
     for client in world.clients.values():
         for path, attempts in client.histories.items():
@@ -92,7 +92,7 @@ def _judge_registers(world: World) -> None:
             world.violated(f"{path}: {wrong}")
 
 
-def _judge_loads(world: World) -> None:
+def _check_workloads(world: World) -> None:
     """Judge transactions, access control lists, and lasting watches."""
     tree = _at_rest(world)
     wrong = serializable(_with_the_end(world, tree), timely=not world.plan.sequential)

@@ -1,6 +1,6 @@
 """Is there one order of all operations, on all registers, that explains every answer?
 
-Registers judged one by one, as in `_linear`, say nothing of a transaction: each half of it may be in order, and the
+Registers judged one by one, as in `_linearizability`, say nothing of a transaction: each half of it may be in order, and the
 two at different times. Here the order is the one that the cell names: every answer has a zxid, its own for what
 changed something, and that of the last change which the replica had applied for all else. It remains to see that
 no client could have known of another order, and that no transaction was seen in halves.
@@ -14,7 +14,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from ._linear import NEVER
+from ._linearizability import NEVER
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,11 +58,11 @@ def serializable(transactions: Sequence[Transaction], *, timely: bool = True) ->
         timely: whether an answer must show all that was answered before it was asked for; not so where reads are
             only sequential.
     """
-    judge = _Judge(transactions)
-    return judge.place() or judge.reads() or judge.demands() or (judge.time() if timely else None)
+    checker = _Checker(transactions)
+    return checker.place() or checker.reads() or checker.demands() or (checker.time() if timely else None)
 
 
-class _Judge:
+class _Checker:
     """The writes of each register, as far as answers show them: `_written[path]` has the zxids, in order, and the versions."""
 
     def __init__(self, transactions: Sequence[Transaction]) -> None:
