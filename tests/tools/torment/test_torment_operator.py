@@ -8,7 +8,6 @@ import pytest
 
 from synod.tools.torment import _operator as operator_module
 from synod.tools.torment._operator import MemberChanger
-from synod.tools.torment._replicas import whole_answer
 
 SPARE = 4
 
@@ -118,18 +117,3 @@ async def test_the_operator_gives_up_in_time_without_a_leader() -> None:
     operator.lost.add(3)
     assert not await operator.settle(0.01)
     assert operator.lost == {3}
-
-
-@pytest.mark.parametrize(
-    ("answer", "body"),
-    [
-        (b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\n{}", b"{}"),
-        (b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\n", None),
-        (b"HTTP/1.1 200 OK\r\nContent-Le", None),
-        (b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 2\r\n\r\n{}", None),
-        (b"", None),
-    ],
-)
-def test_an_incomplete_http_answer_is_ignored(answer, body):
-    """A killed replica may have sent only a part of it."""
-    assert whole_answer(answer) == body

@@ -11,18 +11,19 @@ import re
 import secrets
 import shutil
 import signal
+import ssl
 import subprocess
 import sys
 import time
-from collections import defaultdict
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
+from http import HTTPStatus
 from pathlib import Path
 from typing import Any, Final
 
-from synod._parent import dying_with_parent
 from synod._platform import stop_signal
-from synod.base import SynodError
+from synod.base import InlineTable, SynodError, format_toml, host_of
 from synod.client import credentials_in
+from synod.tools.processes import REQUEST_ERRORS, AsyncAdminClient, ChildProcess, stop_all
 
 from . import _clocks, _launch, _power_cut
 from ._certificates import SUBJECT, Certificates
@@ -46,8 +47,6 @@ EPOCH_NS: Final = 10**17
 DRIFT: Final = 30_000
 """Largest error of a replica's clock rate, in millionths: half of what the margin of a client's lease allows."""
 
-LENGTH: Final = re.compile(rb"\r\ncontent-length: *(\d+)", re.IGNORECASE)
-
 LEADS: Final = re.compile(r" election: replica \d+ leads with ballot ")
 REASONS: Final = {
     "silence": re.compile(r" election: replica \d+ was silent$"),
@@ -55,14 +54,6 @@ REASONS: Final = {
     "hand-over": re.compile(r" election: replica \d+ hands over$"),
 }
 """The reasons for an election, as replicas log them."""
-
-
-def whole_answer(answer: bytes) -> bytes | None:
-    """Return the body of a successful HTTP answer; None for an error or an incomplete answer."""
-    head, _, body = answer.partition(b"\r\n\r\n")
-    length = LENGTH.search(head)
-    ok = b" 200 " in head.partition(b"\r\n")[0] and length is not None and len(body) == int(length[1])
-    return body if ok else None
 
 
 async def wait_paused(pid: int, seconds: float) -> bool:
@@ -78,9 +69,6 @@ async def wait_paused(pid: int, seconds: float) -> bool:
             await asyncio.sleep(0.001)
         return True
     return False
-
-
-Connection = tuple[asyncio.StreamReader, asyncio.StreamWriter]
 
 
 class NotStarted(SynodError):
@@ -117,25 +105,25 @@ class Replicas:
         self._network = network
         self._python = tuple(python)
         self._rng = random.Random(f"{seed}/clocks")
-        self._running: dict[int, subprocess.Popen[bytes]] = {}
+        self._running: dict[int, ChildProcess] = {}
         self._mounted: list[Path] = []
         self._expected: set[int] = set()
-        self._kept: defaultdict[int, list[Connection]] = defaultdict(list)
         # One more than there are, for a replica that is added later.
         self._addresses = network.lay([*self.ids, count + 1])
+        self._admin = {i: AsyncAdminClient(addresses.http) for i, addresses in self._addresses.items()}
         self._wall_ns = dict.fromkeys(self._addresses, 0)
         self._disks: dict[int, Path] = {}
         self._cell_id = secrets.token_hex(16)
-        self._first = self._peers("peers", self.ids)
+        self._first = self._peers(self.ids)
         for i in self._addresses:
             self._home(i).mkdir(mode=0o700, parents=True)
             names = network.names(i).items()
             self._hosts(i).write_text("".join(f"{address} {name}\n" for name, address in names))
-        hosts = {i: [place.client.rpartition(":")[0]] for i, place in self._addresses.items()}
+        hosts = {i: [host_of(addresses.client)] for i, addresses in self._addresses.items()}
         self.certificates = Certificates(directory, self._cell_id, hosts) if tls else None
         self._login = None if self.certificates is None else credentials_in(self.certificates.login)
         for i in self.ids:
-            self._format(i, 1, "")
+            self._format(i, 1)
 
     @property
     def spare(self) -> int:
@@ -153,7 +141,7 @@ class Replicas:
     @property
     def hosts(self) -> str:
         """The addresses of the cell for clients."""
-        return ",".join(place.client_front for place in self._addresses.values())
+        return ",".join(addresses.client_front for addresses in self._addresses.values())
 
     def host(self, i: int) -> str:
         """Return the address of one replica without the proxy."""
@@ -162,36 +150,34 @@ class Replicas:
     def _home(self, i: int) -> Path:
         return self._directory / f"replica-{i}"
 
-    def _peers(self, section: str, ids: Sequence[int]) -> str:
-        return "".join(f'[[{section}]]\nid = {i}\naddress = "{self._addresses[i].peer_front}"\n' for i in ids)
+    def _peers(self, ids: Sequence[int]) -> list[dict[str, object]]:
+        return [{"id": i, "address": self._addresses[i].peer_front} for i in ids]
 
-    def _format(self, i: int, incarnation: int, contacts: str) -> None:
+    def _format(self, i: int, incarnation: int, contacts: Sequence[int] = ()) -> None:
         """Write the config of a replica, and format a new data directory for this incarnation."""
-        home, place = self._home(i), self._addresses[i]
+        home, addresses = self._home(i), self._addresses[i]
         disk = home / "disk"
         if i in self.small_disks and disk not in self._mounted:
             disk.mkdir()
             options = f"size={DISK_BYTES},mode=0700"
             subprocess.run(["mount", "-t", "tmpfs", "-o", options, "synod", str(disk)], check=True)
             self._mounted.append(disk)
-        settings = "".join(
-            f"[{section}]\n" + "".join(f"{key} = {value}\n" for key, value in keys.items())
-            for section, keys in SETTINGS.items()
-        )
-        config = home / "synod.toml"
-        tls = ""
+        config: dict[str, object] = {
+            "id": i,
+            "cell_id": self._cell_id,
+            "incarnation": incarnation,
+            "io_uring": i not in self.threads,
+            "data_dir": str(self._data(i, incarnation).relative_to(home)),
+            "listen": {"client": addresses.client, "peer": addresses.peer, "http": addresses.http},
+            **SETTINGS,
+            "peers": self._first,
+            "contacts": self._peers(contacts) or None,
+        }
         if self.certificates is not None:
             files = self.certificates.files(i)
-            tls = f'tls = {{ ca = "{files.ca}", cert = "{files.cert}", key = "{files.key}" }}\n'
-            settings += f'[auth]\noperators = ["{SUBJECT}"]\n'
-        config.write_text(
-            f'id = {i}\ncell_id = "{self._cell_id}"\nincarnation = {incarnation}\n'
-            f"io_uring = {'false' if i in self.threads else 'true'}\n"
-            f'data_dir = "{self._data(i, incarnation).relative_to(home)}"\n'
-            f"{tls}"
-            f'[listen]\nclient = "{place.client}"\npeer = "{place.peer}"\nhttp = "{place.http}"\n'
-            f"{settings}{self._first}{contacts}"
-        )
+            config["tls"] = InlineTable(ca=str(files.ca), cert=str(files.cert), key=str(files.key))
+            config["auth"] = {"operators": [SUBJECT]}
+        (home / "synod.toml").write_text(format_toml(config))
         self._make_disk(i)
 
     def _make_disk(self, i: int) -> None:
@@ -222,20 +208,17 @@ class Replicas:
             epoch_ns=self._rng.randrange(EPOCH_NS),
             rate=_clocks.MILLION + self._rng.randint(-DRIFT, DRIFT),
         )
-        with (self._home(i) / "log").open("ab") as log:
-            self._running[i] = subprocess.Popen(
-                # -P keeps the modules beside _launch.py out of the import path.
-                [
-                    *(*self._python, "-P", _launch.__file__),
-                    *(self._clock(i), self._hosts(i), self._disks[i], self._notes(i)),
-                    *("serve", self._home(i) / "synod.toml"),
-                ],
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,  # Ctrl-C must reach only this process, which then stops them
-                preexec_fn=_preparation(self._network.enter(i)),
-            )
+        self._running[i] = ChildProcess(
+            # -P keeps the modules beside _launch.py out of the import path.
+            [
+                *(*self._python, "-P", _launch.__file__),
+                *(self._clock(i), self._hosts(i), self._disks[i], self._notes(i)),
+                *("serve", self._home(i) / "synod.toml"),
+            ],
+            self._home(i) / "log",
+            orphan_signal=signal.SIGKILL,  # a paused replica does not react to SIGTERM
+            prepare=self._network.enter(i),
+        )
 
     def _clock(self, i: int) -> Path:
         return self._home(i) / "clock"
@@ -258,13 +241,12 @@ class Replicas:
 
     def running(self, i: int) -> bool:
         """Whether its process runs."""
-        return i in self._running and self._running[i].poll() is None
+        return i in self._running and self._running[i].is_running
 
     def kill(self, i: int) -> None:
         """Kill it (SIGKILL)."""
         self._expected.add(i)
         self._running[i].kill()
-        self._running[i].wait()
 
     def pause(self, i: int) -> None:
         """Pause it (SIGSTOP)."""
@@ -299,9 +281,8 @@ class Replicas:
 
     def last_error(self, i: int) -> str:
         """Return its last message."""
-        lines = (self._home(i) / "log").read_text(errors="replace").strip().splitlines()
-        said = [line.removeprefix("synod: ") for line in lines[-40:] if line.startswith("synod: ")]
-        return said[-1] if said else lines[-1] if lines else "nothing"
+        process = self._running[i]
+        return process.last_error(lines=40) or "".join(process.log_tail(1)) or "nothing"
 
     def elections(self) -> tuple[int, dict[str, int]]:
         """Return the number of elections won, and how often replicas had each reason to hold one."""
@@ -326,7 +307,7 @@ class Replicas:
         if self.running(i):
             self.kill(i)
         self.wipe(i)
-        self._format(i, incarnation, self._peers("contacts", [j for j in members if j != i]))
+        self._format(i, incarnation, [j for j in members if j != i])
         if i not in self.ids:
             self.ids = sorted([*self.ids, i])
         self.start(i)
@@ -340,15 +321,15 @@ class Replicas:
     async def members(self) -> dict[int, dict[str, Any]] | None:
         """Ask the leader for the members, by id; None if no leader answers."""
         leader = await self.leader()
-        body = None if leader is None else await self._ask(leader, "/operator/member-list", {})
+        body = None if leader is None else await self._request(leader, "/operator/member-list", {})
         return None if body is None else {member["id"]: member for member in json.loads(body)["members"]}
 
     async def operate(self, action: str, i: int) -> None:
         """Ask the leader for a change of one member. `members` shows whether it was made."""
-        leader, place = await self.leader(), self._addresses[i]
+        leader, addresses = await self.leader(), self._addresses[i]
         if leader is not None:
-            asked = {"id": i, "address": place.peer_front, "client": place.client, "http": place.http}
-            await self._ask(leader, f"/operator/{action}", asked, OPERATE_S)
+            asked = {"id": i, "address": addresses.peer_front, "client": addresses.client, "http": addresses.http}
+            await self._request(leader, f"/operator/{action}", asked, OPERATE_S)
 
     # -- its disk ------------------------------------------------------------------------------------------
 
@@ -412,7 +393,7 @@ class Replicas:
 
     async def status(self, i: int) -> dict[str, Any] | None:
         """Return its `/status`; None if it does not answer."""
-        body = await self._ask(i, "/status")
+        body = await self._request(i, "/status")
         if body is None:
             return None
         found: dict[str, Any] = json.loads(body)
@@ -420,78 +401,35 @@ class Replicas:
 
     async def ready(self, i: int) -> bool:
         """Whether it is in contact with a leader that has a quorum."""
-        return await self._ask(i, "/readyz") is not None
+        return await self._request(i, "/readyz") is not None
 
     async def transfer_leader(self, i: int) -> bool:
         """Ask a leader to transfer its leadership; return whether it did."""
-        return await self._ask(i, "/operator/transfer-leader", {}, OPERATE_S) is not None
+        return await self._request(i, "/operator/transfer-leader", {}, OPERATE_S) is not None
 
-    async def _ask(
-        self, i: int, path: str, asked: dict[str, Any] | None = None, seconds: float = STATUS_S
+    async def _request(
+        self, i: int, path: str, document: dict[str, Any] | None = None, seconds: float = STATUS_S
     ) -> bytes | None:
-        """Send a request, and return the body of a successful answer, else None.
-
-        With `asked`, it is an operator's request.
-        """
-        host = self._addresses[i].http.rpartition(":")[0]
-        head = f"{'GET' if asked is None else 'POST'} {path} HTTP/1.1\r\nHost: {host}\r\n"
-        body = b""
-        if asked is not None:
-            body = json.dumps(asked).encode()
-            head += f"Content-Type: application/json\r\nContent-Length: {len(body)}\r\n"
-        request = head.encode() + b"\r\n" + body
-        with contextlib.suppress(OSError, EOFError):  # includes TimeoutError
+        """Send a request to a replica's admin port; return the body of a successful response, else None."""
+        with contextlib.suppress(*REQUEST_ERRORS):  # includes TimeoutError
             async with asyncio.timeout(seconds):
-                while asked is None and self._kept[i]:
-                    with contextlib.suppress(ConnectionError, EOFError):  # of a process that has ended since
-                        return await self._exchange(i, self._kept[i].pop(), request)
-                return await self._exchange(i, await self._connect(i), request)
+                response = await self._admin[i].request(path, document, tls=self._tls())
+            return response.body if response.status == HTTPStatus.OK else None
         return None
 
-    async def _connect(self, i: int) -> Connection:
-        host, _, port = self._addresses[i].http.rpartition(":")
-        reader, writer = await asyncio.open_connection(host, int(port))
-        tls = None if self._login is None else self._login.tls()
-        if tls is not None:
-            try:
-                await writer.start_tls(tls, server_hostname=host)
-            except BaseException:
-                writer.transport.abort()
-                raise
-        return reader, writer
-
-    async def _exchange(self, i: int, connection: Connection, request: bytes) -> bytes | None:
-        """Send a request, and keep the connection for the next one: over TLS, a new one costs more than the answer."""
-        reader, writer = connection
-        is_whole = False
-        try:
-            writer.write(request)
-            head = await reader.readuntil(b"\r\n\r\n")
-            length = LENGTH.search(head)
-            body = b"" if length is None else await reader.readexactly(int(length[1]))
-            is_whole = True
-        finally:
-            if is_whole:
-                self._kept[i].append(connection)
-            else:
-                writer.transport.abort()
-        return whole_answer(head + body)
+    def _tls(self) -> ssl.SSLContext | None:
+        return None if self._login is None else self._login.tls()
 
     def close_connections(self) -> None:
-        """Close all kept connections."""
-        for connections in self._kept.values():
-            for _, writer in connections:
-                writer.transport.abort()
-            connections.clear()
+        """Close the idle connections to all admin ports."""
+        for client in self._admin.values():
+            client.close()
 
     async def certificate(self, i: int) -> bytes | None:
-        """Return the certificate that it presents; None if it does not answer."""
-        with contextlib.suppress(OSError):  # includes TimeoutError
+        """Return the certificate that a replica presents; None if it does not respond."""
+        with contextlib.suppress(*REQUEST_ERRORS):  # includes TimeoutError
             async with asyncio.timeout(STATUS_S):
-                _, writer = await self._connect(i)
-            shown: bytes = writer.get_extra_info("ssl_object").getpeercert(binary_form=True)
-            writer.transport.abort()
-            return shown
+                return await self._admin[i].certificate(self._tls())
         return None
 
     async def reload(self, i: int) -> None:
@@ -536,23 +474,8 @@ class Replicas:
 
     def stop(self) -> None:
         """End every process, whatever its state, and unmount the disks."""
-        for kept in self._kept.values():
-            for _, writer in kept:
-                with contextlib.suppress(RuntimeError):  # the event loop has ended
-                    writer.transport.abort()
-            kept.clear()
-        for process in self._running.values():
-            if process.poll() is None:
-                with contextlib.suppress(ProcessLookupError):
-                    process.send_signal(signal.SIGCONT)
-                process.terminate()
-        until = time.monotonic() + STOP_S
-        for process in self._running.values():
-            try:
-                process.wait(timeout=max(0.1, until - time.monotonic()))
-            except subprocess.TimeoutExpired:
-                process.kill()
-                process.wait()
+        self.close_connections()
+        stop_all(self._running.values(), STOP_S)
         self._running.clear()
         for disk in self._mounted:
             subprocess.run(["umount", "-l", disk], check=False, stderr=subprocess.DEVNULL)
@@ -561,18 +484,3 @@ class Replicas:
 
 def _connected(status: dict[str, Any]) -> set[int]:
     return {peer["id"] for peer in status["peers"] if peer["connected"]}
-
-
-def _preparation(enter: Callable[[], None] | None) -> Callable[[], None]:
-    """Return what the process of a replica runs first: it ends with this one, and enters its network.
-
-    By SIGKILL, because a replica that is stopped does not react to SIGTERM.
-    """
-    end_with_parent = dying_with_parent(signal.SIGKILL)
-
-    def prepare() -> None:
-        end_with_parent()
-        if enter is not None:
-            enter()
-
-    return prepare
