@@ -541,7 +541,7 @@ class Cell:
     def check_memory(self) -> None:
         """Check that every quorum of the voters knows each chosen value. Otherwise it could choose another one."""
         truth, members = self.truth, self.truth.members[-1]
-        voting = [node for node in self.running if members.votes(*node.who) and node.replica.paxos._able()]
+        voting = [node for node in self.running if members.votes(*node.who) and node.replica.paxos._can_vote()]
         marks = {node.id: node.replica.paxos.chosen_mark for node in voting}
         for slot in range(min(marks.values(), default=0) + 1, len(truth.values) + 1):
             ballot = truth.ballots[slot - 1]

@@ -104,7 +104,7 @@ def _details(kind: str, cell: Cell, scope: Scope, node: Node) -> list[tuple[int 
         "power": True,
         "restart": True,
         "write": paxos.serving,
-        "lead": bool(peers) and paxos.role != "leader" and paxos._able() and 2 * len(reached) > len(paxos.voters),
+        "lead": bool(peers) and paxos.role != "leader" and paxos._can_vote() and 2 * len(reached) > len(paxos.voters),
         "save": replica.tree.slot > node.store.snapshot_slot,
         "go": node.stalls_after is not None,
         "late": not node.late,
@@ -147,7 +147,7 @@ def key(cell: Cell) -> Hashable:
                 node.replica.tree.slot,
                 tuple(cell.peers_of(node.id)),
             )
-            row += (paxos.role, paxos.ballot, paxos.leader, paxos.chosen_mark, paxos.voters, paxos._able())
+            row += (paxos.role, paxos.ballot, paxos.leader, paxos.chosen_mark, paxos.voters, paxos._can_vote())
             row += (tuple(paxos.unknown), paxos.repairing)
         rows.append(row)
     return hash((tuple(rows), cell.snapshot_messages, len(truth.values)))

@@ -385,7 +385,7 @@ def test_every_oracle_has_a_plant() -> None:
 def test_equal_states_have_equal_digests_whatever_their_own_digest_says() -> None:
     """The oracle hashes the state itself: a digest that a replica keeps wrongly hides nothing from it."""
     one, two = Tree(configuration=b"c"), Tree(configuration=b"c")
-    assert one.digest_anew() == two.digest_anew()
+    assert one.compute_digest() == two.compute_digest()
     two.zxid += 1
     assert one.digest() == two.digest()
-    assert one.digest_anew() != two.digest_anew()
+    assert one.compute_digest() != two.compute_digest()

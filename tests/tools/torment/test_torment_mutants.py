@@ -154,7 +154,7 @@ def test_votes_after_a_loss_of_data_are_caught(tmp_path: Path) -> None:
         ("core/replica/_front.py", "if not self.outbox.holds(seq, batch):", "if False:"),
         (
             "core/paxos/_paxos.py",
-            "elif (lost := candidacy.forgotten(self._learner.mark, self._learner.target)) is not None:",
+            "elif (lost := candidacy.first_lost_slot(self._learner.mark, self._learner.target)) is not None:",
             "elif lost := 0:",
         ),
     )

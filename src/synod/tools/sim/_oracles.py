@@ -144,7 +144,7 @@ class Oracles:
 
     def holds(self, machine: int, slot: Slot, tree: Tree) -> None:
         """A replica's state at a slot: equal at equal slots."""
-        state = tree.digest_anew()
+        state = tree.compute_digest()
         other, known = self._states.setdefault(slot, (machine, state))
         if known != state:
             self._violated(f"after slot {slot} the states of replicas {machine} and {other} differ")

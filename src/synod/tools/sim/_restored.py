@@ -36,10 +36,10 @@ class Restored:
 
     def __init__(self, earlier: World, members: Configuration, level: int) -> None:
         tree = _state_of(earlier, level)
-        self.first = replace(members, backup=f"{tree.digest_anew():032x}", begins_at=tree.slot)
+        self.first = replace(members, backup=f"{tree.compute_digest():032x}", begins_at=tree.slot)
         """The first configuration of the new cell."""
         self._zxid_max = tree.zxid + WRITES_AFTER
-        tree.begin_anew(self.first.encode())
+        tree.start_new_cell(self.first.encode())
         tree.begin_snapshot()
         self._chunks = list(iter(lambda: tree.snapshot_step(CHUNK_BYTES), None))
 
