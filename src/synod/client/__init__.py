@@ -40,8 +40,9 @@ from . import _claim as claims
 from . import _directory as directories
 from . import _threads as threads
 from . import _waiting as waiting
-from ._blocking import BlockingCell, BlockingElection, BlockingLock
+from ._blocking import BlockingCell
 from ._blocking_claim import BlockingClaim
+from ._blocking_lock import BlockingElection, BlockingLock
 from ._cell import Cell, InnerCell, Listener, SessionInfo, connect, connect_or_local, is_cell_named, is_hosted_here
 from ._claim import Claim
 from ._clock import SystemClock, advance_wall, boot_clock, clock_here, is_simulated, rng_here, set_when_clock_moves
@@ -51,11 +52,11 @@ from ._driver import Connect, not_connected
 from ._environment import WrongEnvironment, check_environment, current_environment
 from ._errors import Unavailable
 from ._fork import ForkGuard
+from ._hold_reaper import Leftover
 from ._hosts import PORT_DEFAULT, Address, Hosts, is_local, parse_hosts, split_chroot
 from ._in_process import hosted_here
 from ._job_path import job_path
 from ._lease import Lease
-from ._leftover import Leftover
 from ._limit import BlockingLimit, Limit
 from ._lock import Election, Lock
 from ._open import CellHandle, open_cell

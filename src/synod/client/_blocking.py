@@ -9,7 +9,6 @@ from __future__ import annotations
 import atexit
 import contextlib
 import inspect
-import os
 import ssl
 import weakref
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
@@ -28,8 +27,7 @@ from synod.wire import Change as WireChange
 
 from . import _fork
 from ._blocking_claim import BlockingClaim
-from ._blocking_lock import BlockingElection as BlockingElection  # TEMPORARY
-from ._blocking_lock import BlockingLock as BlockingLock  # TEMPORARY
+from ._blocking_lock import BlockingElection, BlockingLock
 from ._cell import Cell, SessionInfo
 from ._claim import Claim
 from ._ephemerals import Doubt, delete_made, ephemerals_of
@@ -76,6 +74,8 @@ class BlockingCell:
         Unavailable: no replica served the session in time; nothing was done.
     """
 
+    _is_blocking = True  # for the checks in `_arguments`
+
     def __init__(
         self,
         hosts: str | None = None,
@@ -96,7 +96,7 @@ class BlockingCell:
             session=session,
             read_only=read_only,
         )
-        self._pid = os.getpid()
+        self._fork_guard = _fork.ForkGuard()
         self._closed = False
         self._runner = LoopThread("synod-client")
         self._loop, self._thread = self._runner.loop, self._runner.thread
@@ -106,7 +106,7 @@ class BlockingCell:
             self.close()
             raise
         _open.add(self)
-        weakref.finalize(self, _forgotten, self._runner, self._cell, self._pid).atexit = False
+        weakref.finalize(self, _forgotten, self._runner, self._cell, self._fork_guard).atexit = False
         close_at_end(self, _Closing(self))
 
     @property
@@ -134,7 +134,7 @@ class BlockingCell:
                 raise UserError(
                     "a watcher or listener must not block on its own client; nothing was sent: use another thread"
                 )
-            if self.is_foreign:
+            if self.is_forked_child:
                 raise UserError(_fork.REFUSAL)
             if self._closed:
                 leave_at_end()
@@ -151,13 +151,15 @@ class BlockingCell:
 
     def finish(self, function: Callable[[], Coroutine[Any, Any, object]]) -> None:
         """Call a coroutine function on the client's loop without waiting; for recipes whose thread was interrupted."""
-        if not self.is_foreign:
+        if not self.is_forked_child:
             self._runner.finish(function)
 
     @property
-    def is_foreign(self) -> bool:
+    def is_forked_child(self) -> bool:
         """Whether this process is a child of the one that created the client: then calls are refused."""
-        return self._pid != os.getpid()
+        return self._fork_guard.is_forked_child
+
+    is_foreign = is_forked_child  # the released name
 
     @property
     def is_closed(self) -> bool:
@@ -186,12 +188,12 @@ class BlockingCell:
             self._wait_closed()
 
     def _begin_to_close(self) -> None:
-        if not self.is_foreign:
+        if not self.is_forked_child:
             self._closed = True
             self._runner.end(partial(_end, self._cell))
 
     def _wait_closed(self) -> None:
-        if not self.is_foreign:
+        if not self.is_forked_child:
             self._runner.wait_ended(_CLOSE_S)
 
     def get(self, path: str, *, max_age: float | None = None) -> tuple[bytes, Stat]:
@@ -335,9 +337,9 @@ async def _end(cell: Cell) -> None:
     await end_other_tasks()
 
 
-def _forgotten(runner: LoopThread, cell: Cell, pid: int) -> None:
+def _forgotten(runner: LoopThread, cell: Cell, guard: _fork.ForkGuard) -> None:
     """Close a client that was garbage-collected: else its locks would stay held as long as the process runs."""
-    if pid == os.getpid():
+    if not guard.is_forked_child:
         runner.end(partial(_end, cell))  # do not wait: the collector may run in any thread, also in the loop's own
 
 

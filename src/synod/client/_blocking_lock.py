@@ -141,7 +141,7 @@ class BlockingLock(WithBlock):
         try:
             if must_not_wait(kind):
                 self._release_soon(acquired)
-            elif not self._cell.is_foreign:
+            elif not self._cell.is_forked_child:
                 self._cell.run(self._leave(acquired, after_error=kind is not None))
             self._has_ended(block)
         except SynodError:

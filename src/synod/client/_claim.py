@@ -309,7 +309,7 @@ class _Attempt:
 
     def withdraw_soon(self) -> None:
         """Give the claim back in the background, if it was applied."""
-        if self._sent and self._cell.state != "closed" and not self._cell.is_foreign:
+        if self._sent and self._cell.state != "closed" and not self._cell.is_forked_child:
             self._cell.clean_up([self._run], self._withdraw())
 
     async def _withdraw(self) -> None:
@@ -423,7 +423,7 @@ class Claim:
 
         Any client may claim it again.
         """
-        if self._ending is None and not self._cell.is_foreign:
+        if self._ending is None and not self._cell.is_forked_child:
             self._end_as(self._known.record.withdraw())
             await self._wait_ended()
 
@@ -522,7 +522,7 @@ class Claim:
         self, kind: type[BaseException] | None, error: BaseException | None, *, is_cancelled_by_loss: bool = False
     ) -> None:
         """Write the outcome that an exception stands for, or its absence; for `async with` and `with`."""
-        if self._cell.is_foreign:
+        if self._cell.is_forked_child:
             return
         if self._ending is not None:  # the body has called `end`
             if is_cancelled_by_loss:

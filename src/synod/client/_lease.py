@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 
 from synod.base import SECOND, LockLost
 
-from ._pending import Changed, Lapsed
+from ._pending import Changed, LeaseExpired
 
 if TYPE_CHECKING:
     from ._cell import Cell
@@ -125,9 +125,9 @@ class Lease:
         self._callbacks.clear()
         self._cell.let_go(self)
 
-    def heard(self, event: Changed | Lapsed) -> None:
+    def heard(self, event: Changed | LeaseExpired) -> None:
         """Process a change of the session; called by the client."""
-        if isinstance(event, Lapsed):
+        if isinstance(event, LeaseExpired):
             self.lose(self._cell.refusal or "its session's lease ended before the cell answered again")
         elif event.state == "suspended":
             self.jeopardy.set()

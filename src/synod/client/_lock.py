@@ -22,7 +22,7 @@ import re
 from types import TracebackType
 from typing import TYPE_CHECKING, ClassVar, Final, Self
 
-from synod.base import LocalProtocolError, LockLost, LockNotAcquired, NoNode, SessionExpired, hook, measure
+from synod.base import LOCK_MARK, LocalProtocolError, LockLost, LockNotAcquired, NoNode, SessionExpired, hook, measure
 from synod.wire import validate_path
 
 from . import _arguments as arguments
@@ -71,8 +71,8 @@ class Lock:
             place until that release, or the end of the session.
     """
 
-    MARK: ClassVar[str] = "__lock__"
-    BLOCKING_MARKS: ClassVar[tuple[str, ...]] = ("__lock__",)
+    MARK: ClassVar[str] = LOCK_MARK
+    BLOCKING_MARKS: ClassVar[tuple[str, ...]] = (LOCK_MARK,)
     STAYS_WITH_CALLER: ClassVar[bool] = True
     """Whether the task or thread that calls `acquire` is expected to call `release` as well."""
     FOR_THREADS: ClassVar[str] = "BlockingLock(cell, ...) around one of `cell.cell`"

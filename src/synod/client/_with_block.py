@@ -156,7 +156,7 @@ class BlockingContext(WithBlock):
         try:
             if must_not_wait(kind):
                 self._cell.finish(self._abort)
-            elif not self._cell.is_foreign:
+            elif not self._cell.is_forked_child:
                 self._cell.run(self._leave(kind, error, trace))
             self._running.clear()
         except SynodError:

@@ -461,7 +461,7 @@ class DoubleBarrier:
 
         This does nothing if the body has left already, or in a child process, because the parent is the member.
         """
-        if not self._inside or self._cell.is_foreign:
+        if not self._inside or self._cell.is_forked_child:
             return
         if kind is None:
             await self.leave()

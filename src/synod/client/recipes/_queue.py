@@ -647,7 +647,7 @@ class QueueItem:
 
         This does nothing if the body has done so already, or in a child process, because the parent holds the item.
         """
-        if self._ending is not None or self._cell.is_foreign:
+        if self._ending is not None or self._cell.is_forked_child:
             return
         if kind is None:
             await self.consume()

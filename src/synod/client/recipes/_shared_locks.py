@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING, ClassVar
 
-from synod.base import NoNode
+from synod.base import LEASE_MARK, LOCK_MARK, READ_LOCK_MARK, NoNode
 from synod.client import Lock, arguments, directories, validate_path, waiting
 
 if TYPE_CHECKING:
@@ -17,13 +17,13 @@ if TYPE_CHECKING:
 class WriteLock(Lock):
     """The write lock of an `RWLock`: waits for all earlier readers and writers."""
 
-    BLOCKING_MARKS: ClassVar[tuple[str, ...]] = ("__lock__", "__rlock__")
+    BLOCKING_MARKS: ClassVar[tuple[str, ...]] = (LOCK_MARK, READ_LOCK_MARK)
 
 
 class ReadLock(Lock):
     """The read lock of an `RWLock`: waits for all earlier writers, and is shared with other readers."""
 
-    MARK: ClassVar[str] = "__rlock__"
+    MARK: ClassVar[str] = READ_LOCK_MARK
 
     def _waits_through_others(self, me: str, names: list[str], held: set[str]) -> bool:
         """Whether a writer between a read lock of the caller and this one waits for the first, and this one for it."""
@@ -76,8 +76,8 @@ class Semaphore(Lock):
     """
 
     STAYS_WITH_CALLER: ClassVar[bool] = False  # often one task acquires it, and others release it
-    MARK: ClassVar[str] = "__lease__"
-    BLOCKING_MARKS: ClassVar[tuple[str, ...]] = ("__lease__",)
+    MARK: ClassVar[str] = LEASE_MARK
+    BLOCKING_MARKS: ClassVar[tuple[str, ...]] = (LEASE_MARK,)
 
     def __init__(
         self, cell: Cell, path: str, limit: int, *, identifier: str = "", timeout: float | None = None

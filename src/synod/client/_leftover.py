@@ -1,3 +1,0 @@
-"""Forwards to `_hold_reaper`."""
-
-from ._hold_reaper import Leftover as Leftover  # TEMPORARY
