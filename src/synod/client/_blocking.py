@@ -30,8 +30,8 @@ from ._blocking_claim import BlockingClaim
 from ._blocking_lock import BlockingElection, BlockingLock
 from ._cell import Cell, SessionInfo
 from ._claim import Claim
-from ._ephemerals import Doubt, delete_made, ephemerals_of
 from ._limit import BlockingLimit, WithoutCell
+from ._orphans import UnconfirmedCreate, delete_created, ephemerals_of
 from ._pending import State
 from ._session import DEFAULT_SESSION_TIMEOUT_MS, DEFAULT_TIMEOUT_S
 from ._threads import LoopEnded, LoopThread, close_at_end, end_other_tasks, leave_at_end, must_not_wait
@@ -226,7 +226,7 @@ class BlockingCell:
 
         async def undo(made: tuple[str, Stat]) -> None:
             if ephemeral:
-                await delete_made(self.cell, [made[0]], made[1].czxid)
+                await delete_created(self.cell, [made[0]], made[1].czxid)
 
         create = partial(
             self.cell.create_stat, path, value, ephemeral=ephemeral, sequential=sequential, makepath=makepath, acl=acl
@@ -235,15 +235,15 @@ class BlockingCell:
 
     def _run_create(self, create: Callable[[], Awaitable[T]], undo: Callable[[T], Awaitable[object]]) -> T:
         """Run a call that may create ephemerals. They are also deleted if an interrupt replaces `OutcomeUnknown`."""
-        untold: list[Doubt] = []
+        unreported: list[UnconfirmedCreate] = []
         try:
-            return self.run(self.cell._for_thread(create, untold), give_back=undo)  # noqa: SLF001 -- made for this
+            return self.run(self.cell._orphans.call_for_thread(create, unreported), give_back=undo)  # noqa: SLF001 -- made for this
         except OutcomeUnknown:
-            if untold:  # no call or loop here: a signal handler could raise in it, and hide this error
-                untold[0].is_dropped = True
+            if unreported:  # no call or loop here: a signal handler could raise in it, and hide this error
+                unreported[0].is_dropped = True
             raise
         except BaseException:
-            self.finish(partial(self.cell._settle_untold, untold))  # noqa: SLF001 -- as above
+            self.finish(partial(self.cell._orphans.resolve_unreported, unreported))  # noqa: SLF001 -- as above
             raise
 
     def ensure_path(self, path: str) -> None:
@@ -259,7 +259,7 @@ class BlockingCell:
         changes = tuple(changes)
 
         async def undo(done: tuple[list[str | Stat | None], int]) -> None:
-            await delete_made(self.cell, ephemerals_of(changes, done[0]), done[1])
+            await delete_created(self.cell, ephemerals_of(changes, done[0]), done[1])
 
         return self._run_create(partial(self.cell._multi, changes), undo)[0]  # noqa: SLF001 -- `multi` drops the zxid
 

@@ -43,9 +43,9 @@ from synod.wire import CREATE_EPHEMERAL, Change, Create, Delete, SetData, Stat, 
 from . import _arguments as arguments
 from ._clock import clock_here, is_simulated
 from ._environment import current_environment, wrong_environment
-from ._ephemerals import delete_made
 from ._errors import Unavailable
 from ._hold import Hold
+from ._orphans import delete_created
 from ._record import JobRecord
 from ._sweep import KEEP_S as KEEP_S
 from ._sweep import sweep_sometimes
@@ -367,7 +367,7 @@ class Claim:
         self._limit: asyncio.Timeout | None = None
         self._lease = cell.lease(f"the run of the job {path}", session_id=session_id)
         run = child_of(path, RUN)
-        self._hold = Hold(cell, self._lease, run, token, partial(delete_made, cell, [run], token))
+        self._hold = Hold(cell, self._lease, run, token, partial(delete_created, cell, [run], token))
 
     @property
     def known(self) -> Known:
