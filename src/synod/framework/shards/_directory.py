@@ -11,7 +11,7 @@ import logging
 from collections.abc import Callable, Mapping
 from typing import TYPE_CHECKING, Final, NamedTuple
 
-from synod.base import UserError
+from synod.base import SHARDS_PATH, UserError
 from synod.client.recipes import Cache
 
 from ._instances import Instance
@@ -23,7 +23,7 @@ if TYPE_CHECKING:
 
 _log = logging.getLogger("synod.shards._directory")
 
-ROOT: Final = "/shards"
+ROOT: Final = SHARDS_PATH
 
 
 class Settings(NamedTuple):

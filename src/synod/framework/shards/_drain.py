@@ -11,13 +11,13 @@ import contextlib
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from synod.base import NoAuth, NoNode, SynodError
+from synod.base import DRAINS_PATH, NoAuth, NoNode, SynodError
 from synod.client import waiting
 
 if TYPE_CHECKING:
     from synod.client import Cell
 
-DRAINS: Final = "/drains"
+DRAINS: Final = DRAINS_PATH
 
 HIDDEN_S: Final = 60.0
 """Pause before the next look at a wish that an access list hides: no watch fires when it may be read again."""

@@ -19,6 +19,7 @@ from synod.client import waiting
 
 if TYPE_CHECKING:
     from synod.client import Cell, State
+from synod.framework._ephemeral_node import EphemeralNode
 
 _log = logging.getLogger("synod.shards._instances")
 
@@ -73,8 +74,8 @@ async def _agreed() -> None:
     pass
 
 
-class Presence:
-    """Keeps an entry of this instance in the cell.
+class InstanceEntry(EphemeralNode):
+    """Keeps an ephemeral znode with the name of this instance in the cell, across sessions.
 
     Args:
         cell: a started client.
@@ -94,13 +95,14 @@ class Presence:
         *,
         agree: Callable[[], Awaitable[object]] = _agreed,
     ) -> None:
+        super().__init__()
         self._cell = cell
         self._path = waiting.child_of(directory, name)
         self._data = data
         self._agree = agree
         self._session_id: int | None = None
         self._joined = asyncio.Event()
-        self._changed = asyncio.Event()
+        self._logged = ""
         self._written = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
@@ -114,7 +116,7 @@ class Presence:
         if self._data != data:
             self._data = data
             self._written.clear()
-            self._changed.set()
+            self.invalidate()
 
     async def written(self) -> None:
         """Wait until the cell has the entry with its newest value."""
@@ -138,46 +140,48 @@ class Presence:
 
     def _heard(self, state: State) -> None:
         if state == "connected":
-            self._changed.set()
+            self.invalidate()
 
     async def _keep(self) -> None:
-        said = ""
-        while self._cell.state != "closed":
-            self._changed.clear()
-            session_id = self._cell.session_id
-            is_back = self._session_id not in (None, session_id)
-            try:
-                if is_back:
-                    await self._agree()  # without an entry, so that it can replace settings that no instance uses
-                await self._look()
-                if is_back:
-                    await self._agree()  # from now on no other instance can replace them
-            except (NodeExists, NoNode):
-                continue  # the entry has changed between two requests
-            except UserError as refusal:
-                if said != str(refusal):
-                    said = str(refusal)
-                    _log.warning("%s: %s; trying again", self._path, refusal)
-                with contextlib.suppress(SynodError):
-                    await self._cell.delete(self._path)
-                await asyncio.sleep(REFUSED_S)
-                continue
-            except SynodError as error:
-                with contextlib.suppress(SynodError):
-                    await waiting.ask_again(self._cell, error)
-                    continue
-                return  # the client is closed
-            self._session_id = session_id
-            self._joined.set()
-            if not self._changed.is_set():
-                self._written.set()
-            await self._changed.wait()
+        with contextlib.suppress(SynodError):  # the client is closed
+            await self.keep()
 
-    async def _look(self) -> None:
+    async def reconcile(self) -> bool:
+        """Write the entry. In a new session, compare the service's settings before and afterward."""
+        if self._cell.state == "closed":
+            return True
+        session_id = self._cell.session_id
+        is_back = self._session_id not in (None, session_id)
+        if is_back:
+            await self._agree()  # without an entry, so that it can replace settings that no instance uses
+        await self._write()
+        if is_back:
+            await self._agree()  # from now on no other instance can replace them
+        self._session_id = session_id
+        self._joined.set()
+        if not self.is_stale:
+            self._written.set()
+        return False
+
+    async def recover(self, error: SynodError) -> None:
+        """Wait before the next attempt. While the settings conflict, the instance has no entry."""
+        if isinstance(error, NodeExists | NoNode):
+            return  # the entry has changed between two requests
+        if not isinstance(error, UserError):
+            await waiting.ask_again(self._cell, error)
+            return
+        if self._logged != str(error):
+            self._logged = str(error)
+            _log.warning("%s: %s; trying again", self._path, error)
+        with contextlib.suppress(SynodError):
+            await self._cell.delete(self._path)
+        await asyncio.sleep(REFUSED_S)
+
+    async def _write(self) -> None:
         """Create or correct the entry, unless it is there."""
         data = self._data
         try:
-            present, stat = await self._cell.get(self._path, watch=lambda _: self._changed.set())
+            present, stat = await self._cell.get(self._path, watch=self.invalidate)
         except NoNode:
             await self._cell.create(self._path, data, ephemeral=True)
             return

@@ -31,7 +31,7 @@ from ._deadlines import Deadlines
 from ._directory import Directory, Settings
 from ._drain import Drain
 from ._failure_detector import ProbeResult
-from ._instances import Instance, Presence
+from ._instances import Instance, InstanceEntry
 from ._key_turn import NO_IDS, RUN_S, WAIT_S, KeyTurn, RunIds
 from ._planner import GATHER_S
 from ._prober import Ask, Prober
@@ -82,7 +82,7 @@ class Ownership:
         self._cell = cell
         self._rules = rules
         self._shards: list[Shard] = []
-        self._presence: Presence | None = None
+        self._presence: InstanceEntry | None = None
         self._drain: Drain | None = None
         self._instance = Instance(name)
         self._is_leaving = False
@@ -177,7 +177,9 @@ class Ownership:
             await self._repeat(partial(self._cell.ensure_path, f"{path}/{below}"))
         await self.directory.start()
         self._instance = instance
-        self._presence = Presence(self._cell, f"{path}/instances", instance.name, instance.encode(), agree=self._agree)
+        self._presence = InstanceEntry(
+            self._cell, f"{path}/instances", instance.name, instance.encode(), agree=self._agree
+        )
         self._presence.start()
         self._drain = Drain(self._cell, self.directory.service, instance.name, self._show)
         await self._presence.written()

@@ -24,7 +24,7 @@ from synod.client.recipes import Cache
 
 from ._directory import Directory
 from ._failure_detector import TICK_S, FailureVerdict, ProbeHistory, ProbeResult, ring_of, watched_by
-from ._instances import Instance, Presence
+from ._instances import Instance, InstanceEntry
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -62,7 +62,7 @@ class Prober:
         self._suspicions = Cache(cell, f"{directory.path}/suspects")
         self._seen: tuple[object, object] = (None, None)
         self._ring: tuple[str, ...] = ()
-        self._entry: Presence | None = None
+        self._entry: InstanceEntry | None = None
         self._ended: frozenset[str] = frozenset()  # the lost ones whose election this instance has ended
         self._suspected_since: dict[str, float] = {}
         self._unreachable: set[str] = set()  # the suspects that were logged
@@ -153,7 +153,7 @@ class Prober:
         if self._entry is not None:
             self._entry.change(data)
         elif suspects:
-            self._entry = Presence(self._cell, f"{self._directory.path}/suspects", self._name, data)
+            self._entry = InstanceEntry(self._cell, f"{self._directory.path}/suspects", self._name, data)
             self._entry.start()
 
     async def _end_election(self, name: str) -> None:
