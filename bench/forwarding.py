@@ -19,7 +19,7 @@ import httpx2
 import uvloop
 
 from synod.framework.service._asgi import Scope, Send
-from synod.framework.service._exchange import Exchange, Peer
+from synod.framework.service._exchange import Peer, PeerClient
 from synod.framework.service._forward import forward
 from synod.framework.service._internal_port import InternalPort
 from synod.framework.service._upload import Message, Receive
@@ -86,7 +86,7 @@ async def cpu_us(one: Callable[[], Awaitable[None]]) -> float:
 
 async def compare(peer: Peer) -> dict[str, float]:
     """The best round of each way."""
-    exchange = Exchange()
+    exchange = PeerClient()
 
     async def receive() -> Message:
         return {"type": "http.request", "body": BODY, "more_body": False}

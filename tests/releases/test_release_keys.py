@@ -45,7 +45,7 @@ async def test_old_and_new_instances_and_callers_agree_on_every_key(caplog):
                 published = json.loads((await service.cell.get("/shards/shop/settings"))[0])
                 assert set(published["keys"]) >= set(json.loads(templates)["keys"])
                 assert [record.message for record in caplog.records if "key" in record.message] == []
-                ownership = service._member.ownership
+                ownership = service._instance.ownership
                 await wait_until(lambda: len(ownership.directory.table.shards_of(ownership.name)) > 100, "the handoff")
                 served_by = set()
                 for path, key in KEYS.items():

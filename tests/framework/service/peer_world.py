@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 
-from synod.framework.service._exchange import Exchange, Peer
+from synod.framework.service._exchange import Peer, PeerClient
 from synod.framework.service._internal_port import InternalPort
 
 SECRET = "a secret of the port"
@@ -24,8 +24,8 @@ async def port_of(app, *, drain_s: float = 0.0, **options) -> AsyncIterator[Inte
 
 
 @contextlib.asynccontextmanager
-async def exchange() -> AsyncIterator[Exchange]:
-    made = Exchange()
+async def exchange() -> AsyncIterator[PeerClient]:
+    made = PeerClient()
     try:
         yield made
     finally:

@@ -36,8 +36,8 @@ import pytest
 import synod
 from synod.framework.service import _member
 from synod.framework.service._connection import Broken, Connection, NotSent
-from synod.framework.service._exchange import Exchange, Peer
-from synod.framework.service._internal_port import InternalPort, _Connection
+from synod.framework.service._exchange import Peer, PeerClient
+from synod.framework.service._internal_port import InternalPort, _ServerConnection
 from synod.framework.service._problems import UNAPPLIED
 from synod.framework.shards import Ownership
 from synod.sim import Outcome, Plan, Process, Simulation, run
@@ -241,7 +241,7 @@ class Shop:
 
     async def caller(self, number: int) -> None:
         """Buy while there are faults, and once more afterwards: that purchase must succeed."""
-        rng, exchange = self.world.rng, Exchange()
+        rng, exchange = self.world.rng, PeerClient()
         while not self._doors:  # noqa: ASYNC110 -- set by other processes
             await asyncio.sleep(0.5)
         for count in itertools.count():
@@ -251,7 +251,7 @@ class Shop:
             if is_last and self.told[request._replace(kind="coroutine")] == "applied":
                 return
 
-    async def buy(self, exchange: Exchange, request: Request) -> None:
+    async def buy(self, exchange: PeerClient, request: Request) -> None:
         self.told[request] = "not applied"
         for _ in range(4):
             outcome = await self.attempt(exchange, request)
@@ -262,7 +262,7 @@ class Shop:
                 return
             await asyncio.sleep(self.world.rng.uniform(0.05, 0.5))
 
-    async def attempt(self, exchange: Exchange, request: Request) -> str:
+    async def attempt(self, exchange: PeerClient, request: Request) -> str:
         door = self.world.rng.choice(list(self._doors.values()))
         path, headers = "/".join(("/items", *request)).encode(), [(b"idempotency-key", request.id.encode())]
         try:
@@ -327,10 +327,10 @@ def _repeatable(seed: int, shops: list[Shop]) -> Iterator[None]:
     collector decides when an abandoned watch is removed.
     """
     rng = random.Random(f"{seed}/names")
-    initialize = _member.Member.__init__
+    initialize = _member.LocalInstance.__init__
     numbers: dict[int, tuple[int, object]] = {}
 
-    def initialize_with_name(member: _member.Member, *args, **options) -> None:
+    def initialize_with_name(member: _member.LocalInstance, *args, **options) -> None:
         initialize(member, *args, **options)
         member.name = f"instance-{rng.getrandbits(32):08x}"
 
@@ -338,11 +338,11 @@ def _repeatable(seed: int, shops: list[Shop]) -> Iterator[None]:
         return numbers.setdefault(id(connection), (len(numbers), connection))[0]
 
     with pytest.MonkeyPatch.context() as patch, contextlib.ExitStack() as stack:
-        patch.setattr(_member.Member, "__init__", initialize_with_name)
-        patch.setattr(_member.Member, "_others", lambda _self: [])
+        patch.setattr(_member.LocalInstance, "__init__", initialize_with_name)
+        patch.setattr(_member.LocalInstance, "_others", lambda _self: [])
         patch.setattr(_member, "Ownership", partial(Ownership, count=SHARDS))
         patch.setattr(Connection, "__hash__", number_of)
-        patch.setattr(_Connection, "__hash__", number_of)
+        patch.setattr(_ServerConnection, "__hash__", number_of)
         patch.setattr("secrets.token_urlsafe", lambda: rng.randbytes(16).hex())
         patch.setattr("time.time", lambda: shops[0].world.now if shops else 0.0)
         stack.callback(gc.enable)

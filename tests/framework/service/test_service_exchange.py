@@ -13,18 +13,18 @@ from peer_world import SECRET, Scripted, body_of, echo, exchange, port_of, respo
 from client.client_systems import wait_until
 from synod.base import BadArguments
 from synod.framework.service import _exchange
-from synod.framework.service._exchange import Broken, Exchange, NotSent, Peer
+from synod.framework.service._exchange import Broken, NotSent, Peer, PeerClient
 from synod.framework.service._response import FAREWELL
 
 OK = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
 
 
-async def ask(sender: Exchange, peer: Peer, method: str = "POST", **options) -> bytes:
+async def ask(sender: PeerClient, peer: Peer, method: str = "POST", **options) -> bytes:
     async with await sender.request(peer, method, b"/", **options) as answer:
         return await answer.read()
 
 
-def open_connections(sender: Exchange) -> int:
+def open_connections(sender: PeerClient) -> int:
     return sum(len(pool.opened) for pool in sender._pools.values())
 
 
@@ -448,7 +448,7 @@ async def test_closing_ends_requests_under_way():
         await reader.read()
 
     async with scripted(silent) as peer:
-        sender = Exchange()
+        sender = PeerClient()
         asking = asyncio.ensure_future(ask(sender, peer.peer))
         await wait_until(lambda: open_connections(sender), "a connection")
         await sender.aclose()

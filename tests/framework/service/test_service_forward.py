@@ -11,7 +11,7 @@ from peer_world import body_of, echo, exchange, port_of, respond, says, scripted
 
 from client.client_systems import wait_until
 from synod.framework.service import _forward
-from synod.framework.service._exchange import Broken, Exchange, NotSent, Peer
+from synod.framework.service._exchange import Broken, NotSent, Peer, PeerClient
 from synod.framework.service._forward import Misdirected, forward
 from synod.framework.service._load import LOAD_HEADER
 from synod.framework.service._problems import UNAPPLIED
@@ -46,7 +46,7 @@ class Caller:
     async def send(self, message) -> None:
         self.sent.append(message)
 
-    async def ask(self, sender: Exchange, peer: Peer, **options) -> None:
+    async def ask(self, sender: PeerClient, peer: Peer, **options) -> None:
         await forward(sender, peer, self.scope, self.receive, self.send, **options)
 
     @property

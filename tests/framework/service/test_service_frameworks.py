@@ -81,7 +81,7 @@ async def check_that_threads_keep_their_key(service: synod.Service, threads: Thr
         first = asyncio.create_task(http.post(url))
         assert await asyncio.to_thread(threads.entered.acquire, timeout=30), await first
         key = service._keys.table.find("POST", url)[1]
-        queue = service._member.ownership.hold(key)._shard.queue
+        queue = service._instance.ownership.hold(key)._shard.queue
         (turn,) = queue.runs()
         second = asyncio.create_task(http.post(url))
         await wait_until(lambda: queue._keys[key].waiting, "the second request")
@@ -365,10 +365,10 @@ def test_a_test_client_without_a_lifespan_works_for_longer_than_a_lease(local_ho
         service = synod.Service(unique, app, key="/items/{sku}", cell=local_hosts)
         client = TestClient(service)
         assert client.post("/items/5").json() == "5"
-        first = service._member
+        first = service._instance
         wait_for(lambda: first.is_stranded, "the end of the lease")
         assert client.post("/items/5").json() == "5"
-        assert service._member is not first
+        assert service._instance is not first
 
     post_twice()
     with warnings.catch_warnings(

@@ -27,7 +27,7 @@ _member.SESSION_MS = 60_000     # so that its end plays no part
 async def main():
     service = synod.Service(sys.argv[2], cell=sys.argv[1], key="/items/{sku}", fenced=True)
     async with service:
-        print(service._member.name, flush=True)
+        print(service._instance.name, flush=True)
         await asyncio.Event().wait()
 
 asyncio.run(main())
@@ -50,7 +50,7 @@ async def test_a_call_whose_answer_breaks_off_has_an_unknown_outcome():
 async def test_an_instance_that_waits_for_the_shards_of_a_lost_one_stays_ready(local_hosts, cell, unique):
     """Otherwise a load balancer would take all others away when one is lost."""
     async with synod.Service(unique, key="/items/{sku}", cell=local_hosts) as service:
-        ownership = service._member.ownership
+        ownership = service._instance.ownership
         assert ownership.is_ready
         path = f"/shards/{unique}/owners/000"
         (holder,) = await cell.children(path)
@@ -83,7 +83,7 @@ async def test_the_keys_of_a_killed_instance_are_served_while_its_session_lasts(
         )
         try:
             name = (await dies.stdout.readline()).decode().strip()
-            directory = service._member.ownership.directory
+            directory = service._instance.ownership.directory
             await wait_until(lambda: len(directory.table.shards_of(name)) >= 10, "its third of the keys")
         finally:
             dies.kill()

@@ -131,7 +131,7 @@ class Shop:
     async def lose_key(self, service: synod.Service, cell: synod.Cell) -> None:
         """Break the lock of the key while the thread is computing, and wait until the run has noticed."""
         await wait_until(lambda: self.run is not None, "the thread")
-        lock = f"/shards/{service.name}/owners/{shard_of('/items/1', service._member.ownership.settings.shards):03x}"
+        lock = f"/shards/{service.name}/owners/{shard_of('/items/1', service._instance.ownership.settings.shards):03x}"
         (holder,) = await cell.children(lock)
         await cell.delete(f"{lock}/{holder}")
         await wait_until(lambda: self.run.is_key_lost, "the loss of the key")

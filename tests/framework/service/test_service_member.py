@@ -17,7 +17,7 @@ from fastapi import FastAPI
 import synod
 from _cells import free_ports, wait_for
 from client.client_systems import wait_until
-from synod.framework.service._exchange import Exchange
+from synod.framework.service._exchange import PeerClient
 from synod.framework.service._internal_port import InternalPort
 from synod.framework.service._member_options import internal_ports_of, session_timeout_of
 from synod.framework.shards import Instance, KeyRules, Ownership, _ownership
@@ -118,7 +118,7 @@ async def test_tls_needs_neither_openssl_nor_a_temporary_directory(monkeypatch, 
     monkeypatch.setenv("PATH", "")
     if hasattr(os, "memfd_create"):
         monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "missing"))
-    port, exchange = InternalPort(FastAPI(), encrypt=True), Exchange()
+    port, exchange = InternalPort(FastAPI(), encrypt=True), PeerClient()
     await port.open()
     try:
         assert "BEGIN CERTIFICATE" in port.peer.certificate

@@ -15,7 +15,7 @@ import synod
 from client.client_systems import wait_until
 from synod.framework.service import AsyncDistributedSystem, Request, _gone, _owned
 from synod.framework.service._connection import Broken, Connection, NotSent
-from synod.framework.service._exchange import Exchange
+from synod.framework.service._exchange import PeerClient
 from synod.framework.service._forward import forward
 from synod.framework.shards import Directory, Instance
 from synod.framework.shards._directory import Settings
@@ -209,14 +209,14 @@ async def test_other_instances_pass_on_what_the_owner_does_not_accept(cell, uniq
 
 async def test_writes_do_not_wait_again_for_an_owner_that_accepts_nothing(cell, unique, monkeypatch):
     """A firewall may drop what this caller sends to one instance."""
-    whole = Exchange._connect
+    whole = PeerClient._connect
 
     async def drops(exchange, pool, seconds):
         if pool.peer.address == owner.peer.address:
             raise NotSent("no connection in time") from TimeoutError()
         return await whole(exchange, pool, 60.0)
 
-    monkeypatch.setattr(Exchange, "_connect", drops)
+    monkeypatch.setattr(PeerClient, "_connect", drops)
     async with (
         scripted(answers("0")) as owner,
         scripted(answers("1")) as other,
@@ -464,7 +464,7 @@ async def test_a_marked_get_is_not_passed_on_again_when_its_kept_connection_brea
         scope = {"method": "GET", "path": "/items/1", "query_string": b"", "headers": []}
         await forward(exchange, peer.peer, scope, messages.get, asyncio.Queue().put)
 
-    async with scripted(answers_once_and_dies) as peer, contextlib.aclosing(Exchange()) as exchange:
+    async with scripted(answers_once_and_dies) as peer, contextlib.aclosing(PeerClient()) as exchange:
         await pass_on()
         with pytest.raises(Broken):
             await pass_on()

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from synod.framework.service._response import FAREWELL, HEAD_BYTES_MAX, Malformed, Response
+from synod.framework.service._response import FAREWELL, HEAD_BYTES_MAX, Malformed, ResponseParser
 
 INTERIM = b"HTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\n"
 KNOWN = b"HTTP/1.1 200 OK\r\nX-A: 1\r\ncontent-length: 6\r\n\r\nabcdef"
@@ -17,8 +17,8 @@ CHUNKED = (
 )
 
 
-def parsed(data: bytes, *, is_head: bool = False) -> Response:
-    response = Response(is_head=is_head)
+def parsed(data: bytes, *, is_head: bool = False) -> ResponseParser:
+    response = ResponseParser(is_head=is_head)
     response.feed(data)
     return response
 
@@ -26,7 +26,7 @@ def parsed(data: bytes, *, is_head: bool = False) -> Response:
 @given(st.sampled_from([KNOWN, CHUNKED, INTERIM + KNOWN]), st.sets(st.integers(1, 60)))
 def test_an_answer_is_the_same_however_it_is_cut(answer, cuts):
     """Interim answers and trailers are not part of it."""
-    response = Response(is_head=False)
+    response = ResponseParser(is_head=False)
     borders = [0, *sorted(cut for cut in cuts if cut < len(answer)), len(answer)]
     for start, end in pairwise(borders):
         assert not response.is_complete

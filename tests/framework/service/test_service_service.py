@@ -98,7 +98,7 @@ def owners_of(instances: list[Instance], keys: list[str]) -> dict[str, str]:
     found = {}
     for key in keys:
         for instance in instances:
-            ownership = instance.service._member.ownership
+            ownership = instance.service._instance.ownership
             if ownership.directory.owner_of(key).name == ownership.name:
                 found[key] = instance.shelf.name
     return found
@@ -152,7 +152,7 @@ async def test_a_long_run_keeps_its_key_while_its_shard_moves(launch):
     old.shelf.gate.clear()
     long_run = asyncio.create_task(new.http.post(mine))
     await old.shelf.entered.wait()
-    leaving = asyncio.create_task(old.service._member.ownership.drain())
+    leaving = asyncio.create_task(old.service._instance.ownership.drain())
     await leaving  # the run does not hold up the move
     waiting = asyncio.create_task(new.http.post(mine))
     others = [key for key, name in names.items() if name == "i0" and key != mine]
@@ -227,7 +227,7 @@ async def test_a_repeat_does_not_deny_the_attempt_at_the_former_owner(launch):
     old.shelf.gate.clear()
     first = asyncio.create_task(old.http.post(mine, headers={"idempotency-key": "order-1"}))
     await old.shelf.entered.wait()
-    await old.service._member.ownership.drain()
+    await old.service._instance.ownership.drain()
     claims = [await new.http.post(mine, headers={"idempotency-key": f"order-{number}"}) for number in (1, 2)]
     assert [(claim.status_code, claim.headers["synod-applied"]) for claim in claims] == [(409, "perhaps"), (409, "no")]
     old.shelf.gate.set()
@@ -242,7 +242,7 @@ async def test_a_repeat_does_not_replace_its_first_attempt(launch):
     first = asyncio.create_task(instance.http.post("/items/1", headers=same))
     await instance.shelf.entered.wait()
     repeat = asyncio.create_task(instance.http.post("/items/1", headers=same))
-    await wait_until(lambda: instance.service._member.attempts["/items/1", "order-1"] == 2, "the repeat")
+    await wait_until(lambda: instance.service._instance.attempts["/items/1", "order-1"] == 2, "the repeat")
     instance.shelf.gate.set()
     assert [(await attempt).status_code for attempt in (first, repeat)] == [200, 200]
 
@@ -539,7 +539,7 @@ async def test_a_health_check_lets_an_instance_join(local_hosts, unique, root):
     try:
         async with httpx2.AsyncClient(transport=outside, base_url=f"http://outside{root}") as http:
             assert (await http.get("/.synod/ready")).status_code == 503
-            await wait_until(lambda: service._member is not None, "the start")
+            await wait_until(lambda: service._instance is not None, "the start")
             assert (await http.get("/.synod/ready")).status_code == 200
     finally:
         await service.close()
@@ -630,7 +630,7 @@ async def test_a_run_hears_that_another_instance_may_have_its_key(launch, cell, 
     instance.shelf.gate.clear()
     run = asyncio.create_task(instance.http.post("/items/1"))
     await instance.shelf.entered.wait()
-    ownership = instance.service._member.ownership
+    ownership = instance.service._instance.ownership
     lock = f"/shards/{unique}/owners/{shard_of('/items/1', ownership.settings.shards):03x}"
     (holder,) = await cell.children(lock)
     await cell.delete(f"{lock}/{holder}")
@@ -855,7 +855,7 @@ async def test_settings_may_change_while_no_instance_runs(local_hosts, unique):
     versions = [{"key": "/items/{sku}"}, {"key": "/items/{sku}", "fenced": True}, {"key": "/{kind}/{sku}/{part}"}]
     for options in versions:
         async with synod.Service(unique, Shelf("x", {}).app(), cell=local_hosts, **options) as service:
-            assert service._member.ownership.directory.settings.fenced == options.get("fenced", False)
+            assert service._instance.ownership.directory.settings.fenced == options.get("fenced", False)
 
 
 async def test_a_template_has_the_key_that_its_keyed_names(local_hosts, unique):

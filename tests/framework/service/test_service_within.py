@@ -1,4 +1,4 @@
-"""`within` limits the time of an awaitable as `asyncio.timeout` does."""
+"""`lazy_timeout` limits the time of an awaitable as `asyncio.timeout` does."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from synod.framework.service._within import begin, within
+from synod.framework.service._within import begin_with_lazy_timeout, lazy_timeout
 
 
 async def test_what_need_not_wait_gets_no_timer(monkeypatch):
@@ -16,7 +16,7 @@ async def test_what_need_not_wait_gets_no_timer(monkeypatch):
         return 7
 
     monkeypatch.setattr(asyncio, "timeout", None)
-    assert await within(1.0, ready()) == 7
+    assert await lazy_timeout(1.0, ready()) == 7
 
 
 async def test_a_coroutine_resumes_after_each_wait():
@@ -33,9 +33,9 @@ async def test_a_coroutine_resumes_after_each_wait():
     first, second = loop.create_future(), loop.create_future()
     loop.call_soon(first.set_result, 1)
     loop.call_later(0.001, second.set_exception, ValueError("second"))
-    assert await within(60.0, work(first, second)) == 7
+    assert await lazy_timeout(60.0, work(first, second)) == 7
     assert seen == [1]
-    assert await within(60.0, asyncio.sleep(0, 8)) == 8
+    assert await lazy_timeout(60.0, asyncio.sleep(0, 8)) == 8
 
 
 async def test_what_takes_too_long_is_cancelled():
@@ -48,7 +48,7 @@ async def test_what_takes_too_long_is_cancelled():
         finally:
             ended.append("forever")
 
-    task = asyncio.create_task(within(0.001, forever()))
+    task = asyncio.create_task(lazy_timeout(0.001, forever()))
     done, _ = await asyncio.wait({task}, timeout=20)
     assert done
     with pytest.raises(TimeoutError):
@@ -67,7 +67,7 @@ async def test_a_cancelled_caller_cancels_the_work():
         finally:
             ended.set()
 
-    task = asyncio.create_task(within(60.0, forever()))
+    task = asyncio.create_task(lazy_timeout(60.0, forever()))
     await entered.wait()
     task.cancel()
     with pytest.raises(asyncio.CancelledError):
@@ -82,5 +82,5 @@ async def test_an_awaitable_may_be_a_plain_iterator():
         def __await__(self):
             return iter([None, None])
 
-    assert await within(60.0, Later()) is None
-    await begin(60.0, Later())
+    assert await lazy_timeout(60.0, Later()) is None
+    await begin_with_lazy_timeout(60.0, Later())

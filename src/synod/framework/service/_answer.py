@@ -1,6 +1,6 @@
 """The answer of an application to a write, between the application and the server.
 
-Start with `Answer.send`, then `problem_of`.
+Start with `ResponseGuard.send`, then `problem_of`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from ._problems import APPLIED_HEADER, Problem
 from ._upload import Message
 
 
-class Answer:
+class ResponseGuard:
     """Holds back what an application says at its end, if that would mislead the caller.
 
     An answer with the status 500: the error that caused it may call for another answer. Starlette sends the answer first, and
@@ -63,7 +63,7 @@ class Answer:
         return self._send(message)
 
     def _read_headers(self, start: Message) -> None:
-        """Note whether the answer is a stream or a success, and remove `synod-applied`: see `without_claim`."""
+        """Note whether the answer is a stream or a success, and remove `synod-applied`: see `without_applied_header`."""
         self.status = start.get("status", 0)
         has_length = False
         for name, _ in start.get("headers", ()):
@@ -88,7 +88,7 @@ async def _nothing() -> None:
     """Stand for a message that is not sent now."""
 
 
-def with_farewell(send: Send) -> Send:
+def with_connection_close(send: Send) -> Send:
     """Have the server close the connection after the answer."""
 
     async def send_last(message: Message) -> None:

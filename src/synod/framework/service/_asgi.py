@@ -20,8 +20,8 @@ from ._http import TOKEN_HEADER
 from ._keys import lock_path
 from ._load import LOAD_HEADER, LoadMeter, format_report
 from ._locks import acquire_in_time, release_in_time, running_under, token_of_holder
-from ._upload import LEFT, STALLED, TOO_LARGE, Message, NoBody, Receive, Upload
-from ._within import begin
+from ._upload import LEFT, STALLED, TOO_LARGE, BodyRejected, Message, Receive, Upload
+from ._within import begin_with_lazy_timeout
 
 Scope = MutableMapping[str, Any]
 Send = Callable[[Message], Awaitable[None]]
@@ -104,7 +104,7 @@ class KeyedRequests:
         try:
             await upload.read(PAUSE_S, self._app, scope, self._max_body_bytes)
             await self._lock_and_run(path, key, scope, upload, send)
-        except (_Refused, NoBody) as refused:
+        except (_Refused, BodyRejected) as refused:
             await _refuse(send, refused)
         finally:
             upload.close()
@@ -167,7 +167,7 @@ async def run_with_token(app: App, token: int, key: str | bytes, scope: Scope, r
             around.update(state)
             message = {**message, "headers": [*message.get("headers", ()), header]}
         try:
-            if (rest := begin(PAUSE_S, send(message))) is not None:
+            if (rest := begin_with_lazy_timeout(PAUSE_S, send(message))) is not None:
                 await rest
         except TimeoutError:
             raise ConnectionError(f"the client read nothing of its response for {PAUSE_S:g} s") from None
@@ -226,7 +226,7 @@ class LoadReports:
             meter.ended(is_error=status >= 500)
 
 
-async def _refuse(send: Send, refused: _Refused | NoBody) -> None:
+async def _refuse(send: Send, refused: _Refused | BodyRejected) -> None:
     body = f"{refused}; the request was not applied\n".encode()
     headers = [(b"content-type", b"text/plain; charset=utf-8"), (b"content-length", str(len(body)).encode())]
     if refused.status in (LOCKED, UNAVAILABLE):

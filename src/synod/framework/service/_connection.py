@@ -19,7 +19,7 @@ from collections.abc import AsyncIterable, AsyncIterator
 from types import TracebackType
 from typing import Final, Self
 
-from ._response import Headers, Malformed, Response
+from ._response import Headers, Malformed, ResponseParser
 
 BUFFER_BYTES: Final = 1 << 16  # as in uvicorn; the last read of the event loop may add up to 256 KiB
 
@@ -40,7 +40,7 @@ class Broken(Exception):
         self.is_begun = is_begun
 
 
-class Answer:
+class PeerResponse:
     """The answer to one request. Use it with `async with`, or call `aclose` in the end.
 
     Iterating gives the body's parts as they arrive.
@@ -49,7 +49,7 @@ class Answer:
     __slots__ = (
         "_connection",
         "_failure",
-        "_response",
+        "_parser",
         "_waiter",
         "is_body_taken",
         "limit",
@@ -57,7 +57,7 @@ class Answer:
         "waits_since",
     )
 
-    def __init__(self, connection: Connection, response: Response, now: float) -> None:
+    def __init__(self, connection: Connection, parser: ResponseParser, now: float) -> None:
         self.is_body_taken = False
         """Whether a part of a streamed request body was taken, so that the request cannot be repeated."""
         self.upload: asyncio.Task[None] | None = None
@@ -65,24 +65,24 @@ class Answer:
         """Since when this side waits for the peer; None while the next part of the request's body is not there."""
         self.limit: asyncio.TimerHandle | None = None
         self._connection = connection
-        self._response = response
+        self._parser = parser
         self._failure: BaseException | None = None
         self._waiter: asyncio.Future[None] | None = None
 
     @property
     def status(self) -> int:
         """The HTTP status."""
-        return self._response.status
+        return self._parser.status
 
     @property
     def headers(self) -> Headers:
         """The headers as pairs, with names in lower case."""
-        return self._response.headers
+        return self._parser.headers
 
     @property
     def is_over(self) -> bool:
         """Whether the caller has taken the whole body."""
-        return self._response.is_complete and not self._response.parts
+        return self._parser.is_complete and not self._parser.parts
 
     async def begin(self, seconds: float | None) -> None:
         """Wait for status and headers.
@@ -97,8 +97,8 @@ class Answer:
         if seconds is not None:
             self._connection.limit(self, seconds)
         try:
-            while not self._response.status:
-                await self._news()
+            while not self._parser.status:
+                await self._wait_for_data()
         finally:
             if self.limit is not None:
                 self.limit.cancel()
@@ -109,12 +109,12 @@ class Answer:
         Raises:
             Broken: the connection was lost before the end.
         """
-        response = self._response
-        while not response.parts:
-            if response.is_complete:
+        parser = self._parser
+        while not parser.parts:
+            if parser.is_complete:
                 return b""
-            await self._news()
-        taken = response.take()
+            await self._wait_for_data()
+        taken = parser.take()
         self._connection.resume_reading(self)
         return taken
 
@@ -150,7 +150,7 @@ class Answer:
         """End the request."""
         await self.aclose()
 
-    async def _news(self) -> None:
+    async def _wait_for_data(self) -> None:
         """Wait until something has arrived; raise the failure if nothing will."""
         if self._failure is not None:
             raise self._failure
@@ -160,7 +160,7 @@ class Answer:
         finally:
             self._waiter = None
 
-    def tell(self, failure: BaseException | None = None) -> None:
+    def wake(self, failure: BaseException | None = None) -> None:
         """Wake the reader, because something has arrived or because nothing will."""
         self._failure = self._failure or failure
         if self._waiter is not None and not self._waiter.done():
@@ -182,11 +182,11 @@ class Connection(asyncio.Protocol):
         self._kept = kept
         self._opened = opened
         self._transport: asyncio.Transport
-        self._response = Response(is_head=False)
-        self._answer: Answer | None = None  # None between requests
+        self._parser = ResponseParser(is_head=False)
+        self._response: PeerResponse | None = None  # None between requests
         self._upload: asyncio.Task[None] | None = None
         self._continue: asyncio.Event | None = None
-        self._room: asyncio.Future[None] | None = None  # exists while the transport's buffer is full
+        self._writable: asyncio.Future[None] | None = None  # exists while the transport's buffer is full
         self._is_paused = False
 
     @property
@@ -204,7 +204,7 @@ class Connection(asyncio.Protocol):
         length: int | None,
         continue_s: float | None,
         is_head: bool,
-    ) -> Answer:
+    ) -> PeerResponse:
         """Send a request, and return its answer, which has not begun.
 
         Args:
@@ -215,8 +215,8 @@ class Connection(asyncio.Protocol):
             continue_s: for a body in parts: maximum time to wait for "100 Continue"; None does not wait.
             is_head: whether the method is HEAD.
         """
-        self._response = Response(is_head=is_head)
-        answer = self._answer = Answer(self, self._response, self._loop.time())
+        self._parser = ResponseParser(is_head=is_head)
+        response = self._response = PeerResponse(self, self._parser, self._loop.time())
         if body is None:
             self._transport.write(head)
         elif isinstance(body, bytes):
@@ -228,20 +228,22 @@ class Connection(asyncio.Protocol):
         else:
             self._transport.write(head)
             self._continue = None if continue_s is None else asyncio.Event()
-            self._upload = answer.upload = self._loop.create_task(self._send_parts(answer, body, length, continue_s))
-        return answer
+            self._upload = response.upload = self._loop.create_task(
+                self._send_parts(response, body, length, continue_s)
+            )
+        return response
 
     async def _send_parts(
-        self, answer: Answer, body: AsyncIterable[bytes], length: int | None, continue_s: float | None
+        self, response: PeerResponse, body: AsyncIterable[bytes], length: int | None, continue_s: float | None
     ) -> None:
         try:
             if self._continue is not None:
                 await self._wait_for_continue(continue_s)
-            answer.is_body_taken = True
-            answer.waits_since = None
+            response.is_body_taken = True
+            response.waits_since = None
             sent = 0
             async for part in body:
-                answer.waits_since = self._loop.time()
+                response.waits_since = self._loop.time()
                 sent += len(part)
                 if length is None:
                     if part:
@@ -250,10 +252,10 @@ class Connection(asyncio.Protocol):
                     self._transport.write(part)
                 else:
                     break
-                if self._room is not None:
-                    await self._room
-                answer.waits_since = None
-            answer.waits_since = self._loop.time()
+                if self._writable is not None:
+                    await self._writable
+                response.waits_since = None
+            response.waits_since = self._loop.time()
             if length is None:
                 self._transport.write(b"0\r\n\r\n")
             elif sent != length:
@@ -271,26 +273,26 @@ class Connection(asyncio.Protocol):
         except TimeoutError:
             pass  # the peer does not have to send it [RFC 9110 10.1.1]
 
-    def give_up(self, answer: Answer, why: str) -> None:
+    def give_up(self, response: PeerResponse, why: str) -> None:
         """Close the connection if this answer is not complete."""
-        if self._answer is answer:
+        if self._response is response:
             self._end(self._broken(why))
 
-    def limit(self, answer: Answer, seconds: float) -> None:
+    def limit(self, response: PeerResponse, seconds: float) -> None:
         """End the request if its answer has not begun after `seconds` of waiting for the peer."""
-        if self._answer is not answer or answer.status:
+        if self._response is not response or response.status:
             return
-        left = seconds if answer.waits_since is None else answer.waits_since + seconds - self._loop.time()
+        left = seconds if response.waits_since is None else response.waits_since + seconds - self._loop.time()
         if left > 0:
-            answer.limit = self._loop.call_later(left, self.limit, answer, seconds)
+            response.limit = self._loop.call_later(left, self.limit, response, seconds)
             return
         failure = self._broken(f"gave no answer within {seconds:g} s")
         failure.__cause__ = TimeoutError()
         self._end(failure)
 
-    def resume_reading(self, answer: Answer) -> None:
+    def resume_reading(self, response: PeerResponse) -> None:
         """Read on if the caller's slowness has stopped it."""
-        if self._is_paused and self._answer is answer:
+        if self._is_paused and self._response is response:
             self._is_paused = False
             if not self._transport.is_closing():
                 self._transport.resume_reading()
@@ -304,28 +306,28 @@ class Connection(asyncio.Protocol):
         """Close the connection at once; its request fails."""
         self._end(self._broken("is no longer asked, since this side is closing"))
 
-    def _finish(self, answer: Answer) -> None:
+    def _finish(self, response: PeerResponse) -> None:
         """Keep the connection after a complete answer, unless something is left over."""
-        if self._upload is None and self._response.is_reusable and not self._transport.get_write_buffer_size():
-            self.resume_reading(answer)
-            self._answer = None
+        if self._upload is None and self._parser.is_reusable and not self._transport.get_write_buffer_size():
+            self.resume_reading(response)
+            self._response = None
             self._kept[self] = self._loop.time()
         else:
             self._end(None)
 
     def _end(self, failure: BaseException | None) -> None:
         """Close the connection without sending what is still in the buffer."""
-        answer, self._answer = self._answer, None
+        response, self._response = self._response, None
         self._kept.pop(self, None)
         if self._upload is not None:
             self._upload.cancel()
             self._upload = None
         self._transport.abort()
-        if answer is not None and failure is not None:
-            answer.tell(failure)
+        if response is not None and failure is not None:
+            response.wake(failure)
 
     def _broken(self, what: str) -> Broken:
-        begun = bool(self._response.status)
+        begun = bool(self._parser.status)
         return Broken(f"{self._peer} {what}: the request may have been applied", is_begun=begun)
 
     # -- called by asyncio -----------------------------------------------------------------------------------------
@@ -337,35 +339,35 @@ class Connection(asyncio.Protocol):
 
     def data_received(self, data: bytes) -> None:
         """Take a part of the answer."""
-        answer, response = self._answer, self._response
-        if answer is None:  # the peer is closing a kept connection, or sends what it was not asked for
+        response, parser = self._response, self._parser
+        if response is None:  # the peer is closing a kept connection, or sends what it was not asked for
             self.close()
             return
         try:
-            response.feed(data)
+            parser.feed(data)
         except Malformed as failure:
             self._end(self._broken(f"sent {failure}"))
             return
-        if response.is_farewell:
+        if parser.is_farewell:
             self._end(NotSent(f"{self._peer} was closing the connection: the request was not applied; send it again"))
-        elif response.is_complete:
-            self._finish(answer)
-        elif response.size > BUFFER_BYTES and not self._is_paused:
+        elif parser.is_complete:
+            self._finish(response)
+        elif parser.size > BUFFER_BYTES and not self._is_paused:
             self._is_paused = True
             self._transport.pause_reading()
-        if response.may_continue and self._continue is not None:
+        if parser.may_continue and self._continue is not None:
             self._continue.set()
-        answer.tell()
+        response.wake()
 
     def connection_lost(self, exc: Exception | None) -> None:
         """End the request, if there is one."""
         self._opened.discard(self)
         self._kept.pop(self, None)
-        if self._answer is None:
+        if self._response is None:
             return
-        if self._response.is_until_closed and exc is None:
-            self._response.is_complete = True
-            self._answer.tell()
+        if self._parser.is_until_closed and exc is None:
+            self._parser.is_complete = True
+            self._response.wake()
             self._end(None)
             return
         failure = self._broken("closed the connection before its answer was complete")
@@ -374,10 +376,10 @@ class Connection(asyncio.Protocol):
 
     def pause_writing(self) -> None:
         """Hold the upload back."""
-        self._room = self._loop.create_future()
+        self._writable = self._loop.create_future()
 
     def resume_writing(self) -> None:
         """Let the upload go on."""
-        room, self._room = self._room, None
-        if room is not None and not room.done():
-            room.set_result(None)
+        writable, self._writable = self._writable, None
+        if writable is not None and not writable.done():
+            writable.set_result(None)

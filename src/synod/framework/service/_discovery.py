@@ -22,7 +22,7 @@ from synod.client.recipes import Cache
 from synod.framework.balance import Endpoint, MemberStatistics, View
 
 from ._entry import decode_entry, service_path
-from ._reports import Reports
+from ._reports import CallerReports
 
 _log = logging.getLogger("synod.service._discovery")
 
@@ -56,7 +56,7 @@ class Discovery:
         self._on_view = on_view
         self._cache = Cache(cell, service_path(service), on_change=self._changed)
         self._path = service_path(service)
-        self._reports = None if statistics is None else Reports(cell, service, statistics)
+        self._reports = None if statistics is None else CallerReports(cell, service, statistics)
         self._ignored: set[str] = set()
         self._vanished: dict[str, tuple[float, Endpoint]] = {}  # the time of disappearance and the endpoint
         self._listed: list[Endpoint] = []

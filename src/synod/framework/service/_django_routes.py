@@ -19,7 +19,7 @@ from synod.base import UserError
 from . import _paths as paths
 from ._marks import mark_of, options_of
 from ._route import WRITE_METHODS, Route
-from ._spellings import Parser, converter, of_type
+from ._spellings import ParameterParser, converter, of_type
 
 _log = logging.getLogger("synod.service._django_routes")
 
@@ -104,7 +104,7 @@ def _ninja_operations(view: object) -> list[Any]:
     return [operation for holder in holders for operation in getattr(holder, "operations", ())]
 
 
-def _ninja_parsers(operation: Any) -> Iterator[tuple[str, Parser]]:  # noqa: ANN401 -- django-ninja's operation
+def _ninja_parsers(operation: Any) -> Iterator[tuple[str, ParameterParser]]:  # noqa: ANN401 -- django-ninja's operation
     """Yield parsers for the annotations of an operation's path parameters."""
     for model in operation.models:
         if getattr(model, "__ninja_param_source__", None) == "path":

@@ -35,8 +35,8 @@ from ._asgi import App, Scope, Send
 from ._supervised import supervisor
 from ._upload import Message, Receive
 
-END: Final = "synod.end"
-"""The name of an `End` in the scope of a request."""
+FINALIZER_IN_SCOPE: Final = "synod.end"
+"""The name of an `ResponseFinalizer` in the scope of a request."""
 
 Header = tuple[bytes, bytes]
 
@@ -44,7 +44,7 @@ _log: Final = logging.getLogger("uvicorn.error")
 """Where uvicorn logs errors of applications."""
 
 
-class End:
+class ResponseFinalizer:
     """What a service and `with_true_end` tell each other of a request, whatever middleware is between them. That may copy the scope.
 
     Args:
@@ -61,9 +61,9 @@ class End:
         """Of the answer from the owner of the key, if the request was passed on."""
 
     @classmethod
-    def of(cls, scope: Scope) -> End:
+    def of(cls, scope: Scope) -> ResponseFinalizer:
         """Return that of a request."""
-        end = scope.get(END)
+        end = scope.get(FINALIZER_IN_SCOPE)
         return end if isinstance(end, cls) else cls(None)
 
 
@@ -77,7 +77,7 @@ def with_true_end(app: App) -> App:
         if scope["type"] != "http":
             await app(scope, receive, send)
             return
-        end = scope[END] = End(scope.get("raw_path"))
+        end = scope[FINALIZER_IN_SCOPE] = ResponseFinalizer(scope.get("raw_path"))
         is_complete = False
         headers: Iterable[Header] = ()
 

@@ -90,7 +90,7 @@ def decode_entry(name: str, value: bytes) -> Endpoint | None:
         return None
 
 
-def mark_of(value: bytes) -> str:
+def registration_id_of(value: bytes) -> str:
     """The id of the registration that wrote an entry; empty if the entry has none."""
     try:
         return str(json.loads(value)["registration"])

@@ -9,7 +9,7 @@ the peer can have processed the request:
 One failure is no failure: a peer may close a kept connection just when a request is sent on it. The request goes out again
 on a new connection if the peer said that it did not process it (see `_response.FAREWELL`), or if it only reads.
 
-Start with `Exchange.request`.
+Start with `PeerClient.request`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ from typing import Final
 
 from synod.base import BadArguments, is_loopback
 
-from ._connection import Answer, Broken, Connection, NotSent
+from ._connection import Broken, Connection, NotSent, PeerResponse
 
 CONNECT_S: Final = 1.0
 """Default of the maximum time for a new connection, TLS included: instances are near each other."""
@@ -50,7 +50,7 @@ class Peer:
     secret: str = field(repr=False)
 
 
-class Exchange:
+class PeerClient:
     """Connections to the internal ports of other instances. It belongs to the event loop that uses it first.
 
     There is no maximum number of connections: each request under way has one.
@@ -74,8 +74,8 @@ class Exchange:
         connect_s: float = CONNECT_S,
         answer_s: float | None = None,
         continue_s: float | None = None,
-        on_sent: Callable[[Answer], object] | None = None,
-    ) -> Answer:
+        on_sent: Callable[[PeerResponse], object] | None = None,
+    ) -> PeerResponse:
         """Send a request, and return its answer when status and headers have arrived.
 
         Cancelling this closes the connection, so that the peer notices.
@@ -104,22 +104,22 @@ class Exchange:
         kept = pool.take()
         while True:
             connection = kept or await self._connect(pool, connect_s)
-            answer = connection.send(head, body, length=length, continue_s=continue_s, is_head=method == "HEAD")
+            response = connection.send(head, body, length=length, continue_s=continue_s, is_head=method == "HEAD")
             if on_sent is not None:
-                on_sent(answer)
+                on_sent(response)
             try:
-                await answer.begin(answer_s)
-                if answer.status == 403 and WRONG_SECRET in answer.headers:
+                await response.begin(answer_s)
+                if response.status == 403 and WRONG_SECRET in response.headers:
                     raise NotSent(
                         f"{peer.address} is no longer the instance that was meant: the request was not applied"
                     )
             except BaseException as failure:
-                await answer.aclose()
-                if kept is None or answer.is_body_taken or not _can_repeat(failure, is_read=is_read):
+                await response.aclose()
+                if kept is None or response.is_body_taken or not _can_repeat(failure, is_read=is_read):
                     raise
                 kept = None  # the others may be as old
             else:
-                return answer
+                return response
 
     async def aclose(self) -> None:
         """Close all connections. Requests under way end with `Broken`."""

@@ -18,8 +18,8 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mutabl
 from typing import Any, Final
 from urllib.parse import quote, unquote
 
-from ._connection import Answer
-from ._exchange import CONNECT_S, Exchange, Peer
+from ._connection import PeerResponse
+from ._exchange import CONNECT_S, Peer, PeerClient
 from ._load import LOAD_HEADER
 from ._problems import UNAPPLIED
 from ._response import Headers
@@ -35,7 +35,7 @@ CONTINUE_S: Final = 1.0
 _OF_CONNECTION: Final = frozenset(
     {
         b"connection",
-        b"content-length",  # `Exchange` writes it
+        b"content-length",  # `PeerClient` writes it
         b"expect",
         b"keep-alive",
         b"proxy-connection",
@@ -46,10 +46,10 @@ _OF_CONNECTION: Final = frozenset(
     }
 )
 _DROPPED: Final = _OF_CONNECTION | {LOAD_HEADER.encode()}
-OUTSIDE: Final = "synod.outside"
+ORIGINAL_PATH: Final = "synod.outside"
 """In the scope of a request that has come through the applications around the service: the path with which it came there."""
-_RESTORED: Final = ("scheme", "client", "server", "root_path", OUTSIDE)
-FOR_US: Final = b"synod-"
+_RESTORED: Final = ("scheme", "client", "server", "root_path", ORIGINAL_PATH)
+INTERNAL_HEADER_PREFIX: Final = b"synod-"
 """How the headers begin that are believed at the internal port, and removed from all other requests."""
 
 
@@ -58,7 +58,7 @@ class Misdirected(Exception):
 
 
 async def forward(
-    exchange: Exchange,
+    peer_client: PeerClient,
     peer: Peer,
     scope: MutableMapping[str, Any],
     receive: Receive,
@@ -68,14 +68,14 @@ async def forward(
     size: int | None = None,
     connect_s: float = CONNECT_S,
     answer_s: float | None = None,
-    looks_at_once: bool = False,
+    watch_from_start: bool = False,
 ) -> None:
     """Send a write to a peer, and its answer to the caller.
 
     If the caller disconnects, the connection to the peer is closed, and this returns.
 
     Args:
-        exchange: the connections.
+        peer_client: the connections.
         peer: the instance.
         scope: of the request.
         receive: gives the request's body.
@@ -84,7 +84,7 @@ async def forward(
         size: of the body, if it is known: middleware may have changed the body, and not the header with its length.
         connect_s: maximum time for a new connection.
         answer_s: maximum time for which the peer neither begins to answer nor takes a part of the body; None is no limit.
-        looks_at_once: watch whether the caller disconnects from the start, and not only after `LOOK_S`.
+        watch_from_start: watch whether the caller disconnects from the start, and not only after `LOOK_S`.
 
     Raises:
         Misdirected: the peer does not own the key. Nothing was sent to the caller.
@@ -100,14 +100,14 @@ async def forward(
     caller = _Caller(receive)
     try:
         async with asyncio.timeout(None) as presence:
-            caller.watch(lambda: presence.reschedule(0), at_once=looks_at_once)
+            caller.watch(lambda: presence.reschedule(0), at_once=watch_from_start)
             first = b"" if is_asking else await caller.part()
             body: bytes | AsyncIterator[bytes] | None = first
             if not caller.is_over:
                 body = caller.parts(first)
             elif not first and length is None:
                 body = None
-            answer = await exchange.request(
+            response = await peer_client.request(
                 peer,
                 scope["method"],
                 _target(scope),
@@ -119,10 +119,10 @@ async def forward(
                 answer_s=answer_s,
                 continue_s=CONTINUE_S if is_asking else None,
             )
-            async with answer:
-                if answer.status == MISDIRECTED and UNAPPLIED in answer.headers:  # else the application says so
+            async with response:
+                if response.status == MISDIRECTED and UNAPPLIED in response.headers:  # else the application says so
                     raise Misdirected(f"{peer.address} does not own the key of this request: it was not applied")
-                await _pass_back(answer, send)
+                await _pass_back(response, send)
     except TimeoutError:
         if not presence.expired():
             raise
@@ -132,12 +132,12 @@ async def forward(
         await caller.close()
 
 
-async def _pass_back(answer: Answer, send: Callable[[Message], Awaitable[None]]) -> None:
-    await send({"type": "http.response.start", "status": answer.status, "headers": _for_caller(answer)})
+async def _pass_back(response: PeerResponse, send: Callable[[Message], Awaitable[None]]) -> None:
+    await send({"type": "http.response.start", "status": response.status, "headers": _for_caller(response)})
     is_over = False
     while not is_over:
-        part = await answer.part()
-        is_over = answer.is_over
+        part = await response.part()
+        is_over = response.is_over
         await send({"type": "http.response.body", "body": part, "more_body": not is_over})
 
 
@@ -209,17 +209,17 @@ def _for_peer(headers: Iterable[tuple[bytes, bytes]]) -> tuple[Headers, int | No
                 is_asking = value.lower() == b"100-continue"
             elif name == b"connection":
                 options += b"," + value
-        elif not name.startswith(FOR_US):
+        elif not name.startswith(INTERNAL_HEADER_PREFIX):
             kept.append(pair)
     return _without(kept, options), length, is_asking
 
 
-def _for_caller(answer: Answer) -> Headers:
+def _for_caller(response: PeerResponse) -> Headers:
     """The answer's headers to pass back. The load is left out: it is the peer's, and the caller did not ask the peer."""
     kept: Headers = []
     options = b""
-    has_length = answer.status not in (204, 304)  # some servers wait for the body that it promises
-    for pair in answer.headers:
+    has_length = response.status not in (204, 304)  # some servers wait for the body that it promises
+    for pair in response.headers:
         name = pair[0]
         if name == b"connection":
             options += b"," + pair[1]

@@ -26,13 +26,13 @@ from ._asgi import Scope, Send
 from ._connection import Broken
 from ._ids import own_chain
 from ._marks import Keyed
-from ._member import Member
+from ._member import LocalInstance
 from ._upload import Message, Receive
 
 P = ParamSpec("P")
 R = TypeVar("R")
 
-PREFIX: Final = "/.synod/functions/"
+FUNCTIONS_PREFIX: Final = "/.synod/functions/"
 FAILED: Final = 500
 
 _PARAMETER: Final = re.compile(r"\{(\w+)\}")
@@ -55,7 +55,7 @@ class CallFailed(SynodError):
         self.text = text
 
 
-class Caller(Protocol):
+class RequestServer(Protocol):
     """Runs a request as if it had come from outside."""
 
     async def request(self, scope: Scope, body: bytes, send: Send) -> None:
@@ -75,7 +75,7 @@ class KeyedFunction(Generic[P, R]):
         UserError: the template does not fit the function.
     """
 
-    def __init__(self, caller: Caller, function: Callable[P, Awaitable[R]], keyed: Keyed) -> None:
+    def __init__(self, caller: RequestServer, function: Callable[P, Awaitable[R]], keyed: Keyed) -> None:
         if not inspect.iscoroutinefunction(function):
             raise UserError(f"{function!r} must be a coroutine function: write `async def`")
         if not keyed.key:
@@ -95,7 +95,7 @@ class KeyedFunction(Generic[P, R]):
     def template(self) -> str:
         """The template of the calls' paths."""
         path = "/".join(f"{{{name}}}" for name in self._names)
-        return f"POST {PREFIX}{self.name}/{path} key={self.keyed.key}"
+        return f"POST {FUNCTIONS_PREFIX}{self.name}/{path} key={self.keyed.key}"
 
     async def run(self, arguments: dict[str, Any]) -> R:
         """Run the function itself, with the arguments that a call has sent by name."""
@@ -119,13 +119,13 @@ class KeyedFunction(Generic[P, R]):
         except (TypeError, ValueError) as error:
             raise UserError(f"the arguments of {self.name} are sent as JSON; nothing was done: {error}") from error
         sent = json.loads(body)  # the key is made of what the function gets: for an enum, that is its value
-        path = PREFIX + "/".join([self.name, *(_segment(sent[name]) for name in self._names)])
-        answer = _Answer()
+        path = FUNCTIONS_PREFIX + "/".join([self.name, *(_segment(sent[name]) for name in self._names)])
+        outcome = _CallResult()
         try:
-            await self._caller.request(_scope(path), body, answer.send)
+            await self._caller.request(_scope(path), body, outcome.send)
         except Broken as broken:  # in the middle of the answer
             raise OutcomeUnknown(f"{self.name} may have run, but its result was lost: {broken}") from broken
-        return answer.result(self.name)  # type: ignore[no-any-return]  # what the function has returned, by JSON
+        return outcome.result(self.name)  # type: ignore[no-any-return]  # what the function has returned, by JSON
 
 
 def _segment(value: object) -> str:
@@ -159,7 +159,7 @@ def _scope(path: str) -> Scope:
     }
 
 
-class _Answer:
+class _CallResult:
     """The result of a call inside this process."""
 
     def __init__(self) -> None:
@@ -189,20 +189,20 @@ class _Answer:
         raise OutcomeUnknown(f"{name} may have run in part: {detail}")
 
 
-async def call_in(member: Member, serve: Callable[[Receive], Coroutine[Any, Any, None]], body: bytes) -> None:
+async def call_in(instance: LocalInstance, serve: Callable[[Receive], Coroutine[Any, Any, None]], body: bytes) -> None:
     """Serve a call in the event loop of an instance, which then waits for the call before it leaves."""
 
     async def serve_counted(receive: Receive) -> None:
-        with member.calling():  # it may outlast its caller
+        with instance.calling():  # it may outlast its caller
             await serve(receive)
 
     async def call() -> None:
-        with member.calling():
+        with instance.calling():
             await as_request(serve_counted, body)
 
-    assert member.loop is not None
-    if member.loop is not asyncio.get_running_loop():  # such as that of `asyncio.run` in a handler's thread
-        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(call(), member.loop))
+    assert instance.loop is not None
+    if instance.loop is not asyncio.get_running_loop():  # such as that of `asyncio.run` in a handler's thread
+        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(call(), instance.loop))
     else:
         await call()
 
@@ -252,7 +252,7 @@ class FunctionsApp:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Run a function. Its key is held."""
-        name = scope["path"].removeprefix(PREFIX).partition("/")[0]
+        name = scope["path"].removeprefix(FUNCTIONS_PREFIX).partition("/")[0]
         body = b""
         while (message := await receive())["type"] == "http.request":
             body += message.get("body", b"")

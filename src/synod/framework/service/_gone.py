@@ -16,7 +16,7 @@ GONE_S: Final = 1.0
 """Time between two looks whether the instance that processes a request is still there."""
 
 
-class Watch:
+class InstanceMonitor:
     """Calls a function once an instance is gone. Belongs to the running event loop, and begins at once.
 
     Args:
@@ -31,11 +31,11 @@ class Watch:
         self._directory = directory
         self._name = name
         self._gone = gone
-        self._timer = asyncio.get_running_loop().call_later(GONE_S, self._look)
+        self._timer = asyncio.get_running_loop().call_later(GONE_S, self._check)
 
-    def _look(self) -> None:
+    def _check(self) -> None:
         if self._name in self._directory.instances:
-            self._timer = asyncio.get_running_loop().call_later(GONE_S, self._look)
+            self._timer = asyncio.get_running_loop().call_later(GONE_S, self._check)
         else:
             self._gone()
 

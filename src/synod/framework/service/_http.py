@@ -15,7 +15,7 @@
 
 `MEANINGS` lists every exception of the libraries by name, so that one table serves httpx2 and httpx.
 
-Start with `meaning`. The connections are in `_pools`.
+Start with `classify_failure`. The connections are in `_pools`.
 """
 
 from __future__ import annotations
@@ -69,7 +69,10 @@ MEANINGS: Final[dict[str, tuple[bool, Outcome]]] = {
     "CloseError": (True, Outcome.BROKEN),
     "NetworkError": (True, Outcome.BROKEN),
     "RemoteProtocolError": (True, Outcome.BROKEN),
-    "LocalProtocolError": (True, Outcome.UNRELATED),  # a body that does not match its header; see also `Progress`
+    "LocalProtocolError": (
+        True,
+        Outcome.UNRELATED,
+    ),  # a body that does not match its header; see also `RequestProgress`
     "ProtocolError": (True, Outcome.BROKEN),
     "TransportError": (True, Outcome.BROKEN),
     "DecodingError": (True, Outcome.ERROR),  # there was a response, but its body is not gzip
@@ -86,7 +89,7 @@ MEANINGS: Final[dict[str, tuple[bool, Outcome]]] = {
     "StreamError": (True, Outcome.UNRELATED),
 }
 
-OWN_SHORTAGE: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.EADDRNOTAVAIL})
+LOCAL_RESOURCE_ERRORS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOBUFS, errno.ENOMEM, errno.EADDRNOTAVAIL})
 """Errors of this machine, which has no file descriptor, memory or port left. They tell nothing about the instance."""
 
 _CAUSES_MAX: Final = 8
@@ -107,7 +110,7 @@ def outcome_of_status(status: int, *, is_chosen: bool = True) -> Outcome:
     return Outcome.ERROR if status >= 500 or is_shed else Outcome.SUCCESS
 
 
-class Progress:
+class RequestProgress:
     """How far a request got, as the HTTP library reports it through its `trace` extension.
 
     Args:
@@ -150,7 +153,7 @@ class Progress:
             await self._also(event, info)
 
 
-def meaning(failure: BaseException, progress: Progress) -> tuple[bool, Outcome]:
+def classify_failure(failure: BaseException, progress: RequestProgress) -> tuple[bool, Outcome]:
     """Whether a write may have been applied, and what the failure says about the instance."""
     is_unknown, outcome = _found(failure)
     if outcome is Outcome.REFUSED:
@@ -162,7 +165,7 @@ def meaning(failure: BaseException, progress: Progress) -> tuple[bool, Outcome]:
     return is_unknown and progress.is_sent, outcome
 
 
-def is_hurried(lease: Lease, *, has_failed: bool) -> bool:
+def needs_short_connect_timeout(lease: Lease, *, has_failed: bool) -> bool:
     """Whether `CONNECT_SOON_S` is the timeout of a connection, in place of `CONNECT_S`.
 
     Args:
@@ -185,7 +188,7 @@ def _is_own_shortage(failure: BaseException) -> bool:
     for _ in range(_CAUSES_MAX):
         if cause is None:
             return False
-        if isinstance(cause, OSError) and cause.errno in OWN_SHORTAGE:
+        if isinstance(cause, OSError) and cause.errno in LOCAL_RESOURCE_ERRORS:
             return True
         cause = cause.__cause__ or cause.__context__
     return False

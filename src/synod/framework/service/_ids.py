@@ -72,7 +72,7 @@ def chain_of(scope: Scope) -> tuple[str, ...]:
 
 
 @contextlib.contextmanager
-def passing_on(chain: Iterable[str]) -> Iterator[None]:
+def propagating_chain(chain: Iterable[str]) -> Iterator[None]:
     """Let requests that the body sends name the runs that wait for it, until it ends."""
     waiting = list(chain)
     before = _passed_on.set(waiting)

@@ -11,7 +11,7 @@ start and published with the address: callers accept exactly that certificate, s
 Kept connections end with a farewell (`_response.FAREWELL`), so that a request which is on its way at that moment is known
 to be unprocessed.
 
-Start with `InternalPort.open`, then `_Guard`.
+Start with `InternalPort.open`, then `_SecretGuard`.
 """
 
 from __future__ import annotations
@@ -98,14 +98,14 @@ class InternalPort:
         self._encrypt = encrypt
         self._state = {} if state is None else state
         self._config = Config(
-            _Guard(with_true_end(app), secret),
+            _SecretGuard(with_true_end(app), secret),
             log_config=None,
             lifespan="off",
             ws="none",
             proxy_headers=False,
             timeout_keep_alive=KEPT_S,
         )
-        self._serving = _Serving()
+        self._serving = _PortState()
         self._server: asyncio.Server | None = None
         self._peer: Peer | None = None
 
@@ -176,8 +176,8 @@ class InternalPort:
         if serving.tasks:
             await asyncio.wait(serving.tasks, timeout=FAREWELL_S)
 
-    def _connected(self) -> _Connection:
-        return _Connection(self._config, self._serving, self._state)
+    def _connected(self) -> _ServerConnection:
+        return _ServerConnection(self._config, self._serving, self._state)
 
 
 def _listen(family: int, address: tuple[Any, ...], ports: range) -> socket.socket | None:
@@ -203,7 +203,7 @@ def _listen(family: int, address: tuple[Any, ...], ports: range) -> socket.socke
     return None
 
 
-class _Guard:
+class _SecretGuard:
     """Lets requests with the secret through, and shows them to the application as their callers sent them."""
 
     def __init__(self, app: App, secret: str) -> None:
@@ -244,7 +244,7 @@ async def _refuse(send: Callable[[Message], Awaitable[None]]) -> None:
     await send({"type": "http.response.body", "body": why})
 
 
-class _Serving(ServerState):
+class _PortState(ServerState):
     """The connections and the requests of one port."""
 
     def __init__(self) -> None:
@@ -252,9 +252,9 @@ class _Serving(ServerState):
         self.is_closing = False
         self._ended: asyncio.Future[None] | None = None
 
-    def opened(self) -> list[_Connection]:
+    def opened(self) -> list[_ServerConnection]:
         """Return the connections that are open."""
-        return [connection for connection in self.connections if isinstance(connection, _Connection)]
+        return [connection for connection in self.connections if isinstance(connection, _ServerConnection)]
 
     async def wait_for_ends(self) -> None:
         """Wait until no connection is open."""
@@ -268,10 +268,10 @@ class _Serving(ServerState):
             self._ended.set_result(None)
 
 
-class _Connection(HttpToolsProtocol):
+class _ServerConnection(HttpToolsProtocol):
     """uvicorn's protocol, with limits for requests that have shown no secret yet, and with a farewell."""
 
-    def __init__(self, config: Config, serving: _Serving, state: dict[str, Any]) -> None:
+    def __init__(self, config: Config, serving: _PortState, state: dict[str, Any]) -> None:
         super().__init__(config, serving, state)
         self.access_log = False  # `Config(access_log=False)` would silence the user's own server
         self._serving = serving

@@ -5,7 +5,7 @@ Servers say both through the lifespan (`_lifespan`). Without one, the first requ
 Tests mix both forms on one service, in any order and on many event loops. So a request after the end of a lifespan, or on another
 event loop, starts a new instance. Only a program that has called `close` and keeps serving gets 503.
 
-Read `Joining.start`, then `Joining.close`.
+Read `InstanceLifecycle.start`, then `InstanceLifecycle.close`.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ from typing import Any
 
 from synod.base import NotApplied, SynodError, UserError
 
-from ._member import Member
+from ._member import LocalInstance
 from ._problems import Problem
 from ._supervised import supervisor
 
 _log = logging.getLogger("synod.service._joining")
 
 
-class Joining:
+class InstanceLifecycle:
     """Starts this process as an instance of a service, and ends it.
 
     Args:
@@ -33,8 +33,8 @@ class Joining:
         drain_s: maximum seconds at the end for the runs under way.
     """
 
-    def __init__(self, service: str, make: Callable[[], Member], *, drain_s: float) -> None:
-        self.member: Member | None = None
+    def __init__(self, service: str, make: Callable[[], LocalInstance], *, drain_s: float) -> None:
+        self.instance: LocalInstance | None = None
         """This instance, from the end of its start until it has left."""
         self.is_leaving = False
         self.drain_s = drain_s
@@ -44,12 +44,12 @@ class Joining:
         """Whether a request has started this instance, so that no lifespan ends it."""
         self._service = service
         self._make = make
-        self._starting: asyncio.Task[Member] | None = None
+        self._starting: asyncio.Task[LocalInstance] | None = None
         self._beginning: asyncio.Task[None] | None = None
         self._closed_on: asyncio.AbstractEventLoop | None = None
         """The event loop on which `close` was called: its requests must not start a new instance."""
 
-    async def start(self, state: dict[str, Any] | None = None) -> Member:
+    async def start(self, state: dict[str, Any] | None = None) -> LocalInstance:
         """Join the other instances, unless that is done. Replace an instance that an earlier event loop has left behind.
 
         Args:
@@ -57,15 +57,15 @@ class Joining:
         """
         is_left_behind = self._is_left_behind
         self.is_unattended = False
-        if self.member is not None and is_left_behind:
-            member, self.member = self.member, None
-            await member.discard()
+        if self.instance is not None and is_left_behind:
+            instance, self.instance = self.instance, None
+            await instance.discard()
         return await self._ensure_started(state)
 
     @property
     def _other_loop(self) -> asyncio.AbstractEventLoop | None:
         """The event loop of the instance, unless it is the running one."""
-        loop = None if self.member is None else self.member.loop
+        loop = None if self.instance is None else self.instance.loop
         return None if loop is asyncio.get_running_loop() else loop
 
     @property
@@ -74,9 +74,9 @@ class Joining:
         loop = self._other_loop
         return loop is not None and (self.is_unattended or not loop.is_running())
 
-    async def _ensure_started(self, state: dict[str, Any] | None) -> Member:
-        if self.member is not None and not self.is_leaving and not self.member.is_stranded:
-            return self.member
+    async def _ensure_started(self, state: dict[str, Any] | None) -> LocalInstance:
+        if self.instance is not None and not self.is_leaving and not self.instance.is_stranded:
+            return self.instance
         if self._starting is None:
             self._starting = asyncio.create_task(self._start(self._make(), state or self.state or {}))
             self._starting.add_done_callback(self._has_started)
@@ -89,30 +89,30 @@ class Joining:
                 raise NotApplied(f"{self._service} was closed while it started; nothing was done") from None
             raise
 
-    def _has_started(self, _starting: asyncio.Task[Member]) -> None:
+    def _has_started(self, _starting: asyncio.Task[LocalInstance]) -> None:
         self._starting = None
 
-    async def _start(self, member: Member, state: dict[str, Any]) -> Member:
+    async def _start(self, instance: LocalInstance, state: dict[str, Any]) -> LocalInstance:
         await self._leave()  # an instance that is stranded, or whose `close` was interrupted
-        await member.start(state)
+        await instance.start(state)
         self.is_leaving = False
         self._closed_on = None
-        self.member = member
-        return member
+        self.instance = instance
+        return instance
 
-    async def joined(self) -> Member:
+    async def joined(self) -> LocalInstance:
         """Return this instance; the first request starts it if no lifespan has done so.
 
         Raises:
             Problem: it cannot start now.
             UserError: it can never start.
         """
-        if self.member is None and self._refuses_to_join:
+        if self.instance is None and self._refuses_to_join:
             detail = (
                 "this instance has left the service; nothing was done: retry at another one, or start this one again"
             )
             raise Problem(503, detail, retry_after_s=1)
-        self.is_unattended = self.is_unattended or (self.member is None and self._starting is None)
+        self.is_unattended = self.is_unattended or (self.instance is None and self._starting is None)
         try:
             return await self._ensure_started(None)
         except UserError:
@@ -127,7 +127,7 @@ class Joining:
 
     def begin(self) -> None:
         """Join in the background, unless that is done. A load balancer sends no request before its health check succeeds."""
-        if self.member is None and self._starting is None and not self._refuses_to_join:
+        if self.instance is None and self._starting is None and not self._refuses_to_join:
             self._beginning = asyncio.create_task(self._join())
 
     async def _join(self) -> None:
@@ -141,8 +141,8 @@ class Joining:
     async def begin_to_leave(self) -> None:
         """Hand the keys over while requests still come."""
         self.is_leaving, self._closed_on = True, asyncio.get_running_loop()
-        if self.member is not None:
-            await self.member.ownership.drain()
+        if self.instance is not None:
+            await self.instance.ownership.drain()
 
     async def close(self) -> None:
         """Hand the keys over, let the runs under way end, and leave. If this is interrupted, the next call goes on."""
@@ -160,9 +160,9 @@ class Joining:
         self._closed_on = None
 
     async def _leave(self) -> None:
-        if self.member is not None:  # it stays set while it leaves: requests under way still need it
-            if self.member.is_stranded or self._is_left_behind:
-                await self.member.discard()
+        if self.instance is not None:  # it stays set while it leaves: requests under way still need it
+            if self.instance.is_stranded or self._is_left_behind:
+                await self.instance.discard()
             else:
-                await self.member.leave(self.drain_s)
-            self.member = None
+                await self.instance.leave(self.drain_s)
+            self.instance = None

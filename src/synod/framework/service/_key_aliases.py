@@ -25,12 +25,12 @@ from typing import Final
 from synod.base import UserError
 
 from . import _paths as paths
-from ._route import Route, Rule
+from ._route import Route, RouteRule
 
 _VERSIONED: Final = re.compile(r"(/api)?/v?\{(?:api_?)?version(?::\w+)?\}(/.*\})", re.IGNORECASE)
 
 
-def merged(rules: Sequence[Rule]) -> dict[Route, Rule]:
+def merged(rules: Sequence[RouteRule]) -> dict[Route, RouteRule]:
     """Return the rules whose keys change, by route. Derived rules only provide evidence: they follow their templates.
 
     Raises:
@@ -57,9 +57,9 @@ def _with_parameters(shape: str, key: str) -> str:
     return shape.format(*parameters[-shape.count("{}") :])
 
 
-def _named_keys(rules: Sequence[Rule]) -> dict[str, str]:
+def _named_keys(rules: Sequence[RouteRule]) -> dict[str, str]:
     """Map the shape of a resource's path to the shape of the key that the application has named for it."""
-    first: dict[str, Rule] = {}
+    first: dict[str, RouteRule] = {}
     for rule in rules:
         if rule.is_named and (resource := _resource_of(rule)) is not None:
             other = first.setdefault(resource, rule)
@@ -72,7 +72,7 @@ def _named_keys(rules: Sequence[Rule]) -> dict[str, str]:
     return own | {resource: paths.shape(rule.key) for resource, rule in first.items()}
 
 
-def _resource_of(rule: Rule) -> str | None:
+def _resource_of(rule: RouteRule) -> str | None:
     """Return the shape of the route's path up to its key, if the key is a part of the path."""
     path, key = (
         paths.PARAMETER.sub(r"{\1}", text) + "/" for text in (paths.without_suffixes(rule.route.path), rule.key)
@@ -81,7 +81,7 @@ def _resource_of(rule: Rule) -> str | None:
     return paths.shape(before + key.rstrip("/")) if found and not key.startswith("/{") else None
 
 
-def _groups(rules: Sequence[Rule], named: dict[str, str]) -> dict[str, set[str]]:
+def _groups(rules: Sequence[RouteRule], named: dict[str, str]) -> dict[str, set[str]]:
     """Return, for the shape of each key, all shapes that denote the same resource."""
     traits: list[tuple[Hashable, str]] = [(paths.without_version(shape), shape) for shape in named]
     for rule in rules:
@@ -103,7 +103,7 @@ def _tail(shape: str) -> str:
     return "/".join(head.split("/")[-2:]) + brace + rest
 
 
-def doubts_about(rules: Sequence[Rule], listed: Sequence[Rule]) -> list[str]:
+def ambiguity_warnings(rules: Sequence[RouteRule], listed: Sequence[RouteRule]) -> list[str]:
     """Return a message for each key that may denote the same resource as another key.
 
     Args:
@@ -113,7 +113,7 @@ def doubts_about(rules: Sequence[Rule], listed: Sequence[Rule]) -> list[str]:
     in_use = [rule for rule in rules if rule.route.handler is not None and rule.key]
     is_readable = all(rule.route.method or rule.mark for rule in rules)
     candidates = [*in_use, *(rule for rule in rules if rule.is_named or not is_readable)]
-    by_shape: dict[str, list[Rule]] = {}
+    by_shape: dict[str, list[RouteRule]] = {}
     for rule in candidates:
         if rule.key.endswith("}") or (rule.is_derived and _entity(rule)):
             by_shape.setdefault(paths.shape(rule.key), []).append(rule)
@@ -140,7 +140,7 @@ def doubts_about(rules: Sequence[Rule], listed: Sequence[Rule]) -> list[str]:
     ]
 
 
-def _entity(rule: Rule) -> str | None:
+def _entity(rule: RouteRule) -> str | None:
     """Return `order` if the rule writes to a single `{order_id}` below `/orders`, whatever else its path contains.
 
     With several parameters, such an id may be local to its parent: the items of a cart are not those of an order.
@@ -156,7 +156,9 @@ def _entity(rule: Rule) -> str | None:
     return name if {name, f"{name}s", f"{name}es", f"{name[:-1]}ies"}.intersection(collections) else None
 
 
-def _suspects(ours: Sequence[Rule], theirs: Sequence[Rule], *, may_nest: bool) -> Iterator[tuple[Rule, Rule, str]]:
+def _suspects(
+    ours: Sequence[RouteRule], theirs: Sequence[RouteRule], *, may_nest: bool
+) -> Iterator[tuple[RouteRule, RouteRule, str]]:
     """Yield pairs of rules that may write to one resource, each with the second one's key in the first one's parameters."""
     key, other = ours[0].key, paths.shape(theirs[0].key)
     if not paths.names(theirs[0].key):
@@ -169,7 +171,7 @@ def _suspects(ours: Sequence[Rule], theirs: Sequence[Rule], *, may_nest: bool) -
             yield ours[0], outer, _with_parameters(other, "".join(parameters[: resource.count("{}")]))
     if core.endswith(other_core) and not other_core.startswith("/{"):
         yield ours[0], theirs[0], _with_parameters(other, key)
-    entities: dict[str | None, Rule] = {entity: rule for rule in theirs if (entity := _entity(rule))}
+    entities: dict[str | None, RouteRule] = {entity: rule for rule in theirs if (entity := _entity(rule))}
     is_longer = (len(paths.shape(key)), paths.shape(key)) > (len(other), other)  # so naming one key settles the pair
     for rule in ours if is_longer or "{" not in core else ():
         if (entity := _entity(rule)) in entities:

@@ -25,10 +25,10 @@ from synod.framework.shards import KeyRules
 
 from . import _paths as paths
 from ._asgi import SAFE_METHODS
-from ._key_aliases import doubts_about, merged
+from ._key_aliases import ambiguity_warnings, merged
 from ._key_table import KeyTable
 from ._marks import Creates, Keyed, Mark, Unkeyed, options_of
-from ._route import WEBSOCKET, Route, Rule
+from ._route import WEBSOCKET, Route, RouteRule
 
 _TEMPLATE: Final = re.compile(r"(?:([A-Za-z]+) +)?(/.*?)(?: +key=(/.*))?")
 
@@ -54,7 +54,7 @@ class Declarations:
         """The marks of `keys`."""
         return [rule.mark for rule in self._given]
 
-    def table(self, routes: Sequence[Route], functions: Sequence[Rule], root: str) -> KeyTable:
+    def table(self, routes: Sequence[Route], functions: Sequence[RouteRule], root: str) -> KeyTable:
         """Decide the keys of an application's routes and of the service's functions.
 
         Raises:
@@ -72,13 +72,13 @@ class Declarations:
         rules = [moved.get(rule.route, rule) for rule in rules]
         return KeyTable(_without_differing_suffixes(_derived(rules)), root)
 
-    def doubts(self, table: KeyTable) -> list[str]:
+    def warnings(self, table: KeyTable) -> list[str]:
         """Return a message for each pair of keys that may belong to one resource."""
         listed = {rule.route for rule in self._plain}
-        return doubts_about(table.rules, [rule for rule in table.rules if rule.route in listed])
+        return ambiguity_warnings(table.rules, [rule for rule in table.rules if rule.route in listed])
 
 
-def declared(text: str, mark: Mark) -> Rule:
+def declared(text: str, mark: Mark) -> RouteRule:
     """Return the rule for a template such as `POST /chats/{chat}/run key=/all`.
 
     Raises:
@@ -106,7 +106,7 @@ def declared(text: str, mark: Mark) -> Rule:
     return rule
 
 
-def _rule_of(route: Route) -> Rule:
+def _rule_of(route: Route) -> RouteRule:
     """Return the rule that a route's own mark gives it."""
     mark = route.mark
     if route.method == WEBSOCKET and options_of(mark) is not None:
@@ -116,17 +116,17 @@ def _rule_of(route: Route) -> Rule:
             "synod.Transport(service.cell)"
         )
     if not isinstance(mark, Keyed):
-        return Rule(route, mark)
+        return RouteRule(route, mark)
     if not mark.key:
         key = paths.default_key(route.path)
         # A marked route could never have a literal suffix in its key, so there is no earlier key to keep.
         stem = paths.without_suffixes(key)
-        return Rule(route, mark, stem if paths.names(stem) == paths.names(key) else key)
+        return RouteRule(route, mark, stem if paths.names(stem) == paths.names(key) else key)
     missing = [name for name in paths.names(mark.key) if name not in paths.names(route.path)]
     if missing or not mark.key.startswith("/") or "{" in paths.PARAMETER.sub("", mark.key) or not mark.key.strip("/"):
         why = f"its path has no parameter {missing[0]!r}" if missing else "a key is a path, such as /orders/{order_id}"
         raise UserError(f"{route} cannot have the key {mark.key!r}: {why}; nothing was started")
-    return Rule(route, mark, mark.key.rstrip("/"), is_named=True)
+    return RouteRule(route, mark, mark.key.rstrip("/"), is_named=True)
 
 
 def _no_parameter(route: Route) -> UserError:
@@ -140,12 +140,14 @@ def _typed_shape(route: Route) -> tuple[str, str]:
     return route.method, paths.PARAMETER.sub(lambda found: f"{{{found[2] or 'str'}}}", route.path)
 
 
-def is_write(rule: Rule) -> bool:
+def is_write(rule: RouteRule) -> bool:
     """Return whether a rule is for a route that writes, because of its method or its mark."""
     return rule.route.method not in ("", WEBSOCKET) and (rule.route.method not in SAFE_METHODS or bool(rule.key))
 
 
-def _prefixed(templates: Sequence[Rule], own: Sequence[Rule], root: str) -> tuple[list[Rule], set[Route]]:
+def _prefixed(
+    templates: Sequence[RouteRule], own: Sequence[RouteRule], root: str
+) -> tuple[list[RouteRule], set[Route]]:
     """Extend the templates to routes that differ from them only by a prefix such as `/api/v2`, or by the root path.
 
     Returns:
@@ -156,7 +158,7 @@ def _prefixed(templates: Sequence[Rule], own: Sequence[Rule], root: str) -> tupl
     table = KeyTable(usable)
     covers = [(rule, table.covering(rule.route)) for rule in writes]
     used = {found[0].route for _, found in covers if found is not None}
-    by_collection: dict[str, dict[str, list[Rule]]] = {}  # the uncovered routes, by "orders" and then by "/api/v2"
+    by_collection: dict[str, dict[str, list[RouteRule]]] = {}  # the uncovered routes, by "orders" and then by "/api/v2"
     for rule, found in covers:
         if found is None:
             prefix, rest = paths.split_version(rule.route.path)
@@ -180,7 +182,7 @@ def _prefixed(templates: Sequence[Rule], own: Sequence[Rule], root: str) -> tupl
     return aliases, {rule.route for rule in usable if is_all_readable and rule.route not in used}
 
 
-def _inheriting(rule: Rule, covers: KeyTable) -> Rule:
+def _inheriting(rule: RouteRule, covers: KeyTable) -> RouteRule:
     """Give a marked route that names no key the key of the template that covers it.
 
     Raises:
@@ -195,35 +197,35 @@ def _inheriting(rule: Rule, covers: KeyTable) -> Rule:
         # In `POST /orders/import`, the template `/orders/{id}` would take a literal segment for an id.
         is_resource = "{" in key.rpartition("/")[2] or paths.shape(key) == paths.shape(cover.key)
         if is_resource or (isinstance(rule.mark, Keyed) and not rule.key):
-            return Rule(route, keyed, paths.without_suffixes(key), cover.is_named)
+            return RouteRule(route, keyed, paths.without_suffixes(key), cover.is_named)
     if isinstance(rule.mark, Keyed) and not rule.key:
         raise _no_parameter(route)
     return rule
 
 
-def _derived(rules: Sequence[Rule]) -> list[Rule]:
+def _derived(rules: Sequence[RouteRule]) -> list[RouteRule]:
     """Give each route without a mark the key of the template that covers it."""
     table = KeyTable([rule for rule in rules if rule.template or rule.route.handler is None or not rule.route.method])
 
-    def derive(rule: Rule) -> Rule:
+    def derive(rule: RouteRule) -> RouteRule:
         is_open = rule.mark is None and rule.route.method not in ("", WEBSOCKET)
         found = table.covering(rule.route) if is_open else None
         if found is None or not (found[1] or is_write(rule)):
             return rule
         cover, key = found
-        return Rule(rule.route, cover.mark, paths.without_format(key), cover.is_named, is_derived=True)
+        return RouteRule(rule.route, cover.mark, paths.without_format(key), cover.is_named, is_derived=True)
 
     return [derive(rule) for rule in rules]
 
 
-def _without_differing_suffixes(rules: Sequence[Rule]) -> list[Rule]:
+def _without_differing_suffixes(rules: Sequence[RouteRule]) -> list[RouteRule]:
     """Remove suffixes such as `:like` from keys, unless all routes of a resource have the same suffix."""
     variants: defaultdict[str, set[str]] = defaultdict(set)
     for rule in rules:
         if rule.route.method:
             variants[paths.shape(paths.without_suffixes(rule.key))].add(paths.shape(rule.key))
 
-    def stripped(rule: Rule) -> Rule:
+    def stripped(rule: RouteRule) -> RouteRule:
         stem = paths.without_suffixes(rule.key)
         return rule._replace(key=stem) if len(variants[paths.shape(stem)]) > 1 else rule
 

@@ -24,10 +24,10 @@ from synod.framework.shards import CREATION_KEY, KEY_BYTES_MAX, KeyRules, KeyToo
 from . import _paths as paths
 from ._asgi import SAFE_METHODS
 from ._marks import Creates, Keyed, Unkeyed
-from ._route import Route, Rule
-from ._spellings import Parser, speller
+from ._route import Route, RouteRule
+from ._spellings import ParameterParser, speller
 
-Found = tuple[Rule, str, bool]
+Found = tuple[RouteRule, str, bool]
 """The rule for a request, its key (empty if it has none or creates something), and whether callers compute that key, too."""
 
 _SLASHES: Final = re.compile("//+")
@@ -44,13 +44,13 @@ class KeyTable:
         UserError: two templates give the same requests different keys.
     """
 
-    def __init__(self, rules: Sequence[Rule], root: str = "") -> None:
+    def __init__(self, rules: Sequence[RouteRule], root: str = "") -> None:
         self.rules: Final = tuple(rules)
         templates = {_canonical(text): rule for rule in reversed(rules) if (text := rule.template)}
         self._tree = KeyRules(templates, root)
         self._spellers = _spellers_of(rules)
         self._templates = {text: (rule, self._segment_spellers(rule)) for text, rule in templates.items()}
-        self._by_method: dict[str, list[Rule]] = {}
+        self._by_method: dict[str, list[RouteRule]] = {}
         self._exceptions: dict[str, list[Route]] = {}  # by method: the routes for which the tree is wrong
         for rule in rules:
             if rule.route.handler is not None or not rule.template:  # a mere template must not hide a route
@@ -102,7 +102,7 @@ class KeyTable:
         """Return a request's path as the application's routes see it."""
         return _SLASHES.sub("/", self._tree.below_root(path, mount))
 
-    def covering(self, route: Route) -> tuple[Rule, str] | None:
+    def covering(self, route: Route) -> tuple[RouteRule, str] | None:
         """Return the rule that covers another route, and its key in terms of that route's parameters."""
         for path in (route.path, paths.without_suffixes(route.path)):
             for values in paths.samples(route.path):
@@ -136,14 +136,14 @@ class KeyTable:
                 stars = dict.fromkeys(paths.names(route.path), "*")
                 yield f"{route.method} {paths.fill(route.path, stars)} key={paths.fill(rule.key, stars)}"
 
-    def _unspelled(self, method: str, path: str) -> tuple[Rule, str] | None:
+    def _unspelled(self, method: str, path: str) -> tuple[RouteRule, str] | None:
         for rule in self._by_method.get(method, ()):
             if rule.route in self._exceptions.get(method, ()) and (found := rule.route.regex.match(path)):
                 return rule, paths.fill(rule.key, found.groupdict())
         match = self._tree.match(method, path)
         return None if match is None else (self._templates[match[0]][0], match[1])
 
-    def _is_exception(self, rule: Rule) -> bool:
+    def _is_exception(self, rule: RouteRule) -> bool:
         """Return whether the tree would give a route another key than its rule does, or other options."""
         route = rule.route
         if rule.mark is None or rule.template or not route.method:
@@ -172,20 +172,20 @@ class KeyTable:
         rules = (rule for rule in self._by_method.get("", ()) if isinstance(rule.mark, Unkeyed))
         return next(((rule, "", True) for rule in rules if rule.route.regex.match(path)), None)
 
-    def _segment_spellers(self, rule: Rule) -> list[tuple[int, Callable[[str], str]]]:
+    def _segment_spellers(self, rule: RouteRule) -> list[tuple[int, Callable[[str], str]]]:
         """Return the positions of the typed parameters in a template's key, with their spellers."""
         spellers = self._spellers.get(rule.route, {})
         found = [(at, paths.PARAMETER.fullmatch(segment)) for at, segment in enumerate(rule.key.split("/"))]
         return [(at, spellers[one[1]]) for at, one in found if one is not None and one[1] in spellers]
 
 
-def _spellers_of(rules: Sequence[Rule]) -> dict[Route, dict[str, Callable[[str], str]]]:
+def _spellers_of(rules: Sequence[RouteRule]) -> dict[Route, dict[str, Callable[[str], str]]]:
     """Return the speller for each typed parameter of each route's key.
 
     Routes that share a key share their parsers. Otherwise a route with `order_id: UUID` and one with `order_id: str` would
     have different keys for the same uppercase id.
     """
-    parsers: defaultdict[tuple[str, int], list[Parser]] = defaultdict(list)
+    parsers: defaultdict[tuple[str, int], list[ParameterParser]] = defaultdict(list)
     for rule in rules:
         for at, name in enumerate(paths.names(rule.key)):
             parsers[paths.shape(rule.key), at] += rule.route.parsers_of(name)

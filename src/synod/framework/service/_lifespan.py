@@ -88,13 +88,13 @@ class Lifespan:
                     "the application has failed in its lifespan, and the instance starts without one", exc_info=error
                 )
         if not self._is_over:
-            await self._go_on()
+            await self._run_without_app()
             if failure is None:
                 await self._send({"type": "lifespan.shutdown.complete"})
         if failure is not None:
             raise failure
 
-    async def _go_on(self) -> None:
+    async def _run_without_app(self) -> None:
         """Join, if the application has not said that it has started, and leave when the server says so."""
         if not self._has_begun:
             await self._begin({"type": "lifespan.startup.complete"})

@@ -1,6 +1,6 @@
 """One instance as a member of its service: the client of the cell, the internal port, and the keys that it owns.
 
-`Service` is the face for applications, and this is what it starts and stops. Read `Member.start`, then `Member.leave`.
+`Service` is the face for applications, and this is what it starts and stops. Read `LocalInstance.start`, then `LocalInstance.leave`.
 """
 
 from __future__ import annotations
@@ -33,10 +33,10 @@ from synod.client import (
 from synod.framework.shards import Instance, KeyRules, Ownership, Stalls
 
 from ._asgi import App
-from ._exchange import Exchange
+from ._exchange import PeerClient
 from ._internal_port import InternalPort
 from ._member_options import SESSION_TIMEOUT_MS_MAX, internal_ports_of, session_timeout_of
-from ._question import ask
+from ._question import probe
 from ._supervised import supervisor
 from ._workers import report_sibling_workers, server_of_worker
 
@@ -59,11 +59,11 @@ LOOPBACK: Final = "127.0.0.1"
 HOST: Final = "SYNOD_HOST"
 """The environment variable with the address at which other instances reach this machine."""
 
-_members: Final[weakref.WeakKeyDictionary[Member, int]] = weakref.WeakKeyDictionary()
+_local_instances: Final[weakref.WeakKeyDictionary[LocalInstance, int]] = weakref.WeakKeyDictionary()
 """The members that have begun to start and have not ended, each with the id of its process."""
 
 
-class Member:
+class LocalInstance:
     """This process as an instance of a service.
 
     Args:
@@ -96,7 +96,7 @@ class Member:
         internal_ports: str | int | range | None = None,
     ) -> None:
         self.name = f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}"
-        self.exchange = Exchange()
+        self.peer_client = PeerClient()
         self.service = service
         self._rules = rules
         self._app = app
@@ -140,7 +140,7 @@ class Member:
             SynodError: the cell cannot be reached, or the running instances disagree with this one; nothing is left.
         """
         self.loop = asyncio.get_running_loop()
-        _members[self] = os.getpid()
+        _local_instances[self] = os.getpid()
         try:
             for other in self._others():
                 if other.is_abandoned and not other.ownership.has_runs:
@@ -162,7 +162,7 @@ class Member:
             peer = self._port.peer
             await ownership.start(
                 Instance(self.name, peer.address, self._weight, peer.certificate or "", peer.secret),
-                partial(ask, self.exchange),
+                partial(probe, self.peer_client),
                 expects_others=self._expects_others(host),
             )
             with contextlib.suppress(TimeoutError):
@@ -173,9 +173,11 @@ class Member:
             raise
         self._has_started = True
 
-    def _others(self) -> list[Member]:
+    def _others(self) -> list[LocalInstance]:
         """Return the other instances of this service in this process, as tests have them."""
-        here = [member for member, pid in list(_members.items()) if pid == os.getpid() and member is not self]
+        here = [
+            instance for instance, pid in list(_local_instances.items()) if pid == os.getpid() and instance is not self
+        ]
         return [other for other in here if (other.service, other._named_cell) == (self.service, self._named_cell)]  # noqa: SLF001 -- same class
 
     def _expects_others(self, host: str) -> bool:
@@ -245,7 +247,7 @@ class Member:
         if self._is_discarded:
             return
         self._is_discarded = True
-        _members.pop(self, None)
+        _local_instances.pop(self, None)
         cell, loop = self._cell, self.loop
         if loop is not None and not loop.is_closed():  # if that loop runs again, the instance must not rejoin
             loop.call_soon_threadsafe(lambda: loop.create_task(self.stop()))
@@ -286,11 +288,11 @@ class Member:
 
     async def stop(self) -> None:
         """End at once."""
-        _members.pop(self, None)
+        _local_instances.pop(self, None)
         port, self._port = self._port, None
         if port is not None:
             await port.close(0.0)
-        await self.exchange.aclose()
+        await self.peer_client.aclose()
         cell, self._cell = self._cell, None
         if cell is not None:
             with contextlib.suppress(SynodError):
@@ -322,6 +324,6 @@ def _own_address(replicas: Iterable[Address]) -> str:
 def _source_to(host: str) -> str:
     """Return the address of this machine on the way to another one."""
     found = socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM)[0]
-    with socket.socket(found[0], socket.SOCK_DGRAM) as probe:
-        probe.connect(found[4])  # chooses the route, and sends nothing
-        return str(probe.getsockname()[0])
+    with socket.socket(found[0], socket.SOCK_DGRAM) as route_probe:
+        route_probe.connect(found[4])  # chooses the route, and sends nothing
+        return str(route_probe.getsockname()[0])

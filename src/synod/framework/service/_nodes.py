@@ -24,7 +24,7 @@ NodeChoice = str | Iterable[Handler | str]
 URL_SCHEMES = ("http://", "https://")
 
 
-class Turn:
+class SignalSafeMutex:
     """A mutex that also refuses nested calls of one thread.
 
     A signal handler can interrupt the main thread while it is in here. With a plain mutex the handler would then deadlock,
@@ -73,7 +73,7 @@ class Nodes:
     """
 
     def __init__(self, nodes: NodeChoice, policy: PolicyChoice, *, seed: int | None = None) -> None:
-        self._turn = Turn()
+        self._turn = SignalSafeMutex()
         self._make_balancer = partial(make_balancer, policy, seed=seed)
         self._balancer = self._make_balancer()
         self._view = View()
@@ -111,7 +111,7 @@ class Nodes:
     def start(self) -> None:
         """Seed the policy again in a forked child: otherwise all workers would pick the same nodes in the same order."""
         if not self._home.is_here:
-            self._home, self._turn, self._balancer = Home("this system"), Turn(), self._make_balancer()
+            self._home, self._turn, self._balancer = Home("this system"), SignalSafeMutex(), self._make_balancer()
             self.take_view(self._view)
 
     def pick(self, key: bytes, tried: set[str]) -> Lease:

@@ -12,7 +12,7 @@ from typing import Any, Final
 from synod.framework.shards import KEY_BYTES_MAX
 
 from ._marks import options_of
-from ._route import Rule
+from ._route import RouteRule
 from ._wrapped import OWN_KEYS
 
 _HEADER: Final = "Idempotency-Key"
@@ -23,7 +23,7 @@ _RESPONSES: Final = {
 }
 
 
-def describe(app: Any, rules: Callable[[], Iterable[Rule]]) -> None:  # noqa: ANN401 -- an application of FastAPI
+def describe(app: Any, rules: Callable[[], Iterable[RouteRule]]) -> None:  # noqa: ANN401 -- an application of FastAPI
     """Make the schema of a FastAPI application describe its keyed routes.
 
     Args:
@@ -48,7 +48,7 @@ def describe(app: Any, rules: Callable[[], Iterable[Rule]]) -> None:  # noqa: AN
     app.openapi = with_keys
 
 
-def describe_all(rules: Sequence[Rule]) -> None:
+def describe_all(rules: Sequence[RouteRule]) -> None:
     """Describe the keyed routes in the schemas of all applications, including mounted ones."""
     documented = [(rule.route.documented[0], rule) for rule in rules if rule.route.documented is not None]
     with_reads = {id(owner) for owner, rule in documented if options_of(rule.mark) is None}

@@ -26,18 +26,18 @@ from synod.framework.balance import Balancer, Endpoint, Lease, NoEndpoint, Outco
 from synod.framework.shards import ROOT, Directory, is_creation_key
 
 from ._asgi import SAFE_METHODS
-from ._connection import Answer, Broken, NotSent
+from ._connection import Broken, NotSent, PeerResponse
 from ._entry import service_path
-from ._exchange import CONNECT_S, Exchange
-from ._forward import FOR_US, MISDIRECTED
-from ._gone import Watch
-from ._http import ATTEMPTS_MAX, Progress
+from ._exchange import CONNECT_S, PeerClient
+from ._forward import INTERNAL_HEADER_PREFIX, MISDIRECTED
+from ._gone import InstanceMonitor
+from ._http import ATTEMPTS_MAX, RequestProgress
 from ._ids import chain_header, own_chain
 from ._problems import APPLIED_HEADER, UNAPPLIED
 from ._question import peer_of
-from ._reports import Reports
+from ._reports import CallerReports
 from ._router import PolicyChoice, make_balancer, now_micros, result_of_lookup
-from ._within import within
+from ._within import lazy_timeout
 from ._write import FORWARD_HEADER
 
 REPEATED_BYTES_MAX: Final = 1 << 20
@@ -51,7 +51,7 @@ AVOIDED_S: Final = 10.0
 """Time for which the other instances pass on the writes to one that accepted no connection in time. Each further attempt to
 connect would delay a write by up to `CONNECT_S`."""
 
-AGAIN_S: Final = 0.05
+RETRY_S: Final = 0.05
 """Pause before the next attempt, unless the table changes earlier."""
 
 _OF_LIBRARY: Final = frozenset({b"connection", b"transfer-encoding", b"keep-alive"})
@@ -69,12 +69,12 @@ class OwnedService:
 
     def __init__(self, cell: Cell, service: str, policy: PolicyChoice, *, seed: int | None) -> None:
         self.balancer: Balancer = make_balancer(policy, seed=seed)
-        self.exchange = Exchange()
+        self.peer_client = PeerClient()
         self._name = service
         self._is_closed = False
         self._directory = Directory(cell, service, self._changed)
         self._avoided: dict[str, float] = {}  # by the instance's name: until when
-        self._reports = Reports(cell, service, self.balancer.statistics)
+        self._reports = CallerReports(cell, service, self.balancer.statistics)
 
     async def start(self) -> None:
         """Begin to follow the service."""
@@ -86,7 +86,7 @@ class OwnedService:
         self._is_closed = True
         await self._reports.close()
         await self._directory.stop()
-        await self.exchange.aclose()
+        await self.peer_client.aclose()
 
     def _changed(self) -> None:
         reachable = [instance for instance in self._directory.instances.values() if instance.address]
@@ -118,23 +118,25 @@ class OwnedService:
         key = None if found is None else found[1]
         if is_read and request.method in SAFE_METHODS:  # a route with a mark writes
             is_read = key is None
-        outgoing = await _Outgoing.of(http, request, needs_id=not is_read and self._is_checked(key))
-        perhaps: Exception | None = None  # why an earlier attempt may have been applied
+        outgoing = await _OutgoingRequest.of(http, request, needs_id=not is_read and self._is_checked(key))
+        maybe_applied: Exception | None = None  # why an earlier attempt may have been applied
         tried = {name for name, until in self._avoided.items() if loop.time() < until}
         attempts = losses = 0
         while True:
             attempts, began = attempts + 1, loop.time()
-            outgoing.progress.is_sent = perhaps is not None
+            outgoing.progress.is_sent = maybe_applied is not None
             try:
                 lease = self._pick(key, tried, affinity)
             except NoEndpoint as none:
                 if loop.time() > until or self._is_closed:
-                    raise perhaps or http.ConnectError(f"{self._name}: {none}", request=request) from none
+                    raise maybe_applied or http.ConnectError(f"{self._name}: {none}", request=request) from none
                 await self._changed_or_soon()
                 tried.clear()
                 continue
             try:
-                answer = await outgoing.send(self.exchange, self._directory, lease.endpoint.name, key, is_read=is_read)
+                response = await outgoing.send(
+                    self.peer_client, self._directory, lease.endpoint.name, key, is_read=is_read
+                )
             except NotSent as refused:
                 failure = http.ConnectError(str(refused), request=request)
                 lease.done(Outcome.REFUSED, now_micros())
@@ -152,7 +154,7 @@ class OwnedService:
                 is_last = losses >= ATTEMPTS_MAX or (is_late and (not is_read or lease.is_last))
                 if is_last or not may_repeat:
                     raise failure from broken
-                perhaps = None if is_read else failure
+                maybe_applied = None if is_read else failure
                 if key is None:
                     tried.add(lease.endpoint.name)
                 until = loop.time() + PATIENCE_S  # the attempt may have used it up
@@ -162,16 +164,18 @@ class OwnedService:
                 lease.done(Outcome.CANCELLED if has_given_up else Outcome.UNRELATED, now_micros())
                 raise
             else:
-                if answer.status == MISDIRECTED:  # it may have waited there until its key moved
+                if response.status == MISDIRECTED:  # it may have waited there until its key moved
                     until += loop.time() - began
-                is_last = not _says_unapplied(answer) or not outgoing.is_repeatable or loop.time() > until
-                if is_last and (perhaps is None or not any(name == APPLIED_HEADER for name, _ in answer.headers)):
-                    return _response_of(http, answer, outgoing), lease, attempts
-                await outgoing.end(answer)
+                is_last = not _says_unapplied(response) or not outgoing.is_repeatable or loop.time() > until
+                if is_last and (
+                    maybe_applied is None or not any(name == APPLIED_HEADER for name, _ in response.headers)
+                ):
+                    return _response_of(http, response, outgoing), lease, attempts
+                await outgoing.end(response)
                 lease.done(Outcome.SUCCESS, now_micros())
                 failure = http.ConnectError(f"{self._name}: no instance has taken the request", request=request)
             if not outgoing.is_repeatable or loop.time() > until or self._is_closed:
-                raise perhaps or failure
+                raise maybe_applied or failure
             if key is not None or len(tried) >= len(self._directory.instances):
                 await self._changed_or_soon()
                 if key is None or len(tried) > 1:  # the others may reach an owner that refuses this caller
@@ -180,7 +184,7 @@ class OwnedService:
     async def _changed_or_soon(self) -> None:
         """Wait until the table or the instances change, or for a moment."""
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(AGAIN_S):
+            async with asyncio.timeout(RETRY_S):
                 await self._directory.changed()
 
     def _is_checked(self, key: str | None) -> bool:
@@ -202,7 +206,7 @@ class OwnedService:
         return self.balancer.pick(now_micros(), affinity, tried)
 
 
-class _Outgoing:
+class _OutgoingRequest:
     """A request in the form in which it is sent, perhaps several times."""
 
     def __init__(self, request: Any, headers: list[tuple[bytes, bytes]], body: Any, length: int | None) -> None:  # noqa: ANN401 -- of either library
@@ -210,19 +214,19 @@ class _Outgoing:
         self._length = length
         self._headers = headers
         self._body: Any = body
-        self._watch: Watch | None = None
+        self._monitor: InstanceMonitor | None = None
         self._timeouts = request.extensions.get("timeout") or {}
         self._is_streamed = not (body is None or isinstance(body, bytes))
         self.is_repeatable = True
         """Whether the whole body is still there: the library gives the parts of a stream once."""
         self.has_id = any(name == b"idempotency-key" for name, _ in headers)
         trace = request.extensions.get("trace")
-        self.progress = trace if isinstance(trace, Progress) else Progress(is_traced=True)
+        self.progress = trace if isinstance(trace, RequestProgress) else RequestProgress(is_traced=True)
         """Tells a `DistributedSystem`, whose time may be over at any moment, whether the request may have been applied."""
         self.progress.is_direct()
 
     @classmethod
-    async def of(cls, http: Any, request: Any, *, needs_id: bool) -> _Outgoing:  # noqa: ANN401 -- of either library
+    async def of(cls, http: Any, request: Any, *, needs_id: bool) -> _OutgoingRequest:  # noqa: ANN401 -- of either library
         """Read the body if it is there and small; else it is streamed, and sent once."""
         headers = []
         length = None
@@ -230,7 +234,9 @@ class _Outgoing:
             name = raw.lower()
             if name == b"content-length":
                 length = int(value)
-            elif name not in _OF_LIBRARY and not name.startswith(FOR_US):  # it may be a stranger's, passed on
+            elif name not in _OF_LIBRARY and not name.startswith(
+                INTERNAL_HEADER_PREFIX
+            ):  # it may be a stranger's, passed on
                 needs_id = needs_id and name != b"idempotency-key"
                 headers.append((name, value))
         if chain := own_chain():
@@ -252,12 +258,12 @@ class _Outgoing:
             yield part
 
     async def send(
-        self, exchange: Exchange, directory: Directory, name: str, key: str | None, *, is_read: bool
-    ) -> Answer:
+        self, peer_client: PeerClient, directory: Directory, name: str, key: str | None, *, is_read: bool
+    ) -> PeerResponse:
         """Send the request to an instance, once. Call `end` with the answer afterwards.
 
         Args:
-            exchange: the connections.
+            peer_client: the connections.
             directory: of the service.
             name: of the instance.
             key: that the request writes to. An instance that does not own it passes the request on.
@@ -276,13 +282,13 @@ class _Outgoing:
             # The instance may find a key that this caller does not see, as below the root path of its application.
             headers = [*headers, (FORWARD_HEADER, b"yes")]
 
-        def sent(answer: Answer) -> None:
+        def sent(response: PeerResponse) -> None:
             self.progress.is_sent = True
-            self._stop_watching()
-            self._watch = Watch(directory, name, lambda: answer.give_up("is gone"))
+            self._stop_monitor()
+            self._monitor = InstanceMonitor(directory, name, lambda: response.give_up("is gone"))
 
         try:
-            return await exchange.request(
+            return await peer_client.request(
                 peer_of(instance),
                 self._request.method,
                 self._request.url.raw_path,
@@ -295,10 +301,10 @@ class _Outgoing:
                 on_sent=sent,
             )
         except BaseException:
-            self._stop_watching()
+            self._stop_monitor()
             raise
 
-    async def part(self, answer: Answer) -> bytes:
+    async def part(self, response: PeerResponse) -> bytes:
         """Return the next part of the answer's body; nothing at its end.
 
         Raises:
@@ -306,34 +312,34 @@ class _Outgoing:
             TimeoutError: nothing came within the library's read timeout.
         """
         read_s = self._timeouts.get("read")
-        return await (answer.part() if read_s is None else within(read_s, answer.part()))
+        return await (response.part() if read_s is None else lazy_timeout(read_s, response.part()))
 
-    async def end(self, answer: Answer) -> None:
+    async def end(self, response: PeerResponse) -> None:
         """End the request; whatever is left of its answer is not read."""
-        self._stop_watching()
-        await answer.aclose()
+        self._stop_monitor()
+        await response.aclose()
 
-    def leave(self, answer: Answer) -> None:
+    def leave(self, response: PeerResponse) -> None:
         """End the request, and do not wait for the end of its upload."""
-        self._stop_watching()
-        answer.give_up("was left")
+        self._stop_monitor()
+        response.give_up("was left")
 
-    def _stop_watching(self) -> None:
-        if self._watch is not None:
-            self._watch.stop()
-            self._watch = None
+    def _stop_monitor(self) -> None:
+        if self._monitor is not None:
+            self._monitor.stop()
+            self._monitor = None
 
 
-def _says_unapplied(answer: Answer) -> bool:
+def _says_unapplied(response: PeerResponse) -> bool:
     """Whether another attempt may succeed: the instance did nothing, since it does not own the key now."""
-    return answer.status in (MISDIRECTED, 503) and UNAPPLIED in answer.headers
+    return response.status in (MISDIRECTED, 503) and UNAPPLIED in response.headers
 
 
-def _response_of(http: Any, answer: Answer, outgoing: _Outgoing) -> Any:  # noqa: ANN401 -- of either library
+def _response_of(http: Any, response: PeerResponse, outgoing: _OutgoingRequest) -> Any:  # noqa: ANN401 -- of either library
     return http.Response(
-        answer.status,
-        headers=answer.headers,
-        stream=_stream_class(http)(answer, outgoing),
+        response.status,
+        headers=response.headers,
+        stream=_stream_class(http)(response, outgoing),
         extensions={"http_version": b"HTTP/1.1"},
     )
 
@@ -345,16 +351,16 @@ def _stream_class(http: ModuleType) -> Any:  # noqa: ANN401 -- a class made for 
     class AnswerStream(base):  # type: ignore[misc]  # the base is a value
         """The body of an answer. Closing it ends the request."""
 
-        def __init__(self, answer: Answer, outgoing: _Outgoing) -> None:
-            self._answer = answer
+        def __init__(self, response: PeerResponse, outgoing: _OutgoingRequest) -> None:
+            self._response = response
             self._outgoing = outgoing
 
         async def __aiter__(self) -> AsyncIterator[bytes]:
             try:
-                while part := await self._outgoing.part(self._answer):
+                while part := await self._outgoing.part(self._response):
                     yield part
             except BaseException as failure:
-                self._outgoing.leave(self._answer)  # as the libraries do: a caller that fails or stops need not close
+                self._outgoing.leave(self._response)  # as the libraries do: a caller that fails or stops need not close
                 if isinstance(failure, Broken):
                     raise http.ReadError(str(failure)) from failure
                 if isinstance(failure, TimeoutError):
@@ -362,7 +368,7 @@ def _stream_class(http: ModuleType) -> Any:  # noqa: ANN401 -- a class made for 
                 raise
 
         async def aclose(self) -> None:
-            await self._outgoing.end(self._answer)
+            await self._outgoing.end(self._response)
 
     return AnswerStream
 

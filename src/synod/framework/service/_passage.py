@@ -13,14 +13,14 @@ from ._asgi import App, Scope, Send
 from ._problems import Problem
 from ._upload import Message, Receive
 
-PASSAGE: Final = "synod.passage"
-"""The name of a `Passage` in the scope of a request, until it has arrived."""
+DEADLINE_IN_SCOPE: Final = "synod.passage"
+"""The name of a `MiddlewareDeadline` in the scope of a request, until it has arrived."""
 
 ARRIVAL_S: Final = 5.0
 """Maximum time until a request arrives at its service, or has an answer from an application around it."""
 
 
-class Passage:
+class MiddlewareDeadline:
     """One request on its way.
 
     Args:
@@ -33,7 +33,7 @@ class Passage:
         self.service = service
         self._limit = asyncio.timeout(ARRIVAL_S)
 
-    async def lead(self, app: App, scope: Scope, receive: Receive, send: Send) -> None:
+    async def run(self, app: App, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve the request with the application around the service."""
         limit = self._limit
 
@@ -41,7 +41,7 @@ class Passage:
             if self.arrive():
                 await send(message)
 
-        scope[PASSAGE] = self
+        scope[DEADLINE_IN_SCOPE] = self
         try:
             async with limit:
                 await app(scope, receive, send_on)
@@ -53,7 +53,7 @@ class Passage:
                 503,
                 f"the middleware around the service has not let the request through within {ARRIVAL_S:g} s; nothing was done",
                 retry_after_s=1,
-            ).answer(send)
+            ).respond(send)
 
     def arrive(self) -> bool:
         """Note that the request has arrived, or is answered. False if that is too late: it is refused already."""

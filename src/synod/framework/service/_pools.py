@@ -7,7 +7,7 @@ the name is resolved again.
 The number of connections is limited here and not by the libraries. With httpcore, a caller that gives up before its connection
 is open may leave an entry that counts as used until the pool is closed [httpcore 1.0.9, issue 1093].
 
-Start with `Pools.handle_async_request`.
+Start with `ConnectionPools.handle_async_request`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from typing import Any, Final, Self
 
 from synod.base import UserError
 
-from ._http import CONNECTIONS_MAX, IDLE_S, Progress
+from ._http import CONNECTIONS_MAX, IDLE_S, RequestProgress
 
 NAME_S: Final = 10.0
 """How long the connections to a host name are used. After that the name may point to another machine: resolvers cache names
@@ -41,7 +41,7 @@ GIVEN_UP_MAX: Final = 1_000
 _Origin = tuple[str, str, int | None]
 
 
-class Pools:
+class ConnectionPools:
     """A transport with a pool of connections for each instance.
 
     Args:
@@ -82,7 +82,7 @@ class Pools:
         try:
             return await self._send(origin, request)
         except Exception as failure:
-            if not (isinstance(progress, Progress) and progress.may_repeat(failure)):
+            if not (isinstance(progress, RequestProgress) and progress.may_repeat(failure)):
                 raise
         await self._replace(origin)  # its other connections are as old
         return await self._send(origin, request)
@@ -99,38 +99,38 @@ class Pools:
         pool = self._pools.get(origin)
         if pool is None:
             pool = self._pools[origin] = _Pool(self._make(origin[0]), is_named=not _is_ip_address(origin[1]))
-        pool.under_way += 1
-        has_room = False
+        pool.in_flight += 1
+        has_slot = False
 
         async def ended() -> None:
-            if has_room:
-                pool.room.release()
-            pool.under_way -= 1
+            if has_slot:
+                pool.slots.release()
+            pool.in_flight -= 1
             pool.used_at = time.monotonic()
             if pool in self._replaced:
                 await self._close_unused(pool)
 
         try:
-            await self._wait_for_room(pool, request)
-            has_room = True
+            await self._wait_for_slot(pool, request)
+            has_slot = True
             sending = pool.transport.handle_async_request(request)
             response = await (_cancelled_once(sending) if self._http.__name__ == "httpx" else sending)
         except BaseException as failure:
-            pool.given_up += has_room and isinstance(failure, asyncio.CancelledError)
+            pool.given_up += has_slot and isinstance(failure, asyncio.CancelledError)
             await ended()
             raise
         response.stream = _stream_class(self._http)(response.stream, ended, response.extensions.get("network_stream"))
         return response
 
-    async def _wait_for_room(self, pool: _Pool, request: Any) -> None:  # noqa: ANN401 -- httpx's type or httpx2's
+    async def _wait_for_slot(self, pool: _Pool, request: Any) -> None:  # noqa: ANN401 -- httpx's type or httpx2's
         """Wait until a connection is free, up to the request's `pool` timeout."""
-        if not pool.room.locked():
-            await pool.room.acquire()  # at once
+        if not pool.slots.locked():
+            await pool.slots.acquire()  # at once
             return
         seconds = request.extensions.get("timeout", {}).get("pool")
         try:
             async with asyncio.timeout(seconds):
-                await pool.room.acquire()
+                await pool.slots.acquire()
         except TimeoutError:
             why = f"all connections to {request.url.host} were in use for {seconds:g} s"
             raise self._http.PoolTimeout(why, request=request) from None
@@ -143,7 +143,7 @@ class Pools:
             await self._close_unused(pool)
 
     async def _close_unused(self, pool: _Pool) -> None:
-        if not pool.under_way:
+        if not pool.in_flight:
             self._replaced.discard(pool)
             await pool.transport.aclose()
 
@@ -180,19 +180,19 @@ class _Pool:
         is_named: whether the instance has a host name instead of an IP address.
     """
 
-    __slots__ = ("_is_named", "_made_at", "given_up", "room", "transport", "under_way", "used_at")
+    __slots__ = ("_is_named", "_made_at", "given_up", "in_flight", "slots", "transport", "used_at")
 
     def __init__(self, transport: Any, *, is_named: bool) -> None:  # noqa: ANN401 -- httpx's type or httpx2's
         self.transport = transport
-        self.room = asyncio.Semaphore(CONNECTIONS_MAX)
-        self.under_way = 0  # including requests that wait for a connection
+        self.slots = asyncio.Semaphore(CONNECTIONS_MAX)
+        self.in_flight = 0  # including requests that wait for a connection
         self.given_up = 0
         self.used_at = self._made_at = time.monotonic()
         self._is_named = is_named
 
     def is_over(self, now: float) -> bool:
         """Whether the next request needs a new pool."""
-        is_unused = not self.under_way and now - self.used_at >= IDLE_S
+        is_unused = not self.in_flight and now - self.used_at >= IDLE_S
         return is_unused or self.given_up >= GIVEN_UP_MAX or (self._is_named and now - self._made_at >= NAME_S)
 
 
@@ -270,7 +270,7 @@ def _stream_class(http: ModuleType) -> Any:  # noqa: ANN401 - a class made for e
 
 def make_transport(http: Any) -> Any:  # noqa: ANN401 -- httpx's type or httpx2's
     """A transport of the library's kind, for connections within the cluster."""
-    return Pools(http)
+    return ConnectionPools(http)
 
 
 def make_client(http: Any, transport: Any = None) -> Any:  # noqa: ANN401 -- httpx's type or httpx2's

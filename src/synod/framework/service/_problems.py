@@ -40,7 +40,7 @@ APPLIED_HEADER: Final = b"synod-applied"
 UNAPPLIED: Final = (APPLIED_HEADER, b"no")
 
 
-def without_claim(send: Send) -> Send:
+def without_applied_header(send: Send) -> Send:
     """Remove `synod-applied` from an application's answer: it may come from another service, and not speak of this request."""
 
     async def send_on(message: Message) -> None:
@@ -96,7 +96,7 @@ class Problem(Exception):
         except ValueError:
             return "Client Closed Request"
 
-    async def answer(self, send: Send) -> None:
+    async def respond(self, send: Send) -> None:
         """Send this answer."""
         members = {
             "title": self.title,

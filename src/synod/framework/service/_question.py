@@ -13,8 +13,8 @@ from typing import Final
 from synod.framework.shards import SILENT_S, Instance, ProbeResult
 
 from ._connection import Broken, NotSent
-from ._exchange import Exchange, Peer
-from ._http import OWN_SHORTAGE
+from ._exchange import Peer, PeerClient
+from ._http import LOCAL_RESOURCE_ERRORS
 
 READY_PATH: Final = "/.synod/ready"
 """Answers 200 while this instance has its keys, else 503: for a load balancer's or Kubernetes' check."""
@@ -36,15 +36,15 @@ def unreachable(owner: Instance, failure: Exception | None) -> str:
     )
 
 
-async def ask(exchange: Exchange, instance: Instance) -> ProbeResult:
+async def probe(peer_client: PeerClient, instance: Instance) -> ProbeResult:
     """Ask an instance; return after `SILENT_S` at the latest."""
     try:
         async with asyncio.timeout(SILENT_S):
-            answer = await exchange.request(
+            response = await peer_client.request(
                 peer_of(instance), "GET", READY_PATH.encode(), connect_s=2 * SILENT_S, answer_s=2 * SILENT_S
             )
-            async with answer:
-                await answer.read()
+            async with response:
+                await response.read()
     except TimeoutError:
         return ProbeResult.SILENT
     except Broken:
@@ -58,6 +58,6 @@ def _meaning_of(cause: BaseException | None) -> ProbeResult:
     """Return what it means that a question was not sent."""
     if cause is None or isinstance(cause, ConnectionError | ssl.SSLError):
         return ProbeResult.REFUSED  # also by another process, which has got the same port
-    if isinstance(cause, OSError) and cause.errno not in OWN_SHORTAGE:
+    if isinstance(cause, OSError) and cause.errno not in LOCAL_RESOURCE_ERRORS:
         return ProbeResult.SILENT  # such as "no route to host"
     return ProbeResult.UNRELATED

@@ -1,6 +1,6 @@
 """Keeps one instance registered: creates its ephemeral znode, watches it, and creates it again for every new session.
 
-One task, the `_Keeper`, is the only writer of the entry. It compares the entry with the wanted state, and changes it with one
+One task, the `_EntryWriter`, is the only writer of the entry. It compares the entry with the wanted state, and changes it with one
 request at a time and the version that it has read. It ends when the entry is deleted. So no entry is left behind, even if a
 caller of `Registration` is cancelled or does not call `close`.
 
@@ -22,7 +22,7 @@ that clients see the instance all the time.
 While an operator wants the instance to drain, its entry has the weight 0, whatever the program has set: see `Drain`. No other
 worker of the same address takes such an entry over.
 
-Start with `_Keeper._look`.
+Start with `_EntryWriter._look`.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ from synod.client import Cell, Stat, Unavailable, arguments
 from synod.framework.balance import WEIGHT_DEFAULT, Endpoint
 from synod.framework.shards import Drain
 
-from ._entry import decode_entry, encode_entry, is_address, mark_of, new_service_path
+from ._entry import decode_entry, encode_entry, is_address, new_service_path, registration_id_of
 from ._fork import Home
 from ._keys import key_name
 
@@ -113,7 +113,7 @@ class Registration:
             )
         self._endpoint = Endpoint(key_name(instance or address.partition("://")[2] or address), address, weight, zone)
         self._weight = weight  # without a drain
-        self._keeper: _Keeper | None = None
+        self._writer: _EntryWriter | None = None
 
     @property
     def endpoint(self) -> Endpoint:
@@ -123,7 +123,7 @@ class Registration:
     @property
     def yielded(self) -> bool:
         """Whether a newer process has taken the entry over, and still has it."""
-        return self._keeper is not None and self._keeper.yielded
+        return self._writer is not None and self._writer.yielded
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -141,22 +141,22 @@ class Registration:
             UserError: another address is registered under this instance's name; nothing was changed.
             SynodError: the cell refused the request, or did not answer.
         """
-        keeper = self._keeper
-        if keeper is not None:
-            keeper.check_caller()
-        if keeper is not None and keeper.was_ours and not keeper.is_wanted:
+        writer = self._writer
+        if writer is not None:
+            writer.check_caller()
+        if writer is not None and writer.was_ours and not writer.is_wanted:
             self._endpoint = replace(self._endpoint, weight=self._weight)
-        if keeper is None or not keeper.is_wanted:
-            keeper = self._keeper = _Keeper(self._cell, self._service_path, self._endpoint)
-        if keeper.was_ours and not keeper.is_over:
+        if writer is None or not writer.is_wanted:
+            writer = self._writer = _EntryWriter(self._cell, self._service_path, self._endpoint)
+        if writer.was_ours and not writer.is_over:
             return
-        keeper.starts += 1
+        writer.starts += 1
         try:
-            await keeper.settle(self._cell.timeout)
+            await writer.settle(self._cell.timeout)
         except BaseException:
-            keeper.starts -= 1
-            if not keeper.starts:
-                keeper.drop()
+            writer.starts -= 1
+            if not writer.starts:
+                writer.drop()
             raise
 
     async def drain(self) -> None:
@@ -176,25 +176,25 @@ class Registration:
         await self._change(weight)
 
     async def _change(self, weight: int) -> None:
-        keeper = self._keeper
-        if keeper is not None:
-            keeper.check_caller()
+        writer = self._writer
+        if writer is not None:
+            writer.check_caller()
         self._endpoint = replace(self._endpoint, weight=weight)
-        if keeper is not None and keeper.is_wanted:
-            keeper.wanted = self._endpoint
-            await keeper.settle(self._cell.timeout)
+        if writer is not None and writer.is_wanted:
+            writer.wanted = self._endpoint
+            await writer.settle(self._cell.timeout)
 
     async def close(self) -> None:
         """Delete the entry. Does nothing in a forked child."""
-        keeper = self._keeper
-        if keeper is not None and keeper.home.is_here:
-            keeper.check_caller()
-            keeper.drop()
+        writer = self._writer
+        if writer is not None and writer.home.is_here:
+            writer.check_caller()
+            writer.drop()
             with contextlib.suppress(SynodError):
-                await keeper.settle(min(CLOSE_S, self._cell.timeout))
+                await writer.settle(min(CLOSE_S, self._cell.timeout))
 
 
-class _Keeper:
+class _EntryWriter:
     """The only writer of an entry, until the entry is deleted.
 
     Args:
@@ -349,7 +349,7 @@ class _Keeper:
                     self._is_shared = self._is_shared or self.yielded
                     self.yielded = False
                     continue
-                is_ours = mark_of(value) == self._mark
+                is_ours = registration_id_of(value) == self._mark
                 if wanted is None:
                     if not is_ours:
                         return True
@@ -402,7 +402,7 @@ class _Keeper:
 
         try:
             async with asyncio.timeout(HAND_OVER_S):
-                while mark_of((await self._cell.get(self._path, watch=ring))[0]) == self._mark:
+                while registration_id_of((await self._cell.get(self._path, watch=ring))[0]) == self._mark:
                     await changed.wait()
                     changed.clear()
         except TimeoutError:

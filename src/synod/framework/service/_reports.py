@@ -1,7 +1,7 @@
 """Reports of callers for the live page: which instances they avoid, and how many requests they have in flight there.
 
 Only callers know that. They write nothing until a user looks: the page then writes `/callers/SERVICE`, which all callers of
-the service watch. For a minute, a random share of them keeps an ephemeral there. Read `Reports._follow`.
+the service watch. For a minute, a random share of them keeps an ephemeral there. Read `CallerReports._follow`.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ INSTANCES_MAX: Final = 200
 """Maximum number of instances in a report: of those with requests in flight, or that the caller avoids."""
 
 
-class Reports:
+class CallerReports:
     """The reports of one caller about one service.
 
     Args:

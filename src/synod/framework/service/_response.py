@@ -34,7 +34,7 @@ class Malformed(Exception):
     """The peer does not speak HTTP/1.1, or not within the limits."""
 
 
-class Response:
+class ResponseParser:
     """The answer to one request, as far as it has arrived.
 
     Args:

@@ -10,7 +10,7 @@ from typing import Any, Final, NamedTuple
 
 from . import _paths as paths
 from ._marks import Keyed, Mark
-from ._spellings import BY_TYPE, Parser
+from ._spellings import BY_TYPE, ParameterParser
 
 WRITE_METHODS: Final = ("POST", "PUT", "PATCH", "DELETE")
 """The methods of a handler that does not list its own."""
@@ -40,7 +40,7 @@ class Route:
     handler: object = None
     context: tuple[Hashable, ...] = ()
     patterns: Mapping[str, str] = field(default_factory=dict)
-    parsers: tuple[tuple[str, Parser], ...] = ()
+    parsers: tuple[tuple[str, ParameterParser], ...] = ()
     documented: tuple[Any, str] | None = None
 
     def __str__(self) -> str:
@@ -51,13 +51,16 @@ class Route:
         """Matches the paths of this route's requests."""
         return paths.regex_of(self.path, self.patterns, covers_below=not self.method)
 
-    def parsers_of(self, name: str) -> list[Parser]:
+    def parsers_of(self, name: str) -> list[ParameterParser]:
         """Return the parsers of a parameter, including the one for the type in the path."""
         kinds = [found[2] for found in paths.PARAMETER.finditer(self.path) if found[1] == name]
         return [BY_TYPE[kind] for kind in kinds if kind in BY_TYPE] + [one for of, one in self.parsers if of == name]
 
     def extended(
-        self, path: str, patterns: Mapping[str, str] | None = None, parsers: tuple[tuple[str, Parser], ...] = ()
+        self,
+        path: str,
+        patterns: Mapping[str, str] | None = None,
+        parsers: tuple[tuple[str, ParameterParser], ...] = (),
     ) -> Route:
         """Return this route with more path appended, such as a mount followed by one of its routes."""
         return replace(
@@ -68,7 +71,7 @@ class Route:
         )
 
 
-class Rule(NamedTuple):
+class RouteRule(NamedTuple):
     """The key of a route.
 
     Args:

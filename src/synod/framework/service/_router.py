@@ -54,7 +54,7 @@ async def result_of_lookup(lookup: asyncio.Task[T]) -> T:
         raise Unavailable("the transport was closed; nothing was sent") from None
 
 
-class Router:
+class ServiceBalancers:
     """One balancer per service, made for the first request to it."""
 
     def __init__(self, cell: Cell, policy: PolicyChoice, *, seed: int | None = None) -> None:

@@ -17,7 +17,7 @@ from . import _paths as paths
 from ._django_routes import django_routes
 from ._marks import Unkeyed, mark_of
 from ._route import WEBSOCKET, WRITE_METHODS, Route
-from ._spellings import Parser, converter, of_type
+from ._spellings import ParameterParser, converter, of_type
 from ._wrapped import OWN_KEYS, is_django, layers, no_application
 
 _CLASS_METHODS: Final = ("GET", *WRITE_METHODS, "OPTIONS")
@@ -120,7 +120,7 @@ def _dependants(dependant: Any) -> Iterator[Any]:  # noqa: ANN401 -- FastAPI's d
             yield from _dependants(below)
 
 
-def _pydantic_parsers(fields: Iterable[Any]) -> Iterator[tuple[str, Parser]]:
+def _pydantic_parsers(fields: Iterable[Any]) -> Iterator[tuple[str, ParameterParser]]:
     for field in fields:
         annotation = getattr(field.field_info, "annotation", None) or getattr(
             field, "outer_type_", Any
@@ -175,7 +175,7 @@ def _litestar_routes(route: Any, mount: Route) -> Iterator[Route]:  # noqa: ANN4
             yield replace(of_handler, method=method, mark=mark)
 
 
-def _msgspec_parsers(signatures: Iterable[Any], in_path: Container[str]) -> Iterator[tuple[str, Parser]]:
+def _msgspec_parsers(signatures: Iterable[Any], in_path: Container[str]) -> Iterator[tuple[str, ParameterParser]]:
     """Yield parsers for the annotations of path parameters: Litestar converts `{id:str}` for an argument `id: int`."""
     convert = sys.modules["msgspec"].convert
     for signature in signatures:

@@ -8,7 +8,7 @@
     301 to a POST    the same; also a 301 back to a location that has had the write
     303              a write was applied: its result is read from the new location
 
-Start with `Sender.send`, then `_Exchange.follow`.
+Start with `HttpSender.send`, then `_HttpCall.follow`.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ from urllib.parse import quote_from_bytes, unquote
 from synod.base import BadArguments, NotApplied, OutcomeUnknown, SynodError, UserError
 from synod.framework.balance import LoadReport, Outcome
 
-from ._http import ATTEMPTS_MAX, CONNECT_S, TOKEN_HEADER, Progress, http_module, meaning
+from ._http import ATTEMPTS_MAX, CONNECT_S, TOKEN_HEADER, RequestProgress, classify_failure, http_module
 from ._keys import key_bytes
 from ._load import LOAD_HEADER, parse_report
 from ._pools import LOCATION, make_client
@@ -81,7 +81,7 @@ class NodeLost(OutcomeUnknown):
         self.outcome = outcome
 
 
-class Sender:
+class HttpSender:
     """Sends requests with an HTTP client, which is made for the first URL. Systems that have only handlers need none.
 
     These attributes of a request are used, if it has them:
@@ -144,22 +144,22 @@ class Sender:
             headers[TOKEN_HEADER] = str(token)
         path, body = _path_of(request, http), _body_of(request, headers)
         method = (getattr(request, "method", None) or ("PUT" if is_write else "GET")).upper()
-        exchange = _Exchange(self._client, http, address, self._timeout, connect, longest, is_write=is_write)
+        call = _HttpCall(self._client, http, address, self._timeout, connect, longest, is_write=is_write)
         if self.transport is not None and not is_write:
-            exchange.leave_attempts_to_transport(key_bytes(request.key))
+            call.leave_attempts_to_transport(key_bytes(request.key))
         if getattr(request, "path", None) is None and "%" in path:
-            exchange.quoted_key = unquote(path)
+            call.quoted_key = unquote(path)
         try:
-            async with exchange.limit:
-                answer = await exchange.follow(method, below(address, path), headers, body)
+            async with call.limit:
+                response = await call.follow(method, below(address, path), headers, body)
         except Exception as failure:
-            if exchange.applied is not None:  # only the read of the result has failed
-                answer = exchange.applied
+            if call.applied is not None:  # only the read of the result has failed
+                response = call.applied
             elif isinstance(failure, SynodError):
                 raise
             else:
-                raise exchange.told(failure) from failure
-        return _value_of(answer), parse_report(answer.headers.get(LOAD_HEADER))
+                raise call.error_for(failure) from failure
+        return _value_of(response), parse_report(response.headers.get(LOAD_HEADER))
 
     async def close(self) -> None:
         """Close every connection; the next request opens new ones."""
@@ -168,7 +168,7 @@ class Sender:
             await client.aclose()
 
 
-class _Exchange:
+class _HttpCall:
     """One request and its response, including redirects."""
 
     def __init__(
@@ -192,9 +192,9 @@ class _Exchange:
         self._timeout = http.Timeout(None, connect=connect)
         self._address = address
         self._is_write = is_write
-        self._progress = Progress(is_traced=True)
+        self._progress = RequestProgress(is_traced=True)
         self._has_begun = False
-        self._wishes: dict[str, object] = {}
+        self._extensions: dict[str, object] = {}
         self.quoted_key = ""
         """The key, if it is the path of the request and has characters that are quoted there."""
         self.applied: Any = None
@@ -202,7 +202,7 @@ class _Exchange:
 
     def leave_attempts_to_transport(self, key: bytes) -> None:
         """Give each attempt of a read the whole timeout, so that the transport can try other instances."""
-        self._wishes = {"synod": {"key": key, "read": True}}
+        self._extensions = {"synod": {"key": key, "read": True}}
         if self._seconds is not None:
             self._timeout = self._http.Timeout(None, connect=self._timeout.connect, read=self._seconds)
             end = asyncio.get_running_loop().time() + self._seconds * ATTEMPTS_MAX
@@ -231,43 +231,43 @@ class _Exchange:
         """
         paths: set[bytes] = set()
         for _ in range(REDIRECTS_MAX + 1):
-            answer = await self._ask(method, url, headers, body)
-            paths.add(answer.url.raw_path)
-            status = answer.status_code
-            asked = f"{self._address} answered {status} to {method} {answer.url.raw_path.decode('ascii')}"
-            location = answer.extensions.get(LOCATION)
+            response = await self._request(method, url, headers, body)
+            paths.add(response.url.raw_path)
+            status = response.status_code
+            asked = f"{self._address} answered {status} to {method} {response.url.raw_path.decode('ascii')}"
+            location = response.extensions.get(LOCATION)
             if 200 <= status < 300 or (status < 400 and not self._is_write and location is None):
-                return answer
-            applied = answer.headers.get(APPLIED_HEADER.decode())  # a `Service` says so
+                return response
+            applied = response.headers.get(APPLIED_HEADER.decode())  # a `Service` says so
             if status >= 500 and applied == "no":
-                raise NodeRefused(f"{asked}; the request was not applied", status, _value_of(answer))
+                raise NodeRefused(f"{asked}; the request was not applied", status, _value_of(response))
             is_after_work = location is None and (status in (302, 303) or (status, method) == (301, "POST"))
             if status >= 500 or status < 200 or applied == "perhaps" or is_after_work:
-                raise NodeFailed(f"{asked}; the request may have been applied", status, _value_of(answer))
+                raise NodeFailed(f"{asked}; the request may have been applied", status, _value_of(response))
             if location is None:
-                raise NodeRefused(f"{asked}; the request was not applied", status, _value_of(answer))
+                raise NodeRefused(f"{asked}; the request was not applied", status, _value_of(response))
             if self._is_write and status == 303:
-                self.applied = answer
-                return await self._result_of(answer, headers)
-            url = self._target_of(answer)
-            if self._is_write and status in (301, 302) and _is_unclear(method, answer, url, paths):
+                self.applied = response
+                return await self._result_of(response, headers)
+            url = self._target_of(response)
+            if self._is_write and status in (301, 302) and _is_unclear(method, response, url, paths):
                 raise NodeFailed(
                     f"{asked}, which does not tell whether the request was applied: let the application answer 303 or 307",
                     status,
-                    _value_of(answer),
+                    _value_of(response),
                 )
-            if url is not None and self._changes_key(answer.url, location, url):
+            if url is not None and self._changes_key(response.url, location, url):
                 raise NodeRefused(
                     f"{asked} and points to another key; the request was not applied",
                     status,
-                    _value_of(answer),
+                    _value_of(response),
                 )
             if url is None:
                 raise NodeRefused(
                     f"{asked} and points to {location[:LOCATION_SHOWN]}, which is no URL of this instance; the request "
                     f"was not applied",
                     status,
-                    _value_of(answer),
+                    _value_of(response),
                 )
             if status == 303 or (method == "POST" and status in (301, 302)):
                 method, body = "GET", None
@@ -280,30 +280,30 @@ class _Exchange:
             return False
         return not target.path.endswith((f"/{key}", f"/{key}/"))
 
-    async def _ask(self, method: str, url: Any, headers: Any, body: bytes | None) -> Any:  # noqa: ANN401 - of either library
-        self._progress = Progress(is_traced=True, is_repeatable=not self._is_write, also=self._begun)
-        extensions = {"trace": self._progress, **self._wishes}
+    async def _request(self, method: str, url: Any, headers: Any, body: bytes | None) -> Any:  # noqa: ANN401 - of either library
+        self._progress = RequestProgress(is_traced=True, is_repeatable=not self._is_write, also=self._begun)
+        extensions = {"trace": self._progress, **self._extensions}
         return await self._client.request(
             method, url, headers=headers, content=body, timeout=self._timeout, extensions=extensions
         )
 
-    def _target_of(self, answer: Any) -> Any:  # noqa: ANN401 - of either library
+    def _target_of(self, response: Any) -> Any:  # noqa: ANN401 - of either library
         """The target of a redirect if it is at this instance, otherwise None."""
-        asked = answer.url
+        asked = response.url
         try:
-            target = asked.join(answer.extensions[LOCATION])
+            target = asked.join(response.extensions[LOCATION])
             is_here = (target.scheme, target.host, target.port) == (asked.scheme, asked.host, asked.port)
         except (self._http.InvalidURL, ValueError):  # the second one for a host name that cannot be decoded
             return None
         return target if is_here else None
 
-    async def _result_of(self, answer: Any, headers: Any) -> Any:  # noqa: ANN401 - of either library
+    async def _result_of(self, response: Any, headers: Any) -> Any:  # noqa: ANN401 - of either library
         """The resource that the response to an applied write points to; if there is none, that response itself."""
-        target = self._target_of(answer)
-        result = answer if target is None else await self._ask("GET", target, headers, None)
-        return result if result.status_code < 300 else answer
+        target = self._target_of(response)
+        result = response if target is None else await self._request("GET", target, headers, None)
+        return result if result.status_code < 300 else response
 
-    def told(self, failure: Exception) -> SynodError:
+    def error_for(self, failure: Exception) -> SynodError:
         """The error for the caller, which says whether the request may have been applied."""
         why = str(failure) or type(failure).__name__
         seconds = round(self._seconds or 0.0, 3)
@@ -316,17 +316,17 @@ class _Exchange:
             if not self._progress.is_begun:
                 why, outcome = f"all connections to it were in use for {seconds:g} s", Outcome.UNRELATED
         else:
-            is_unknown, outcome = meaning(failure, self._progress)
+            is_unknown, outcome = classify_failure(failure, self._progress)
         if is_unknown:
             return NodeLost(f"{self._address} gave no answer ({why}): the request may have been applied", outcome)
         return NodeUnreachable(f"{self._address} could not be reached: {why}; the request was not applied", outcome)
 
 
-def _is_unclear(method: str, answer: Any, target: Any, asked: set[bytes]) -> bool:  # noqa: ANN401 - of either library
+def _is_unclear(method: str, response: Any, target: Any, asked: set[bytes]) -> bool:  # noqa: ANN401 - of either library
     """Whether a 301 or 302 may mean what a 303 does: the write was applied, and the target shows its result."""
     if method == "POST" or (target is not None and target.raw_path in asked):
         return True
-    return answer.status_code == 302 and (target is None or _slashless(target) != _slashless(answer.url))
+    return response.status_code == 302 and (target is None or _slashless(target) != _slashless(response.url))
 
 
 def _bare(text: str) -> str:
@@ -376,10 +376,10 @@ def _body_of(request: Any, headers: Any) -> bytes | None:  # noqa: ANN401 - any 
     return encoded
 
 
-def _value_of(answer: Any) -> Any:  # noqa: ANN401 - of either library; what JSON can say, or bytes
+def _value_of(response: Any) -> Any:  # noqa: ANN401 - of either library; what JSON can say, or bytes
     """The decoded body if it is JSON, None for an empty JSON body, otherwise the bytes."""
-    content: bytes = answer.content
-    if not _JSON.search(answer.headers.get("content-type", "")):
+    content: bytes = response.content
+    if not _JSON.search(response.headers.get("content-type", "")):
         return content
     if not content:
         return None

@@ -25,28 +25,28 @@ from synod.base import UserError
 from synod.client import Cell, arguments
 from synod.framework.shards import RUN_S, WAIT_S, Busy, KeyTooLong
 
-from ._answer import with_farewell
+from ._answer import with_connection_close
 from ._asgi import App, Scope, Send, writes_by_method
 from ._body_limit import checked_limit
-from ._end import End
+from ._end import ResponseFinalizer
 from ._entry import service_path
-from ._forward import OUTSIDE
-from ._functions import PREFIX, KeyedFunction, call_in
-from ._joining import Joining
+from ._forward import ORIGINAL_PATH
+from ._functions import FUNCTIONS_PREFIX, KeyedFunction, call_in
+from ._joining import InstanceLifecycle
 from ._lifespan import Lifespan
 from ._marks import Creates, Keyed, Mark
-from ._member import Member
+from ._member import LocalInstance
 from ._member_options import internal_ports_of, session_timeout_of
-from ._passage import PASSAGE, Passage
-from ._problems import Problem, without_claim
+from ._passage import DEADLINE_IN_SCOPE, MiddlewareDeadline
+from ._problems import Problem, without_applied_header
 from ._question import READY_PATH
-from ._readiness import tell_readiness
+from ._readiness import respond_to_health_check
 from ._service_keys import RouteKey, ServiceKeys
-from ._startup import Startup
-from ._unprotected import Unprotected, run_without_key
+from ._startup import StartupGate
+from ._unprotected import UnprotectedWrites, run_without_key
 from ._upload import Receive
 from ._wrapped import OWN_KEYS, check_application, layer_with, layers, no_application
-from ._write import FORWARD_HEADER, Write
+from ._write import FORWARD_HEADER, KeyedWrite
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -113,13 +113,13 @@ class Service:
         self._app = app or no_application
         check_application(self._app)
         setattr(self, OWN_KEYS, True)
-        self._around: App | None = None
-        self._startup: Startup | None = None
+        self._outer_app: App | None = None
+        self._startup: StartupGate | None = None
         self._keys = ServiceKeys(name, self._app, [key] if isinstance(key, str) else key, keys or {})
-        self._unprotected = Unprotected(name, is_strict=strict)
+        self._unprotected = UnprotectedWrites(name, is_strict=strict)
         self._max_body_bytes = checked_limit(max_body_bytes)
-        self._new_member = partial(
-            Member,
+        self._new_instance = partial(
+            LocalInstance,
             hosts=cell,
             host=host,
             fenced=fenced,
@@ -128,7 +128,7 @@ class Service:
             internal_ports=internal_ports_of(internal_ports),
         )
         self._drain_s = arguments.seconds_or_none(drain_s, "drain_s")
-        self._joining = Joining(name, self._make_member, drain_s=DRAIN_S)
+        self._lifecycle = InstanceLifecycle(name, self._make_instance, drain_s=DRAIN_S)
 
     def writes(
         self, *, key: str, busy: Busy = "wait", wait_s: float = WAIT_S, run_s: float = RUN_S, read_only: bool = False
@@ -221,7 +221,7 @@ class Service:
         Args:
             state: what the application's lifespan has set, for each request.
         """
-        await self._joining.start(state)
+        await self._lifecycle.start(state)
 
     async def run_lifespan(self, app: App, scope: Scope, receive: Receive, send: Send) -> None:
         """Run the lifespan of an application, and belong to the other instances during it.
@@ -232,17 +232,17 @@ class Service:
             receive: gives the server's messages.
             send: gets the answers.
         """
-        joining = self._joining
+        lifecycle = self._lifecycle
         if app is not self._app:
             self.enter_through(app, scope.get("state"))
-        startup = self._startup = Startup(self.name)
+        startup = self._startup = StartupGate(self.name)
 
         async def start() -> None:
-            await joining.start(scope.get("state"))
+            await lifecycle.start(scope.get("state"))
             startup.end()
 
         try:
-            await Lifespan(scope, receive, send, start=start, close=joining.end_lifespan).run(app)
+            await Lifespan(scope, receive, send, start=start, close=lifecycle.end_lifespan).run(app)
         finally:
             startup.end()
 
@@ -256,26 +256,26 @@ class Service:
             app: the application.
             state: of its lifespan, for a service that joins with its first request.
         """
-        self._around = app
-        self._joining.state = state
+        self._outer_app = app
+        self._lifecycle.state = state
 
     async def begin_to_leave(self) -> None:
         """Hand the keys over while requests still come: callers are told to use another connection for their next one."""
-        await self._joining.begin_to_leave()
+        await self._lifecycle.begin_to_leave()
 
     async def close(self) -> None:
         """Hand the keys over, let the runs under way end, and leave."""
-        await self._joining.close()
+        await self._lifecycle.close()
 
     @property
     def is_unattended(self) -> bool:
         """Whether a request has made this process an instance of the service, so that no lifespan ends it."""
-        return self._member is not None and self._joining.is_unattended
+        return self._instance is not None and self._lifecycle.is_unattended
 
     @property
     def has_runs(self) -> bool:
         """Whether any run is under way in this instance."""
-        return self._member is not None and self._member.ownership.has_runs
+        return self._instance is not None and self._instance.ownership.has_runs
 
     @property
     def drain_s(self) -> float:
@@ -284,7 +284,7 @@ class Service:
 
     @drain_s.setter
     def drain_s(self, seconds: float) -> None:
-        self._drain_s = self._joining.drain_s = seconds
+        self._drain_s = self._lifecycle.drain_s = seconds
 
     @property
     def longest_run_s(self) -> float | None:
@@ -298,21 +298,23 @@ class Service:
         Raises:
             UserError: the service has not started.
         """
-        if self._member is None:
+        if self._instance is None:
             raise UserError(
                 f"the service {self.name} has not started, so it has no client yet: use `service.cell` in a request "
                 "handler or inside `async with service`; in the application's lifespan, use `synod.connect()`"
             )
-        return self._member.cell
+        return self._instance.cell
 
     @property
-    def _member(self) -> Member | None:
-        return self._joining.member
+    def _instance(self) -> LocalInstance | None:
+        return self._lifecycle.instance
 
-    def _make_member(self) -> Member:
+    _member = _instance  # TEMPORARY
+
+    def _make_instance(self) -> LocalInstance:
         rules = self._keys.decide().published()
-        self._joining.drain_s = self.drain_s
-        return self._new_member(self.name, rules, self._inside)
+        self._lifecycle.drain_s = self.drain_s
+        return self._new_instance(self.name, rules, self._serve_internal)
 
     # -- requests -------------------------------------------------------------------------------------
 
@@ -324,15 +326,15 @@ class Service:
         if scope["type"] != "http":
             await run_without_key(self._app, scope, receive, send)
             return
-        if scope["path"].startswith(PREFIX):
-            await Problem(404, "functions are called from inside the cluster").answer(send)
+        if scope["path"].startswith(FUNCTIONS_PREFIX):
+            await Problem(404, "functions are called from inside the cluster").respond(send)
             return
-        passage = scope.get(PASSAGE)
-        if passage is not None:
-            if passage.service is self:
-                del scope[PASSAGE]
-                if passage.arrive():
-                    await self._serve(scope, receive, send, is_inside=True)
+        deadline = scope.get(DEADLINE_IN_SCOPE)
+        if deadline is not None:
+            if deadline.service is self:
+                del scope[DEADLINE_IN_SCOPE]
+                if deadline.arrive():
+                    await self._serve(scope, receive, send, is_internal=True)
             else:  # this service has a run for the request, in the instance that has passed it on
                 await self._app(scope, receive, send)
             return
@@ -340,68 +342,82 @@ class Service:
             if name.startswith(b"synod-"):
                 scope["headers"] = [pair for pair in scope["headers"] if not pair[0].startswith(b"synod-")]
                 break
-        if self._around is not None and (path := End.of(scope).path):  # else code of this process has sent it
-            scope[OUTSIDE] = path.decode("latin-1")
-        await self._serve(scope, receive, with_farewell(send) if self._joining.is_leaving else send, is_inside=False)
+        if self._outer_app is not None and (
+            path := ResponseFinalizer.of(scope).path
+        ):  # else code of this process has sent it
+            scope[ORIGINAL_PATH] = path.decode("latin-1")
+        await self._serve(
+            scope, receive, with_connection_close(send) if self._lifecycle.is_leaving else send, is_internal=False
+        )
 
-    async def _inside(self, scope: Scope, receive: Receive, send: Send) -> None:
+    async def _serve_internal(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve a request at the internal port. One from outside has come through the applications around this service there."""
-        if self._around is None or not scope.get(OUTSIDE):
-            await self._serve(scope, receive, send, is_inside=True)
+        if self._outer_app is None or not scope.get(ORIGINAL_PATH):
+            await self._serve(scope, receive, send, is_internal=True)
             return
-        scope["path"], scope["raw_path"] = unquote(scope[OUTSIDE]), scope[OUTSIDE].encode("latin-1")
+        scope["path"], scope["raw_path"] = unquote(scope[ORIGINAL_PATH]), scope[ORIGINAL_PATH].encode("latin-1")
         scope["root_path"] = ""  # that of the service; `synod run` has none
-        await Passage(self).lead(self._around, scope, receive, send)
+        await MiddlewareDeadline(self).run(self._outer_app, scope, receive, send)
 
     async def request(self, scope: Scope, body: bytes, send: Send) -> None:
         """Serve a request of this process itself: a call of a function, from any event loop."""
-        if self._member is None and self._startup is not None:
+        if self._instance is None and self._startup is not None:
             await self._startup.wait()
-        member = self._member
-        if member is None or member.loop is None:
+        instance = self._instance
+        if instance is None or instance.loop is None:
             raise UserError(f"the service {self.name} has not started; nothing was done: use `async with` or a server")
-        await call_in(member, partial(self._serve, scope, send=send, is_inside=False), body)
+        await call_in(instance, partial(self._serve, scope, send=send, is_internal=False), body)
 
-    async def _serve(self, scope: Scope, receive: Receive, send: Send, *, is_inside: bool) -> None:
+    async def _serve(self, scope: Scope, receive: Receive, send: Send, *, is_internal: bool) -> None:
         path = scope["path"]
         mount = scope.get("root_path", "")  # where a server or an outer application has mounted this one
         try:
             if path.endswith(READY_PATH) and self._keys.table.local_path(path, mount) == READY_PATH:
-                await tell_readiness(self._joining, send)
+                await respond_to_health_check(self._lifecycle, send)
                 return
             if not self._keys.table.rules:
-                await self._joining.joined()
+                await self._lifecycle.joined()
             rule, key, is_published = self._keys.table.find(scope["method"], path, mount) or (None, "", True)
             mark = None if rule is None else rule.mark
             if not isinstance(mark, _WITH_KEY):
-                if path.startswith(PREFIX):
+                if path.startswith(FUNCTIONS_PREFIX):
                     raise Problem(
                         503, "the owner runs another version, which does not have this function", retry_after_s=1
                     )
-                respond = without_claim(send)
+                respond = without_applied_header(send)
                 if mark is None and writes_by_method(scope):
                     respond = self._unprotected.watch(scope, None if rule is None else rule.route, respond)
                 await run_without_key(self._app, scope, receive, respond)
                 return
-            member = self._joining.member
-            if member is None or member.is_stranded:
-                member = await self._joining.joined()
+            instance = self._lifecycle.instance
+            if instance is None or instance.is_stranded:
+                instance = await self._lifecycle.joined()
             if isinstance(mark, Creates):
-                key, mark = self._keys.key_for_creation(scope, member.ownership), mark.keyed
+                key, mark = self._keys.key_for_creation(scope, instance.ownership), mark.keyed
             elif not is_published:
-                key = self._keys.key_during_upgrade(scope, member.ownership) or key
-            if is_inside and not is_published and "synod.forwarded" not in scope:  # the caller could not know the owner
+                key = self._keys.key_during_upgrade(scope, instance.ownership) or key
+            if (
+                is_internal and not is_published and "synod.forwarded" not in scope
+            ):  # the caller could not know the owner
                 scope["headers"] = [*scope["headers"], (FORWARD_HEADER, b"yes")]
-            app = self._keys.functions if path.startswith(PREFIX) else self._app
-            await Write(
-                member, app, scope, receive, send, key, mark, is_inside=is_inside, max_body_bytes=self._max_body_bytes
-            ).go()
+            app = self._keys.functions if path.startswith(FUNCTIONS_PREFIX) else self._app
+            await KeyedWrite(
+                instance,
+                app,
+                scope,
+                receive,
+                send,
+                key,
+                mark,
+                is_internal=is_internal,
+                max_body_bytes=self._max_body_bytes,
+            ).run()
         except KeyTooLong as error:
-            await Problem(414, str(error)).answer(send)
+            await Problem(414, str(error)).respond(send)
         except Problem as problem:
-            await problem.answer(send)
+            await problem.respond(send)
         except CancelledError:  # the server ends, and waits no longer for this request
             with suppress(Exception):  # its answer has begun
                 what = "this instance has ended while it processed the request, which may have been applied"
-                await Problem(503, what, applied=True).answer(send)
+                await Problem(503, what, applied=True).respond(send)
             raise

@@ -17,7 +17,7 @@ from ._key_plan import Declarations, declared, is_write
 from ._key_table import KeyTable
 from ._marks import Creates, Keyed, Mark, Unkeyed, options_of
 from ._openapi import describe, describe_all
-from ._route import WEBSOCKET, Rule
+from ._route import WEBSOCKET, RouteRule
 from ._routes import routes_of
 from ._wrapped import layer_with, root_of
 
@@ -76,8 +76,8 @@ class ServiceKeys:
         """
         if not self.table.rules:
             self.table = table = self._checked()
-            for doubt in self._declarations.doubts(table):
-                _log.warning("%s: one resource may have two keys: %s", self._service, doubt)
+            for warning in self._declarations.warnings(table):
+                _log.warning("%s: one resource may have two keys: %s", self._service, warning)
             describe_all(table.rules)
         return self.table
 
@@ -103,9 +103,9 @@ class ServiceKeys:
             for rule in table.rules
             if rule.route.handler is not None or rule.route.path in functions or (rule.mark and not is_readable)
         )
-        return [_row_of(rule) for rule in rules], self._declarations.doubts(table)
+        return [_row_of(rule) for rule in rules], self._declarations.warnings(table)
 
-    def _rules(self) -> tuple[Rule, ...]:
+    def _rules(self) -> tuple[RouteRule, ...]:
         return self.table.rules or self._planned().rules
 
     def _planned(self) -> KeyTable:
@@ -147,7 +147,7 @@ class ServiceKeys:
         return key
 
 
-def _row_of(rule: Rule) -> RouteKey:
+def _row_of(rule: RouteRule) -> RouteKey:
     route = rule.route
     row = RouteKey(route.method or "*", route.path, "read", rule.key or None, options_of(rule.mark))
     if route.method == WEBSOCKET:

@@ -53,7 +53,7 @@ def _number(value: Decimal) -> str:
     return text.rstrip("0").rstrip(".") if "." in text else text
 
 
-class Parser(NamedTuple):
+class ParameterParser(NamedTuple):
     """How a route reads one path parameter.
 
     Args:
@@ -85,10 +85,10 @@ class Parser(NamedTuple):
         return spelled if is_same else text
 
 
-def of_type(name: str, parse: Callable[[str], object], kind: object) -> Parser:
+def of_type(name: str, parse: Callable[[str], object], kind: object) -> ParameterParser:
     """Return the parser for a type that no validator of the application modifies."""
     usual = _USUAL_INT if kind is int else _USUAL_UUID if kind is UUID else None
-    return Parser(name, parse, is_usual=None if usual is None else usual.fullmatch)
+    return ParameterParser(name, parse, is_usual=None if usual is None else usual.fullmatch)
 
 
 def _uuid(text: str) -> UUID:
@@ -97,13 +97,13 @@ def _uuid(text: str) -> UUID:
 
 BY_TYPE: Final = {
     "int": of_type("int", int, int),
-    "float": Parser("float", float),
+    "float": ParameterParser("float", float),
     "uuid": of_type("uuid", _uuid, UUID),
 }
 """The parsers for the types that a template can declare, as in `{order_id:int}`."""
 
 
-def converter(name: str, regex: str, parse: Callable[[str], object], spell: Callable[[Any], object]) -> Parser:
+def converter(name: str, regex: str, parse: Callable[[str], object], spell: Callable[[Any], object]) -> ParameterParser:
     """Return the parser for an application's own path converter, in Starlette or Django."""
     accepts = re.compile(f"({regex})$").match
 
@@ -113,10 +113,10 @@ def converter(name: str, regex: str, parse: Callable[[str], object], spell: Call
             raise ValueError(text)
         return parse(found[1])
 
-    return Parser(name, checked, spell)
+    return ParameterParser(name, checked, spell)
 
 
-def speller(parsers: Iterable[Parser]) -> Callable[[str], str]:
+def speller(parsers: Iterable[ParameterParser]) -> Callable[[str], str]:
     """Combine the parsers of all routes that share a key: texts that any of them reads as one value get one spelling."""
     distinct = {parser.name: parser for parser in parsers}.values()
     ordered = sorted(distinct, key=lambda parser: "uuid" not in parser.name.lower())  # a UUID may consist of digits

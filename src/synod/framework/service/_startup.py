@@ -16,7 +16,7 @@ STARTUP_S: Final = 60.0
 """Maximum time that a call waits for the instance to join."""
 
 
-class Startup:
+class StartupGate:
     """The time from the beginning of a lifespan until its instance has joined, or has failed to. Create it in that task.
 
     Args:

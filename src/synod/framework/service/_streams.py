@@ -6,7 +6,7 @@ would work beside the next run of the key, and as a part of any request that hap
 Only generators that a framework iterates over are closed here. Others may be meant to outlive the request, such as that of a
 connection which it has opened for the whole process.
 
-Read `_Noting`, then `close_streams`.
+Read `_FirstIterationHook`, then `close_streams`.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _FRAMEWORKS: Final = ("starlette.", "fastapi.", "sse_starlette.", "litestar.", "
 _log = logging.getLogger("synod.service._streams")
 
 
-class _Noting:
+class _FirstIterationHook:
     """The hook that Python calls when an asynchronous generator begins [PEP 525].
 
     Args:
@@ -54,11 +54,11 @@ class _Noting:
                 run.streams += [one for one in generator.ag_frame.f_locals.values() if isinstance(one, GeneratorType)]
 
 
-def note_streams() -> None:
+def install_generator_hook() -> None:
     """Note from now on the generators that frameworks begin for runs. An event loop sets its own hook each time it starts."""
     hook = sys.get_asyncgen_hooks().firstiter
-    if type(hook) is not _Noting:
-        sys.set_asyncgen_hooks(firstiter=_Noting(hook))
+    if type(hook) is not _FirstIterationHook:
+        sys.set_asyncgen_hooks(firstiter=_FirstIterationHook(hook))
 
 
 async def close_streams(streams: list[_Stream]) -> None:

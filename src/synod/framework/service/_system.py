@@ -27,13 +27,13 @@ from synod.framework.shards import Run, run_if_any
 
 from ._discovery import Discovery
 from ._fork import Home
-from ._http import ATTEMPTS_MAX, CONNECT_S, CONNECT_SOON_S, is_hurried, outcome_of_status
+from ._http import ATTEMPTS_MAX, CONNECT_S, CONNECT_SOON_S, needs_short_connect_timeout, outcome_of_status
 from ._keys import NAMESPACE_DEFAULT, key_bytes
 from ._locks import KeyLock, Locks
 from ._loop_thread import LoopThread
 from ._nodes import Handler, NodeChoice, Nodes, check_request
 from ._router import PolicyChoice, now_micros
-from ._sender import REQUEST_TIMEOUT_S, NodeError, NodeLost, NodeUnreachable, Sender
+from ._sender import REQUEST_TIMEOUT_S, HttpSender, NodeError, NodeLost, NodeUnreachable
 from ._transport import Transport
 
 _log = logging.getLogger("synod.service._system")
@@ -136,7 +136,7 @@ class AsyncDistributedSystem:
         arguments.seconds_or_none(request_timeout, "a request's timeout")
         self._owned = _service_name(nodes) if owned else None
         self._nodes = Nodes(f"http://{self._owned}" if self._owned else nodes, policy, seed=seed)
-        self._sender = Sender(http, request_timeout)
+        self._sender = HttpSender(http, request_timeout)
         self._make_transport = partial(Transport, service=self._owned, policy=policy, http=http, seed=seed)
         self._given = cell
         self._namespace = namespace
@@ -295,7 +295,7 @@ class AsyncDistributedSystem:
     async def process_request(self, request: Any, timeout: float | None = None) -> RequestOutcome:  # noqa: ANN401, ASYNC109 - any object with type and key; the interface says so
         """See `DistributedSystem.process_request`."""
         is_write, key = check_request(request)
-        deadline = Deadline(timeout)
+        deadline = RequestDeadline(timeout)
         if self._home is not None:
             self._home.check()
         if not is_write or self._owned:
@@ -310,13 +310,19 @@ class AsyncDistributedSystem:
         finally:
             await locks.give_back(lock)
 
-    async def _run(self, request: Any, key: str | bytes, lock: KeyLock | None, deadline: Deadline) -> RequestOutcome:  # noqa: ANN401
-        attempts = Attempts(self._nodes, key, lock, deadline, is_write=check_request(request)[0])
+    async def _run(
+        self,
+        request: Any,  # noqa: ANN401
+        key: str | bytes,
+        lock: KeyLock | None,
+        deadline: RequestDeadline,
+    ) -> RequestOutcome:
+        dispatcher = Dispatcher(self._nodes, key, lock, deadline, is_write=check_request(request)[0])
         while True:
             if self._locks is None and (self._owned or self._nodes.service is not None):
                 # Its instances are not known, or no longer. The name of the service might be that of some host.
                 raise NotApplied("this system is not started, or closed: use `async with`; nothing was done")
-            with attempts.one() as attempt:
+            with dispatcher.one() as attempt:
                 handler = self._nodes.handler(attempt.lease)
                 if handler is None:
                     self._check_loop()
@@ -325,15 +331,15 @@ class AsyncDistributedSystem:
                     with _token_set(attempt.token):
                         result = handler(request)
                         attempt.value = await result if inspect.isawaitable(result) else result
-            if attempts.outcome is not None:
-                return attempts.outcome
+            if dispatcher.outcome is not None:
+                return dispatcher.outcome
 
     async def send(self, attempt: Attempt, request: Any) -> None:  # noqa: ANN401
         """Make one attempt over HTTP, for the blocking twin."""
         await attempt.send(self._sender, request)
 
 
-class Deadline:
+class RequestDeadline:
     """The deadline of a whole request.
 
     Args:
@@ -367,17 +373,17 @@ class Attempt:
     __slots__ = ("_connect", "_deadline", "is_write", "lease", "report", "token", "value")
 
     def __init__(
-        self, lease: Lease, lock: KeyLock | None, deadline: Deadline, *, is_write: bool, has_failed: bool
+        self, lease: Lease, lock: KeyLock | None, deadline: RequestDeadline, *, is_write: bool, has_failed: bool
     ) -> None:
         self.lease = lease
         self._deadline = deadline
-        self._connect = CONNECT_SOON_S if is_hurried(lease, has_failed=has_failed) else CONNECT_S
+        self._connect = CONNECT_SOON_S if needs_short_connect_timeout(lease, has_failed=has_failed) else CONNECT_S
         self.token = None if lock is None else lock.fencing_token
         self.is_write = is_write
         self.value: Any = None
         self.report: Any = None
 
-    async def send(self, sender: Sender, request: Any) -> None:  # noqa: ANN401
+    async def send(self, sender: HttpSender, request: Any) -> None:  # noqa: ANN401
         """Send the request to the instance."""
         self.value, self.report = await sender.send(
             self.lease.endpoint.address,
@@ -399,7 +405,7 @@ def _give_up(error: Exception) -> Exception:
     return error
 
 
-class Attempts:
+class Dispatcher:
     """The attempts of one request: picks the node, judges a failure, and decides whether to try again.
 
     If a node was not reached, it has not seen the request, and the next one is tried. If the connection to a node was lost,
@@ -407,7 +413,7 @@ class Attempts:
     """
 
     def __init__(
-        self, nodes: Nodes, key: str | bytes, lock: KeyLock | None, deadline: Deadline, *, is_write: bool
+        self, nodes: Nodes, key: str | bytes, lock: KeyLock | None, deadline: RequestDeadline, *, is_write: bool
     ) -> None:
         self._is_write = is_write
         self._nodes = nodes
@@ -637,7 +643,7 @@ class DistributedSystem:
         reached, and so cannot have applied the request, the next one is tried.
 
         Args:
-            request: has `type`, "write" or "read", and `key`; for URLs also the attributes that `Sender` lists.
+            request: has `type`, "write" or "read", and `key`; for URLs also the attributes that `HttpSender` lists.
             timeout: seconds for the whole call: the lock, and every node that is tried. None leaves `lock_timeout` for
                 the lock, and `request_timeout` for each node. A running function is not interrupted.
 
@@ -651,7 +657,7 @@ class DistributedSystem:
             Exception: the handler itself raised it.
         """
         is_write, key = check_request(request)
-        deadline = Deadline(timeout)
+        deadline = RequestDeadline(timeout)
         self._loop.home.check()
         if not is_write or self._twin._owned:  # noqa: SLF001 - the twin
             return self._run(request, key, None, deadline)
@@ -671,10 +677,10 @@ class DistributedSystem:
             self._loop.finish(taking.give_back)
             raise
 
-    def _run(self, request: Any, key: str | bytes, lock: KeyLock | None, deadline: Deadline) -> RequestOutcome:  # noqa: ANN401
-        attempts = Attempts(self._nodes, key, lock, deadline, is_write=check_request(request)[0])
+    def _run(self, request: Any, key: str | bytes, lock: KeyLock | None, deadline: RequestDeadline) -> RequestOutcome:  # noqa: ANN401
+        dispatcher = Dispatcher(self._nodes, key, lock, deadline, is_write=check_request(request)[0])
         while True:
-            with attempts.one() as attempt:
+            with dispatcher.one() as attempt:
                 handler = self._nodes.handler(attempt.lease)
                 if handler is None:
                     self._loop.run(self._twin.send(attempt, request))
@@ -684,8 +690,8 @@ class DistributedSystem:
                         if inspect.iscoroutine(result):
                             result = self._loop.run(result)
                         attempt.value = result
-            if attempts.outcome is not None:
-                return attempts.outcome
+            if dispatcher.outcome is not None:
+                return dispatcher.outcome
 
 
 def _service_name(nodes: NodeChoice) -> str:

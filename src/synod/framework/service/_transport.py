@@ -27,10 +27,10 @@ from ._http import (
     ATTEMPTS_MAX,
     CONNECT_SOON_S,
     LIBRARIES,
-    Progress,
+    RequestProgress,
+    classify_failure,
     http_module,
-    is_hurried,
-    meaning,
+    needs_short_connect_timeout,
     outcome_of_status,
 )
 from ._keys import key_bytes
@@ -38,7 +38,7 @@ from ._load import LOAD_HEADER, parse_report
 from ._observed import EXTENSION, failed_attempt, observed
 from ._owned import OwnedServices
 from ._pools import make_transport
-from ._router import PolicyChoice, Router, now_micros
+from ._router import PolicyChoice, ServiceBalancers, now_micros
 
 if TYPE_CHECKING:
     import httpx
@@ -102,7 +102,7 @@ class Transport(_Base):
         self._has_own_inner = inner is None
         self._service = service
         self._cell = cell
-        self._router = Router(cell, policy, seed=seed)
+        self._router = ServiceBalancers(cell, policy, seed=seed)
         self._owned = OwnedServices(cell, policy, seed=seed)
         self._inner = make_transport(self._http) if inner is None else inner
         self._is_traced = inner is None or isinstance(inner, self._http.AsyncHTTPTransport)
@@ -164,8 +164,8 @@ class Transport(_Base):
         return await observed(service, request, self._send(service, request))
 
     async def _send(self, service: str, request: Any) -> Any:  # noqa: ANN401 - of either library
-        wishes = request.extensions.get(EXTENSION) or {}
-        is_read = wishes.get("read", request.method in SAFE_METHODS)
+        options = request.extensions.get(EXTENSION) or {}
+        is_read = options.get("read", request.method in SAFE_METHODS)
         if self._has_own_inner and not self._owned.is_known(service):
             has_instances = self._router.known(service) is not None  # which serve while the cell is down
             if not (has_instances and self._owned.finds_again(service)):
@@ -176,11 +176,11 @@ class Transport(_Base):
             balancer = await self._look_up(service, request, self._router.balancer)
             if self._router.known(service) is None:
                 owned = self._owned.get_empty(service)  # which waits for the next instance
-        key = None if wishes.get("key") is None else key_bytes(wishes["key"])
+        key = None if options.get("key") is None else key_bytes(options["key"])
         if owned is not None:
             began = now_micros()
             response, lease, attempts = await owned.send(self._http, request, is_read=is_read, affinity=key)
-            return self._answered(request, response, lease, began, attempts=attempts, is_chosen=is_read)
+            return self._finish_response(request, response, lease, began, attempts=attempts, is_chosen=is_read)
         assert balancer is not None
         is_repeatable = is_read and isinstance(request.stream, self._http.ByteStream)
         tried: set[str] = set()
@@ -195,7 +195,7 @@ class Transport(_Base):
                 raise self._http.ConnectError(f"{service}: {none}", request=request) from none
             tried.add(lease.endpoint.name)
             began = now_micros()
-            progress = Progress(
+            progress = RequestProgress(
                 is_traced=self._is_traced, is_repeatable=is_repeatable, also=request.extensions.get("trace")
             )
             try:
@@ -203,7 +203,7 @@ class Transport(_Base):
                     self._addressed(request, lease, progress, has_failed=last is not None)
                 )
             except BaseException as failure:
-                is_unknown, outcome = meaning(failure, progress)
+                is_unknown, outcome = classify_failure(failure, progress)
                 # One request may eject only one instance. If the next ones fail as well, the request may be the cause.
                 lease.done(Outcome.UNRELATED if reached and is_unknown else outcome, now_micros())
                 if outcome is Outcome.UNRELATED or not isinstance(failure, Exception):
@@ -214,7 +214,7 @@ class Transport(_Base):
                     raise
                 last = failure
             else:
-                return self._answered(request, response, lease, began, attempts=len(tried))
+                return self._finish_response(request, response, lease, began, attempts=len(tried))
 
     def _check_home(self) -> None:
         if self._home is None:
@@ -254,7 +254,7 @@ class Transport(_Base):
         except SynodError as failure:  # the lookup has failed: nothing was sent to any instance
             raise self._http.ConnectError(f"{service} could not be looked up: {failure}", request=request) from failure
 
-    def _answered(
+    def _finish_response(
         self,
         request: Any,  # noqa: ANN401 - of either library
         response: Any,  # noqa: ANN401 - of either library
@@ -284,14 +284,14 @@ class Transport(_Base):
         }
         return response
 
-    def _addressed(self, request: Any, lease: Lease, progress: Progress, *, has_failed: bool) -> Any:  # noqa: ANN401 - of either library
+    def _addressed(self, request: Any, lease: Lease, progress: RequestProgress, *, has_failed: bool) -> Any:  # noqa: ANN401 - of either library
         """A copy of the request with the instance's address in its URL. The Host header is unchanged."""
         origin, prefix = self._origin(lease.endpoint.address)
         url = request.url.copy_with(scheme=origin.scheme, host=origin.host, port=origin.port)
         if prefix:
             url = url.copy_with(raw_path=prefix + url.raw_path)
         extensions = {**request.extensions, "trace": progress}
-        if is_hurried(lease, has_failed=has_failed):
+        if needs_short_connect_timeout(lease, has_failed=has_failed):
             timeouts = request.extensions.get("timeout") or {}
             given = timeouts.get("connect")
             seconds = CONNECT_SOON_S if given is None else min(given, CONNECT_SOON_S)
@@ -342,7 +342,7 @@ def _kind(transport: Any, *bases: Any) -> Any:  # noqa: ANN401 - classes
     return type(transport.__name__, (transport, *bases), {"__module__": transport.__module__})
 
 
-_UNDER_WAY: Final = Progress(is_traced=False)
+_UNDER_WAY: Final = RequestProgress(is_traced=False)
 
 
 @cache
@@ -364,7 +364,7 @@ def _stream_class(http: ModuleType) -> Any:  # noqa: ANN401 - a class made for e
                 self._lease.done(Outcome.SUCCESS, now_micros())
                 raise
             except (Exception, asyncio.CancelledError) as failure:
-                self._lease.done(meaning(failure, _UNDER_WAY)[1], now_micros())
+                self._lease.done(classify_failure(failure, _UNDER_WAY)[1], now_micros())
                 raise
 
         async def aclose(self) -> None:

@@ -12,7 +12,7 @@ import weakref
 from typing import Final
 
 from ._asgi import Scope
-from ._member import Member
+from ._member import LocalInstance
 
 _log = logging.getLogger("synod.service._unfenced")
 
@@ -20,10 +20,10 @@ ROUTES_MAX: Final = 1_000
 """Maximum number of routes that one instance warns about."""
 
 _WITH_DIGIT: Final = re.compile(r"[^/]*\d[^/]*")
-_warned: Final[weakref.WeakKeyDictionary[Member, set[object]]] = weakref.WeakKeyDictionary()
+_warned: Final[weakref.WeakKeyDictionary[LocalInstance, set[object]]] = weakref.WeakKeyDictionary()
 
 
-def warn_unfenced(member: Member, scope: Scope, key: str) -> None:
+def warn_unfenced(instance: LocalInstance, scope: Scope, key: str) -> None:
     """Log the mistake once for each route."""
     # Starlette and FastAPI name the handler in the scope, Litestar the route. For others, leave the ids out of the path.
     handler = scope.get("endpoint")
@@ -31,7 +31,7 @@ def warn_unfenced(member: Member, scope: Scope, key: str) -> None:
     if route is None:
         path = scope["path"]
         route = _WITH_DIGIT.sub("*", path.replace(key, key.rpartition("/")[0] + "/*", 1))
-    warned = _warned.setdefault(member, set())
+    warned = _warned.setdefault(instance, set())
     if (scope["method"], route) in warned or len(warned) >= ROUTES_MAX:
         return
     warned.add((scope["method"], route))
@@ -39,7 +39,7 @@ def warn_unfenced(member: Member, scope: Scope, key: str) -> None:
         "%s: %s %s succeeded without a synod.fenced block, although the service has fenced=True. A retry would apply it twice, "
         "and an instance that has lost the key could overwrite newer data. Write inside `with synod.fenced(connection):`, or "
         "mark a route that writes nothing with @synod.writes(read_only=True)",
-        member.service,
+        instance.service,
         scope["method"],
         scope["path"],
     )

@@ -10,7 +10,7 @@ from typing import Final
 from synod.framework.shards import without_run
 
 from ._asgi import App, Scope, Send
-from ._ids import chain_of, passing_on
+from ._ids import chain_of, propagating_chain
 from ._problems import Problem
 from ._route import Route
 from ._upload import Message, Receive
@@ -34,11 +34,11 @@ async def run_without_key(app: App, scope: Scope, receive: Receive, send: Send) 
     """Run a request outside any run: asyncio reads a connection's next request in the context of the previous one."""
     chain = chain_of(scope) if scope["type"] == "http" else ()  # others still have the headers of their caller
     # If the scope has "synod", an outer service has a run for the same request.
-    with nullcontext() if "synod" in scope else without_run(), passing_on(chain):
+    with nullcontext() if "synod" in scope else without_run(), propagating_chain(chain):
         await app(scope, receive, send)
 
 
-class Unprotected:
+class UnprotectedWrites:
     """The writes without a key that one service has seen.
 
     Args:

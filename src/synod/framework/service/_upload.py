@@ -13,7 +13,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping, MutableMappi
 from typing import Any, Final
 
 from ._body_limit import body_limit
-from ._within import within
+from ._within import lazy_timeout
 
 Message = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[Message]]
@@ -32,7 +32,7 @@ _DIGITS_MAX: Final = 20
 """A longer Content-Length is too large anyway, and Python refuses to convert thousands of digits."""
 
 
-class NoBody(Exception):
+class BodyRejected(Exception):
     """The body of a request was not read, so the application is not called.
 
     Args:
@@ -48,7 +48,7 @@ class NoBody(Exception):
 def _check_size(size: int, limit: int) -> int:
     """Return the limit if a body of this size is within it."""
     if size > limit:
-        raise NoBody(
+        raise BodyRejected(
             TOO_LARGE,
             f"the request's body is larger than {limit:,} bytes, the limit of the application or of `max_body_bytes`",
         )
@@ -85,7 +85,7 @@ class Upload:
             max_body_bytes: the limit that the user has given to synod.
 
         Raises:
-            NoBody: the body is too large, or did not arrive.
+            BodyRejected: the body is too large, or did not arrive.
         """
         length, offers_upgrade = 0, False
         for name, value in scope.get("headers", ()):
@@ -99,20 +99,20 @@ class Upload:
             allowed = _check_size(length, body_limit(app, scope, max_body_bytes))
         try:
             while True:
-                message = await within(pause, self._receive())
+                message = await lazy_timeout(pause, self._receive())
                 if message["type"] != "http.request":
-                    raise NoBody(LEFT, "the caller has left")
+                    raise BodyRejected(LEFT, "the caller has left")
                 part = message.get("body", b"")
                 if (size := self._left + len(part)) > allowed:
                     allowed = _check_size(size, body_limit(app, scope, max_body_bytes))
                 if self._keep(part, is_last=not message.get("more_body", False)):
                     break
         except TimeoutError:
-            raise NoBody(STALLED, f"the request's body stopped for {pause:g} s") from None
+            raise BodyRejected(STALLED, f"the request's body stopped for {pause:g} s") from None
         except OSError as failure:
-            raise NoBody(503, f"the request's body cannot be buffered: {failure}") from failure
+            raise BodyRejected(503, f"the request's body cannot be buffered: {failure}") from failure
         if offers_upgrade and not size and (length or (b"transfer-encoding", b"chunked") in scope["headers"]):
-            raise NoBody(
+            raise BodyRejected(
                 400,
                 "the server dropped the request's body because of its Upgrade header, as uvicorn does with httptools: serve "
                 "the application with `synod run` or `uvicorn --http h11`, or make the client use plain HTTP/1.1",

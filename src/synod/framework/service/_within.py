@@ -17,7 +17,7 @@ T = TypeVar("T")
 _DONE: Final = object()
 
 
-async def within(seconds: float, work: Awaitable[T]) -> T:
+async def lazy_timeout(seconds: float, work: Awaitable[T]) -> T:
     """Await something for a limited time.
 
     Raises:
@@ -32,8 +32,8 @@ async def within(seconds: float, work: Awaitable[T]) -> T:
     return await _finish(seconds, steps, waits_for)  # type: ignore[no-any-return]  # the result of `work`
 
 
-def begin(seconds: float, work: Awaitable[None]) -> Awaitable[None] | None:
-    """Like `within` for work without a result, and cheaper: return None if it is done, else the rest, which must be awaited."""
+def begin_with_lazy_timeout(seconds: float, work: Awaitable[None]) -> Awaitable[None] | None:
+    """Like `lazy_timeout` for work without a result, and cheaper: return None if it is done, else the rest, which must be awaited."""
     steps = _as_coroutine(work).__await__()
     waits_for = next(steps, _DONE)
     return None if waits_for is _DONE else _finish(seconds, steps, waits_for)
@@ -50,20 +50,20 @@ async def _awaited(work: Awaitable[T]) -> T:
 
 async def _finish(seconds: float, steps: Any, waits_for: object) -> Any:  # noqa: ANN401 -- the result of the steps
     async with asyncio.timeout(seconds):
-        return await _go_on(steps, waits_for)
+        return await _resume(steps, waits_for)
 
 
 @types.coroutine
-def _go_on(steps: Any, waits_for: object) -> Generator[Any, Any, Any]:  # noqa: ANN401 -- what `yield from` takes
+def _resume(steps: Any, waits_for: object) -> Generator[Any, Any, Any]:  # noqa: ANN401 -- what `yield from` takes
     """Do what `yield from steps` does, after the first step has given `waits_for`."""
     while True:
         try:
-            news = yield waits_for
+            sent = yield waits_for
         except BaseException as error:  # noqa: BLE001 -- `steps` decides what becomes of it
-            step, news = steps.throw, error
+            step, sent = steps.throw, error
         else:
             step = steps.send
         try:
-            waits_for = step(news)
+            waits_for = step(sent)
         except StopIteration as done:
             return done.value

@@ -79,4 +79,4 @@ async def no_application(scope: Scope, _receive: Receive, send: Send) -> None:
     """Stand in for the application of a service that has only functions."""
     if scope["type"] != "http":
         raise UserError(f"this service has no application for a {scope['type']}")
-    await Problem(404, "this service has only functions").answer(send)
+    await Problem(404, "this service has only functions").respond(send)

@@ -5,7 +5,7 @@
     3. if another one does, the write is passed on to it, and its answer back
 
 Ownership may change at any moment, so the last two steps are repeated while it is certain that nothing was applied. Read
-`Write.go`.
+`KeyedWrite.run`.
 """
 
 from __future__ import annotations
@@ -27,23 +27,23 @@ from synod.framework.shards import (
     RunIds,
 )
 
-from ._answer import Answer, problem_of
+from ._answer import ResponseGuard, problem_of
 from ._asgi import App, Scope, Send, run_with_token, writes_by_method
 from ._connection import Broken, NotSent
-from ._end import End
+from ._end import ResponseFinalizer
 from ._expected import expected
 from ._forward import Misdirected, forward
-from ._functions import PREFIX
-from ._gone import GONE_S, Watch
+from ._functions import FUNCTIONS_PREFIX
+from ._gone import GONE_S, InstanceMonitor
 from ._http import ATTEMPTS_MAX
 from ._ids import chain_header, chain_of, ids_of
 from ._marks import Keyed
-from ._member import Member
+from ._member import LocalInstance
 from ._problems import UNAPPLIED, Problem
 from ._question import peer_of, unreachable
-from ._streams import close_streams, note_streams
+from ._streams import close_streams, install_generator_hook
 from ._unfenced import warn_unfenced
-from ._upload import LEFT, Message, NoBody, Receive, Upload
+from ._upload import LEFT, BodyRejected, Message, Receive, Upload
 
 _log = logging.getLogger("synod.service._write")
 
@@ -53,25 +53,25 @@ UPLOAD_S: Final = 10.0
 FORWARD_HEADER: Final = b"synod-forward"
 """Allows the instance that gets a request to pass it on once more: its caller cannot send the body again."""
 
-_AGAIN_S: Final = 0.05
+_RETRY_S: Final = 0.05
 """Minimum time between two attempts to reach a key's owner, while instances change."""
 
 _REPEAT_ELSEWHERE: Final = (301, 307, 308)
 """Redirects that a router sends without calling a handler, such as for a trailing slash."""
 
 
-class Write:
+class KeyedWrite:
     """One request that writes to a key.
 
     Args:
-        member: this instance.
+        instance: this instance.
         app: runs the request if the key is owned here.
         scope: of the request.
         receive: gives the request's body.
         send: gets the answer.
         key: what it writes to.
         keyed: how it is run.
-        is_inside: whether another instance, or a caller with `Transport`, has sent it to the internal port.
+        is_internal: whether another instance, or a caller with `Transport`, has sent it to the internal port.
         max_body_bytes: the service's limit for the body.
     """
 
@@ -79,12 +79,12 @@ class Write:
         "_app",
         "_chain",
         "_follows_run",
+        "_instance",
         "_key",
         "_keyed",
         "_max_body_bytes",
         "_may_forward",
-        "_member",
-        "_perhaps",
+        "_maybe_applied",
         "_scope",
         "_send",
         "_upload",
@@ -92,7 +92,7 @@ class Write:
 
     def __init__(
         self,
-        member: Member,
+        instance: LocalInstance,
         app: App,
         scope: Scope,
         receive: Receive,
@@ -100,37 +100,37 @@ class Write:
         key: str,
         keyed: Keyed,
         *,
-        is_inside: bool,
+        is_internal: bool,
         max_body_bytes: int | None = None,
     ) -> None:
         self._max_body_bytes = max_body_bytes
-        self._member = member
+        self._instance = instance
         self._app = app
         self._scope = scope
         self._send = send
         self._key = key
         self._keyed = keyed
-        self._chain = chain_of(scope) if is_inside or "synod.chain" in scope else ()  # others have lost the header
-        self._may_forward = not is_inside or any(name == FORWARD_HEADER for name, _ in scope["headers"])
+        self._chain = chain_of(scope) if is_internal or "synod.chain" in scope else ()  # others have lost the header
+        self._may_forward = not is_internal or any(name == FORWARD_HEADER for name, _ in scope["headers"])
         self._follows_run = True
         """Whether it may go to a former owner that has kept the run of its key. That is tried once."""
         self._upload = Upload(receive)
-        self._perhaps = ""
+        self._maybe_applied = ""
         """Why an earlier attempt may have been applied."""
 
-    async def go(self) -> None:
+    async def run(self) -> None:
         """Run the write when its key is free, here or at the owner of the key.
 
         Raises:
             Problem: it was not run, or its outcome is unknown.
         """
-        member, key = self._member, self._key
-        if member.service + key in self._chain and self._keyed.busy != "share":
+        instance, key = self._instance, self._key
+        if instance.service + key in self._chain and self._keyed.busy != "share":
             raise Problem(
                 409, f"a request that holds {key} waits for this one, which needs {key} too: use the run that there is"
             )
         try:
-            await self._read()
+            await self._read_body()
             loop = asyncio.get_running_loop()
             wait_s = self._keyed.wait_s
             until = loop.time() + wait_s
@@ -140,7 +140,7 @@ class Write:
             losses = 0
             while True:
                 try:
-                    return await self._run(ids, wait_s)
+                    return await self._run_locally(ids, wait_s)
                 except Elsewhere as elsewhere:
                     if isinstance(elsewhere, RunElsewhere):  # only the owner knows of it, so it always passes this on
                         self._follows_run = False
@@ -151,9 +151,9 @@ class Write:
                     if broken is None:
                         return None
                     if isinstance(broken, Broken):
-                        self._perhaps = str(broken)
+                        self._maybe_applied = str(broken)
                         losses += 1
-                        is_repeatable = member.ownership.settings.fenced and ids.idempotency_key is not None
+                        is_repeatable = instance.ownership.settings.fenced and ids.idempotency_key is not None
                         if not is_repeatable or losses >= ATTEMPTS_MAX:
                             raise Problem(502, f"the owner of the key was lost: {broken}", applied=True) from None
                         until = loop.time() + self._keyed.wait_s  # the run that was lost may have used it up
@@ -162,16 +162,16 @@ class Write:
                     what = f"the owner of {key} could not be reached in time; nothing was done: {why}"
                     raise Problem(503, what, retry_after_s=1)
                 self._upload.rewind()
-                await self._news()
+                await self._wait_for_owner_change()
                 wait_s = max(until - loop.time(), 0.0)
         except Problem as problem:
-            if self._perhaps and not problem.applied:
-                raise Problem(502, f"{self._perhaps}; the next attempt: {problem.detail}", applied=True) from None
+            if self._maybe_applied and not problem.applied:
+                raise Problem(502, f"{self._maybe_applied}; the next attempt: {problem.detail}", applied=True) from None
             raise
         finally:
             self._upload.close()
 
-    async def _read(self) -> None:
+    async def _read_body(self) -> None:
         """Read the body of the request, before it takes its key.
 
         Raises:
@@ -179,18 +179,18 @@ class Write:
         """
         try:
             await self._upload.read(UPLOAD_S, self._app, self._scope, self._max_body_bytes)
-        except NoBody as refused:
+        except BodyRejected as refused:
             raise Problem(refused.status, f"{refused}; nothing was done") from refused.__cause__
 
-    async def _news(self) -> None:
-        """Wait for news of the instances, or for `_AGAIN_S`."""
+    async def _wait_for_owner_change(self) -> None:
+        """Wait for news of the instances, or for `_RETRY_S`."""
         try:
-            async with asyncio.timeout(_AGAIN_S):
-                await self._member.ownership.directory.changed()
+            async with asyncio.timeout(_RETRY_S):
+                await self._instance.ownership.directory.changed()
         except TimeoutError:
             pass
 
-    async def _run(self, ids: RunIds, wait_s: float) -> None:
+    async def _run_locally(self, ids: RunIds, wait_s: float) -> None:
         """Run the write in this instance.
 
         Raises:
@@ -198,8 +198,8 @@ class Write:
             Problem: the key was not free, or was lost.
         """
         scope, keyed, upload = self._scope, self._keyed, self._upload
-        attempts, attempt = self._member.attempts, (self._key, ids.idempotency_key)
-        hold = self._member.ownership.hold(
+        attempts, attempt = self._instance.attempts, (self._key, ids.idempotency_key)
+        hold = self._instance.ownership.hold(
             self._key,
             busy=keyed.busy,
             what=f"{scope['method']} {scope['path']}",
@@ -210,16 +210,16 @@ class Write:
             when_abandoned=upload.when_abandoned,
             ask_to_end=upload.ask_to_end,
         )
-        answer = Answer(self._send, hold)
+        response = ResponseGuard(self._send, hold)
         run: Run | None = None
         if ids.idempotency_key is not None:
             attempts[attempt] += 1
         try:
             async with hold as run:
                 with run.as_current():
-                    note_streams()
+                    install_generator_hook()
                     try:
-                        await run_with_token(self._app, run.token, self._key, scope, upload.receive, answer.send)
+                        await run_with_token(self._app, run.token, self._key, scope, upload.receive, response.send)
                     finally:
                         streams, run.streams = run.streams, None
                         if streams:
@@ -238,52 +238,52 @@ class Write:
         except Elsewhere:
             raise
         except Exception as error:
-            if not answer.is_begun:
+            if not response.is_begun:
                 if (problem := self._problem_of(error, hold, run)) is not None:
                     raise problem from None
-                await answer.finish()
+                await response.finish()
             elif isinstance(error, RunCancelled):
-                self._end_cancelled(error, hold, answer)
+                self._end_cancelled(error, hold, response)
                 return
-            elif not answer.is_over:
-                End.of(scope).is_broken_off = True
+            elif not response.is_over:
+                ResponseFinalizer.of(scope).is_broken_off = True
             raise
         finally:
             if ids.idempotency_key is not None:
                 attempts[attempt] -= 1
                 if not attempts[attempt]:
                     del attempts[attempt]
-        if not answer.is_begun:  # some frameworks answer for an error, and do not pass it on
-            cause = hold.cancelled or (run.refusal if answer.is_held else None)
+        if not response.is_begun:  # some frameworks answer for an error, and do not pass it on
+            cause = hold.cancelled or (run.refusal if response.is_held else None)
             if cause is not None and (problem := self._problem_of(cause, hold, run)) is not None:
                 raise problem
-            await answer.finish()
-        elif not answer.is_over and (cancelled := hold.cancelled) is not None:
-            self._end_cancelled(cancelled, hold, answer)
-        elif not run.blocks and self._member.ownership.settings.fenced and self._has_written(answer, hold):
-            warn_unfenced(self._member, scope, self._key)
+            await response.finish()
+        elif not response.is_over and (cancelled := hold.cancelled) is not None:
+            self._end_cancelled(cancelled, hold, response)
+        elif not run.blocks and self._instance.ownership.settings.fenced and self._has_written(response, hold):
+            warn_unfenced(self._instance, scope, self._key)
 
-    def _has_written(self, answer: Answer, hold: KeyTurn) -> bool:
+    def _has_written(self, response: ResponseGuard, hold: KeyTurn) -> bool:
         """Whether this request, which has ended, must be assumed to have written to the database."""
-        is_success = answer.is_over and answer.status < 400 and answer.status not in _REPEAT_ELSEWHERE
+        is_success = response.is_over and response.status < 400 and response.status not in _REPEAT_ELSEWHERE
         is_exempt = self._keyed.read_only or not writes_by_method(self._scope)
         return is_success and not is_exempt and hold.cancelled is None
 
-    def _end_cancelled(self, cancelled: RunCancelled, hold: KeyTurn, answer: Answer) -> None:
+    def _end_cancelled(self, cancelled: RunCancelled, hold: KeyTurn, response: ResponseGuard) -> None:
         """End a run that was cancelled after its response had begun. The caller gets no status, so the log tells why.
 
         Raises:
             RunCancelled: the response is incomplete. The server then closes the connection.
         """
-        part = "background task" if answer.is_over else "streamed response"
+        part = "background task" if response.is_over else "streamed response"
         level = logging.INFO if hold.is_replaced else logging.WARNING
-        _log.log(level, "%s: the %s of %s was stopped: %s", self._member.service, part, hold.turn.what, cancelled)
-        if not answer.is_over:
-            End.of(self._scope).is_broken_off = True
+        _log.log(level, "%s: the %s of %s was stopped: %s", self._instance.service, part, hold.turn.what, cancelled)
+        if not response.is_over:
+            ResponseFinalizer.of(self._scope).is_broken_off = True
             raise expected(cancelled)
 
     def _problem_of(self, error: Exception, hold: KeyTurn, run: Run | None) -> Problem | None:
-        return problem_of(error, hold, run, is_fenced=self._member.ownership.settings.fenced)
+        return problem_of(error, hold, run, is_fenced=self._instance.ownership.settings.fenced)
 
     async def _forward(self, owner: Instance) -> Exception | None:
         """Pass the write on to the owner of its key.
@@ -297,45 +297,47 @@ class Write:
         """
         if not owner.address:
             return NotSent(f"{owner.name} takes no requests")
-        member, keyed = self._member, self._keyed
+        instance, keyed = self._instance, self._keyed
         headers = [chain_header(self._chain)] if self._chain else []
         is_begun = False
         refusal: list[Message] = []
 
         async def send_noted(message: Message) -> None:
             nonlocal is_begun
-            if refusal or (self._perhaps and UNAPPLIED in message.get("headers", ())):
+            if refusal or (self._maybe_applied and UNAPPLIED in message.get("headers", ())):
                 refusal.append(message)
                 return
             is_begun = True
             if message["type"] == "http.response.start":
-                End.of(self._scope).headers = list(message["headers"])
+                ResponseFinalizer.of(self._scope).headers = list(message["headers"])
             await self._send(message)
 
-        watch = Watch(member.ownership.directory, owner.name, lambda: presence.reschedule(0.0))
+        monitor = InstanceMonitor(instance.ownership.directory, owner.name, lambda: timeout.reschedule(0.0))
         try:
-            async with asyncio.timeout(keyed.wait_s + keyed.run_s + GONE_S) as presence:
+            async with asyncio.timeout(keyed.wait_s + keyed.run_s + GONE_S) as timeout:
                 await forward(
-                    member.exchange,
+                    instance.peer_client,
                     peer_of(owner),
                     self._scope,
                     self._upload.receive,
                     send_noted,
                     more_headers=headers,
                     size=self._upload.left,
-                    looks_at_once=self._scope["path"].startswith(PREFIX),  # a call is often cancelled early
+                    watch_from_start=self._scope["path"].startswith(
+                        FUNCTIONS_PREFIX
+                    ),  # a call is often cancelled early
                 )
         except (Misdirected, NotSent) as unseen:
             return unseen
         except (Broken, TimeoutError) as error:
             broken = error if isinstance(error, Broken) else Broken(f"{owner.name} is gone", is_begun=is_begun)
             if broken.is_begun:
-                End.of(self._scope).is_broken_off = True
-                _log.info("%s: the response to a write to %s broke off: %s", member.service, self._key, broken)
+                ResponseFinalizer.of(self._scope).is_broken_off = True
+                _log.info("%s: the response to a write to %s broke off: %s", instance.service, self._key, broken)
                 raise expected(broken) from None  # the owner logs the cause
             return broken
         finally:
-            watch.stop()
+            monitor.stop()
         if refusal:
             raise Problem.of(refusal)
         return None
