@@ -18,11 +18,10 @@ from typing import Final
 import httpx2
 import uvloop
 
-from synod.framework.service._asgi import Scope, Send
-from synod.framework.service._exchange import Peer, PeerClient
-from synod.framework.service._forward import forward
-from synod.framework.service._internal_port import InternalPort
-from synod.framework.service._upload import Message, Receive
+from synod.framework.service.asgi._types import Message, Receive, Scope, Send
+from synod.framework.service.owned_keys._internal_port import InternalPort
+from synod.framework.service.peers._client import Peer, PeerClient
+from synod.framework.service.peers._forward import forward
 
 ROUNDS: Final = 5
 REQUESTS: Final = 2_000

@@ -51,8 +51,8 @@ replicas need the cores for what is tested."""
 
 FEW_SHARDS = """
 from functools import partial
-from synod.framework.service import _member
-_member.Ownership = partial(_member.Ownership, count=32)
+from synod.framework.service.owned_keys import _instance
+_instance.Ownership = partial(_instance.Ownership, count=32)
 """
 """The first lines of an application for `synod.Service`: each instance takes a lock for each of its shards, which costs
 CPU time."""

@@ -6,8 +6,8 @@ import asyncio
 import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable
 
-from synod.framework.service._exchange import Peer, PeerClient
-from synod.framework.service._internal_port import InternalPort
+from synod.framework.service.owned_keys._internal_port import InternalPort
+from synod.framework.service.peers._client import Peer, PeerClient
 
 SECRET = "a secret of the port"
 

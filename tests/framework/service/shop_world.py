@@ -34,11 +34,11 @@ from typing import Literal, NamedTuple
 import pytest
 
 import synod
-from synod.framework.service import _member
-from synod.framework.service._connection import Broken, Connection, NotSent
-from synod.framework.service._exchange import Peer, PeerClient
-from synod.framework.service._internal_port import InternalPort, _ServerConnection
-from synod.framework.service._problems import UNAPPLIED
+from synod.framework.service.asgi._problems import UNAPPLIED
+from synod.framework.service.owned_keys import _instance
+from synod.framework.service.owned_keys._internal_port import InternalPort, _ServerConnection
+from synod.framework.service.peers._client import Peer, PeerClient
+from synod.framework.service.peers._connection import Broken, Connection, NotSent
 from synod.framework.shards import Ownership
 from synod.sim import Outcome, Plan, Process, Simulation, run
 
@@ -327,10 +327,10 @@ def _repeatable(seed: int, shops: list[Shop]) -> Iterator[None]:
     collector decides when an abandoned watch is removed.
     """
     rng = random.Random(f"{seed}/names")
-    initialize = _member.LocalInstance.__init__
+    initialize = _instance.LocalInstance.__init__
     numbers: dict[int, tuple[int, object]] = {}
 
-    def initialize_with_name(member: _member.LocalInstance, *args, **options) -> None:
+    def initialize_with_name(member: _instance.LocalInstance, *args, **options) -> None:
         initialize(member, *args, **options)
         member.name = f"instance-{rng.getrandbits(32):08x}"
 
@@ -338,9 +338,9 @@ def _repeatable(seed: int, shops: list[Shop]) -> Iterator[None]:
         return numbers.setdefault(id(connection), (len(numbers), connection))[0]
 
     with pytest.MonkeyPatch.context() as patch, contextlib.ExitStack() as stack:
-        patch.setattr(_member.LocalInstance, "__init__", initialize_with_name)
-        patch.setattr(_member.LocalInstance, "_others", lambda _self: [])
-        patch.setattr(_member, "Ownership", partial(Ownership, count=SHARDS))
+        patch.setattr(_instance.LocalInstance, "__init__", initialize_with_name)
+        patch.setattr(_instance.LocalInstance, "_others", lambda _self: [])
+        patch.setattr(_instance, "Ownership", partial(Ownership, count=SHARDS))
         patch.setattr(Connection, "__hash__", number_of)
         patch.setattr(_ServerConnection, "__hash__", number_of)
         patch.setattr("secrets.token_urlsafe", lambda: rng.randbytes(16).hex())

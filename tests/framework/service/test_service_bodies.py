@@ -12,7 +12,7 @@ from starlette.responses import PlainTextResponse
 from starlette.routing import Mount, Route
 
 import synod
-from synod.framework.service._body_limit import BODY_BYTES_MAX, body_limit
+from synod.framework.service.asgi._body_limit import BODY_BYTES_MAX, body_limit
 from synod.service import KeyedRequests
 
 MIB = 1 << 20

@@ -137,7 +137,7 @@ def test_a_transport_is_made_where_httpx_is_an_alias():
 @pytest.mark.parametrize("is_left", [False, True], ids=["broken", "left"])
 async def test_a_stream_that_breaks_off_frees_its_connection(cell, unique, library, is_left, monkeypatch):
     """Starlette does not run the background task that would close the response."""
-    monkeypatch.setattr("synod.framework.service._pools.CONNECTIONS_MAX", 1)
+    monkeypatch.setattr("synod.framework.service.transport._pools.CONNECTIONS_MAX", 1)
 
     async def serve(reader, writer):
         await reader.readuntil(b"\r\n\r\n")

@@ -12,9 +12,9 @@ from peer_world import SECRET, Scripted, body_of, echo, exchange, port_of, respo
 
 from client.client_systems import wait_until
 from synod.base import BadArguments
-from synod.framework.service import _exchange
-from synod.framework.service._exchange import Broken, NotSent, Peer, PeerClient
-from synod.framework.service._response import FAREWELL
+from synod.framework.service.peers import _client
+from synod.framework.service.peers._client import Broken, NotSent, Peer, PeerClient
+from synod.framework.service.peers._parser import FAREWELL
 
 OK = b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok"
 
@@ -131,7 +131,7 @@ async def test_a_connection_that_is_closing_is_not_used():
 
 async def test_unused_connections_are_closed(monkeypatch):
     """Otherwise the peer would close them, maybe when a request is on its way; and peers that are gone are forgotten."""
-    monkeypatch.setattr(_exchange, "KEPT_S", 0.0)
+    monkeypatch.setattr(_client, "KEPT_S", 0.0)
     async with port_of(echo) as port, exchange() as sender:
         await ask(sender, port.peer)
         await wait_until(lambda: not sender._pools, "the end of unused connections")

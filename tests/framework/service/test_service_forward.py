@@ -10,12 +10,12 @@ from bench.forwarding import SCOPE
 from peer_world import body_of, echo, exchange, port_of, respond, says, scripted, settled
 
 from client.client_systems import wait_until
-from synod.framework.service import _forward
-from synod.framework.service._exchange import Broken, NotSent, Peer, PeerClient
-from synod.framework.service._forward import Misdirected, forward
-from synod.framework.service._load import LOAD_HEADER
-from synod.framework.service._problems import UNAPPLIED
-from synod.framework.service._replay import Replay
+from synod.framework.service.asgi._load import LOAD_HEADER
+from synod.framework.service.asgi._problems import UNAPPLIED
+from synod.framework.service.peers import _forward
+from synod.framework.service.peers._client import Broken, NotSent, Peer, PeerClient
+from synod.framework.service.peers._forward import Misdirected, forward
+from synod.framework.service.peers._replay import Replay
 
 
 class Caller:

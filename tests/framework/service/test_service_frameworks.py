@@ -36,7 +36,8 @@ from starlette.routing import Mount, Route
 import synod
 from _cells import wait_for
 from client.client_systems import wait_until
-from synod.framework.service import _member, with_true_end
+from synod.framework.service import with_true_end
+from synod.framework.service.owned_keys import _instance
 from synod.framework.shards import RunCancelled, _cancellation, run_if_any
 
 Run = Annotated[synod.Run, Depends(synod.current_run)]
@@ -354,7 +355,7 @@ async def test_the_directory_of_a_program_is_no_root_path(local_hosts, unique):
 
 def test_a_test_client_without_a_lifespan_works_for_longer_than_a_lease(local_hosts, unique, monkeypatch):
     """It has an event loop for each request. FastAPI's manual shows it in this form."""
-    monkeypatch.setattr(_member, "SESSION_MS", 1_000)
+    monkeypatch.setattr(_instance, "SESSION_MS", 1_000)
     app = FastAPI()
 
     @app.post("/items/{sku}")

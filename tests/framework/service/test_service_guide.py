@@ -16,7 +16,7 @@ from test_service_readme import ROOT, python_blocks, run
 
 import synod
 from _forks import started
-from synod.framework.service import _problems
+from synod.framework.service.asgi import _problems
 
 GUIDE = ROOT / "docs" / "guide" / "services.md"
 [SHOP] = [block for block in python_blocks(GUIDE) if block.startswith("# shop.py")]

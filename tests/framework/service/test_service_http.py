@@ -16,8 +16,8 @@ from http_world import Asked, answer_of, instance_of
 from client.client_systems import wait_until
 from synod.balance import HealthState, Outcome
 from synod.base import BadArguments, NotApplied, OutcomeUnknown
-from synod.framework.service._http import MEANINGS
-from synod.framework.service._pools import make_client
+from synod.framework.service.transport._outcomes import MEANINGS
+from synod.framework.service.transport._pools import make_client
 from synod.service import AsyncDistributedSystem, NodeError, NodeFailed, NodeLost, NodeRefused, NodeUnreachable, Request
 
 

@@ -11,9 +11,10 @@ from peer_world import SECRET, body_of, echo, exchange, port_of, respond
 
 from client.client_systems import wait_until
 from synod.base import UserError
-from synod.framework.service import _exchange, _internal_port
-from synod.framework.service._exchange import Broken, NotSent, Peer
-from synod.framework.service._internal_port import InternalPort, needs_tls
+from synod.framework.service.owned_keys import _internal_port
+from synod.framework.service.owned_keys._internal_port import InternalPort, needs_tls
+from synod.framework.service.peers import _client
+from synod.framework.service.peers._client import Broken, NotSent, Peer
 
 
 async def ask(sender, peer, body=b"a", **options) -> tuple[int, bytes]:
@@ -188,7 +189,7 @@ async def test_a_connection_without_a_request_is_closed(sent, monkeypatch):
 def test_callers_give_up_unused_connections_first():
     """The port would otherwise end them when a request may be on its way."""
     port = InternalPort(echo)
-    assert port._config.timeout_keep_alive > 2 * _exchange.KEPT_S
+    assert port._config.timeout_keep_alive > 2 * _client.KEPT_S
 
 
 # -- the end ---------------------------------------------------------------------------------------------------------

@@ -17,7 +17,7 @@ from starlette.middleware.gzip import GZipMiddleware
 
 import synod
 from client.client_systems import wait_until
-from synod.framework.service import _startup, _unprotected
+from synod.framework.service.owned_keys import _lifespan, _unprotected
 from synod.framework.shards import is_creation_key
 
 GUIDE = Path(__file__).parents[3] / "docs" / "guide" / "keys.md"
@@ -219,7 +219,7 @@ def test_a_task_of_the_lifespan_can_call_a_function_and_the_lifespan_cannot(loca
     async def lifespan(_app):
         with pytest.raises(synod.UserError, match="lifespan is still starting"):
             await pay("5")
-        with mock.patch.object(_startup, "STARTUP_S", 0), pytest.raises(synod.UserError, match="still starting"):
+        with mock.patch.object(_lifespan, "STARTUP_S", 0), pytest.raises(synod.UserError, match="still starting"):
             await asyncio.create_task(job())
         with pytest.raises(synod.UserError, match=r"synod\.connect"):
             _ = service.cell

@@ -14,15 +14,15 @@ from starlette.routing import Route
 
 import synod
 from client.client_systems import wait_until
-from synod.framework.service._connection import Broken
+from synod.framework.service.peers._connection import Broken
 from synod.service import KeyedFunction
 
 APP = """
 import asyncio, os, sys
 import synod
-from synod.framework.service import _member
+from synod.framework.service.owned_keys import _instance
 
-_member.SESSION_MS = 60_000     # so that its end plays no part
+_instance.SESSION_MS = 60_000     # so that its end plays no part
 
 async def main():
     service = synod.Service(sys.argv[2], cell=sys.argv[1], key="/items/{sku}", fenced=True)

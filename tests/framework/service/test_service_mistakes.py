@@ -186,11 +186,11 @@ def test_the_lines_of_an_instance_are_explained():
         .split("\n## ")[0]
     )
     rows = re.findall(r"^\| `([^`]+)`", table, flags=re.MULTILINE)
-    names = ("joining", "lifespan", "member", "unprotected", "service_keys", "django_routes")
-    names += ("workers", "write", "unfenced")
+    names = ("lifecycle", "lifespan", "instance", "unprotected", "service_keys", "workers", "keyed_write", "unfenced")
     files = [
         *(ROOT / "src/synod/framework/shards").glob("*.py"),
-        *(ROOT / "src/synod/framework/service" / f"_{name}.py" for name in names),
+        *(ROOT / "src/synod/framework/service/owned_keys" / f"_{name}.py" for name in names),
+        ROOT / "src/synod/framework/service/routes/_django_routes.py",
     ]
     said = []
     for file in files:

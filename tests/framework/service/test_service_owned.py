@@ -13,10 +13,12 @@ from peer_world import scripted
 
 import synod
 from client.client_systems import wait_until
-from synod.framework.service import AsyncDistributedSystem, Request, _gone, _owned
-from synod.framework.service._connection import Broken, Connection, NotSent
-from synod.framework.service._exchange import PeerClient
-from synod.framework.service._forward import forward
+from synod.framework.service import AsyncDistributedSystem, Request
+from synod.framework.service.peers import _monitor
+from synod.framework.service.peers._client import PeerClient
+from synod.framework.service.peers._connection import Broken, Connection, NotSent
+from synod.framework.service.peers._forward import forward
+from synod.framework.service.transport import _owned_service
 from synod.framework.shards import Directory, Instance
 from synod.framework.shards._directory import Settings
 from synod.framework.shards._table import Table, shard_of
@@ -151,7 +153,7 @@ async def test_a_write_that_ends_its_instance_is_sent_three_times(cell, unique):
 @pytest.mark.parametrize("last_words", [b"", MOVED], ids=["lost", "moved"])
 async def test_a_write_is_sent_again_however_long_its_owner_has_had_it(cell, unique, monkeypatch, last_words):
     """It has run until its instance was lost, or has waited behind a long run until a restart moved its key."""
-    monkeypatch.setattr(_owned, "PATIENCE_S", 0.2)
+    monkeypatch.setattr(_owned_service, "PATIENCE_S", 0.2)
     attempts = []
 
     async def script(reader, writer):
@@ -312,7 +314,7 @@ def test_an_upload_may_take_longer_than_the_limit_for_an_answer():
 async def test_a_request_waits_for_the_next_instance_when_none_is_left(cell, unique, monkeypatch):
     """The only one has died, and its successor starts."""
     entry = f"/shards/{unique}/instances/0"
-    whole = _owned.OwnedService._changed_or_soon
+    whole = _owned_service.OwnedService._changed_or_soon
 
     async def begins(owned) -> None:
         if not await cell.exists(entry):
@@ -329,12 +331,12 @@ async def test_a_request_waits_for_the_next_instance_when_none_is_left(cell, uni
         await cell.delete(entry)
         owned = client._transport._owned._known[unique]
         await wait_until(lambda: not owned.has_instances, "the end of the instance")
-        monkeypatch.setattr(_owned.OwnedService, "_changed_or_soon", begins)
+        monkeypatch.setattr(_owned_service.OwnedService, "_changed_or_soon", begins)
         assert (await client.post(f"http://{unique}/items/1")).text == "0"
 
 
 async def test_a_system_says_that_a_write_was_not_sent(cell, unique, monkeypatch):
-    monkeypatch.setattr(_owned, "PATIENCE_S", 0.0)
+    monkeypatch.setattr(_owned_service, "PATIENCE_S", 0.0)
     async with scripted(applies_and_dies) as peer:
         pass  # its port is closed now
     async with listed(cell, unique, peer), AsyncDistributedSystem(unique, cell, owned=True) as system:
@@ -344,7 +346,7 @@ async def test_a_system_says_that_a_write_was_not_sent(cell, unique, monkeypatch
 
 async def test_a_repeat_that_finds_no_instance_does_not_hide_the_first_attempt(cell, unique, monkeypatch):
     """`ConnectError` would mean that nothing was sent, and the caller would order again."""
-    monkeypatch.setattr(_owned, "PATIENCE_S", 0.2)
+    monkeypatch.setattr(_owned_service, "PATIENCE_S", 0.2)
 
     async def applies_and_leaves(reader, _writer):
         await reader.readuntil(b"\r\n\r\n")
@@ -363,7 +365,7 @@ async def test_a_repeat_that_finds_no_instance_does_not_hide_the_first_attempt(c
 @pytest.mark.parametrize("begins", [False, True])
 async def test_a_caller_without_timeouts_does_not_wait_for_an_instance_that_is_gone(cell, unique, monkeypatch, begins):
     """Its machine stands still, so the connection stays open; also when the answer has begun."""
-    monkeypatch.setattr(_gone, "GONE_S", 0.01)
+    monkeypatch.setattr(_monitor, "GONE_S", 0.01)
 
     async def stands_still(reader, writer):
         await reader.readuntil(b"\r\n\r\n")
@@ -408,7 +410,7 @@ async def test_a_service_is_found_that_starts_while_its_caller_looks_for_it(is_f
                 monkeypatch.undo()
                 await stack.enter_async_context(listed(cell, "shop", peer))
 
-        services = _owned.OwnedServices(cell, "random", seed=0)
+        services = _owned_service.OwnedServices(cell, "random", seed=0)
         stack.push_async_callback(services.close)
         monkeypatch.setattr(cell, "children", overtaken)
         assert await services.find("shop") is None

@@ -13,7 +13,7 @@ from http_world import Asked, answer_of, instance_of
 from client.client_systems import wait_until
 from synod.balance import HealthState
 from synod.base import BadArguments, UserError
-from synod.framework.service._pools import make_client
+from synod.framework.service.transport._pools import make_client
 from synod.service import (
     AsyncDistributedSystem,
     DistributedSystem,
@@ -41,7 +41,7 @@ def few(monkeypatch):
 def clock(monkeypatch):
     """Control the time by which connections become old."""
     now = SimpleNamespace(seconds=100.0)
-    monkeypatch.setattr("synod.framework.service._pools.time", SimpleNamespace(monotonic=lambda: now.seconds))
+    monkeypatch.setattr("synod.framework.service.transport._pools.time", SimpleNamespace(monotonic=lambda: now.seconds))
     return now
 
 
@@ -155,7 +155,7 @@ async def test_a_request_waits_for_a_connection_up_to_its_timeout(few, http):
 
 async def test_a_pool_is_replaced_after_many_requests_that_were_given_up(clock, http, monkeypatch):
     """The libraries keep entries of them, which would add up while the instance always has requests."""
-    monkeypatch.setattr("synod.framework.service._pools.GIVEN_UP_MAX", 3)
+    monkeypatch.setattr("synod.framework.service.transport._pools.GIVEN_UP_MAX", 3)
 
     async def answer(asked: Asked) -> bytes:
         return await hang(asked) if asked.path == "/hang" else answer_of(200)
@@ -178,7 +178,7 @@ async def test_a_pool_is_replaced_after_many_requests_that_were_given_up(clock, 
 @pytest.mark.parametrize("instances", [1, 3])
 async def test_a_read_is_repeated_if_a_kept_connection_was_closed(instances, http, cell, unique, monkeypatch):
     """The servers close the connection when the second request arrives. A read is then sent again, a write is not."""
-    monkeypatch.setattr("synod.framework.service._pools.IDLE_S", 600.0)
+    monkeypatch.setattr("synod.framework.service.transport._pools.IDLE_S", 600.0)
     async with contextlib.AsyncExitStack() as stack:
         urls = []
         for _ in range(instances):

@@ -8,7 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from synod.framework.service._response import FAREWELL, HEAD_BYTES_MAX, Malformed, ResponseParser
+from synod.framework.service.peers._parser import FAREWELL, HEAD_BYTES_MAX, Malformed, ResponseParser
 
 INTERIM = b"HTTP/1.1 103 Early Hints\r\nlink: </a>\r\n\r\n"
 KNOWN = b"HTTP/1.1 200 OK\r\nX-A: 1\r\ncontent-length: 6\r\n\r\nabcdef"

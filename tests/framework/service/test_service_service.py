@@ -23,9 +23,10 @@ from starlette.routing import Mount, Route
 import synod
 from client.client_systems import wait_until
 from synod.base import ConnectionLoss
-from synod.framework.service import AsyncDistributedSystem, CallFailed, _write, fencing_token
-from synod.framework.service._connection import Broken
-from synod.framework.service._problems import Problem
+from synod.framework.service import AsyncDistributedSystem, CallFailed, fencing_token
+from synod.framework.service.asgi._problems import Problem
+from synod.framework.service.owned_keys import _keyed_write
+from synod.framework.service.peers._connection import Broken
 from synod.framework.shards import Ownership, run_if_any, shard_of
 from synod.service import Request as Item
 
@@ -667,7 +668,7 @@ async def test_a_refused_repeat_does_not_deny_the_first_attempt(launch, monkeypa
     one, two = await launch(2, fenced=True)
     names = owners_of([one, two], [f"/items/{sku}" for sku in range(40)])
     path = next(key for key, name in names.items() if name == "i1")
-    whole, attempts = _write.forward, []
+    whole, attempts = _keyed_write.forward, []
 
     async def breaking(exchange, peer, scope, receive, send, **options) -> None:
         attempts.append(peer)
@@ -680,7 +681,7 @@ async def test_a_refused_repeat_does_not_deny_the_first_attempt(launch, monkeypa
     async def unheard(_message) -> None:
         pass
 
-    monkeypatch.setattr(_write, "forward", breaking)
+    monkeypatch.setattr(_keyed_write, "forward", breaking)
     answer = await one.http.post(path, headers={"idempotency-key": "1"})
     assert two.shelf.store == {path.rpartition("/")[2]: 1}
     assert (answer.status_code, answer.json()["applied"]) == (502, "perhaps")
@@ -724,7 +725,7 @@ async def test_a_forwarded_write_that_ends_its_owner_is_sent_three_times(launch,
         attempts.append(peer)
         raise Broken("the owner was lost", is_begun=False)
 
-    monkeypatch.setattr(_write, "forward", dies)
+    monkeypatch.setattr(_keyed_write, "forward", dies)
     answer = await one.http.post(path, headers={"idempotency-key": "1"})
     assert (answer.status_code, answer.json()["applied"], len(attempts)) == (502, "perhaps", 3)
 
@@ -734,14 +735,14 @@ async def test_a_forwarded_write_is_repeated_however_long_it_has_run(launch, mon
     one, two = await launch(2, fenced=True, keys={"/items/{sku}": synod.Keyed(wait_s=0.05)})
     names = owners_of([one, two], [f"/items/{sku}" for sku in range(40)])
     path = next(key for key, name in names.items() if name == "i1")
-    whole = _write.forward
+    whole = _keyed_write.forward
 
     async def dies_late(*_request, **_options) -> None:
-        monkeypatch.setattr(_write, "forward", whole)
+        monkeypatch.setattr(_keyed_write, "forward", whole)
         await asyncio.sleep(0.1)  # the run
         raise Broken("the owner was lost", is_begun=False)
 
-    monkeypatch.setattr(_write, "forward", dies_late)
+    monkeypatch.setattr(_keyed_write, "forward", dies_late)
     assert (await one.http.post(path, headers={"idempotency-key": "1"})).status_code == 200
 
 

@@ -15,7 +15,7 @@ from fastapi.responses import StreamingResponse
 from litestar.response import Stream
 
 import synod
-from synod.framework.service._upload import ENDING_LOOKS
+from synod.framework.service.asgi._upload import ENDING_LOOKS
 from synod.framework.shards import _cancellation, run_if_any
 
 

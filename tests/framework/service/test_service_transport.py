@@ -17,7 +17,7 @@ from http_world import answer_of, instance_of
 from client.client_systems import wait_until
 from synod.balance import HealthState, Outcome
 from synod.base import UserError
-from synod.framework.service._http import MEANINGS
+from synod.framework.service.transport._outcomes import MEANINGS
 from synod.service import LOAD_HEADER, Registration, Transport, service_path
 
 
@@ -329,7 +329,7 @@ async def test_the_connect_timeout_limits_the_lookup_of_a_service(http, cell, un
     async def start(_discovery):
         await asyncio.Event().wait()
 
-    monkeypatch.setattr("synod.framework.service._router.Discovery.start", start)
+    monkeypatch.setattr("synod.framework.service.transport._balancers.Discovery.start", start)
     async with http.AsyncClient(mounts={"synod://": Transport(cell, http=http)}) as client:
         with pytest.raises(http.ConnectTimeout, match="nothing was sent"):
             await client.get(f"synod://{unique}/", timeout=0.05)

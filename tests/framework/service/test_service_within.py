@@ -6,7 +6,7 @@ import asyncio
 
 import pytest
 
-from synod.framework.service._within import begin_with_lazy_timeout, lazy_timeout
+from synod.framework.service.asgi._lazy_timeout import begin_with_lazy_timeout, lazy_timeout
 
 
 async def test_what_need_not_wait_gets_no_timer(monkeypatch):

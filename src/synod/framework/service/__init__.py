@@ -6,26 +6,39 @@ the simplest interface; `_asgi` and `_transport` are the parts for HTTP services
 
 from __future__ import annotations
 
-from ._asgi import KeyedRequests, LoadReports, writes_by_method
-from ._discovery import Discovery
-from ._django_tests import django_test_keys
-from ._end import with_true_end
-from ._entry import SERVICES, service_path
-from ._functions import CallFailed, KeyedFunction
-from ._http import TOKEN_HEADER, http_module
-from ._keys import LOCKS, NAMESPACE_DEFAULT, key_name, lock_path
-from ._load import LOAD_HEADER, LoadMeter, format_report, parse_report
-from ._locks import KeyLock
-from ._marks import Keyed, creates, unkeyed, writes
-from ._member_options import internal_ports_of
-from ._registration import Registration
-from ._sender import NodeError, NodeFailed, NodeLost, NodeRefused, NodeUnreachable
-from ._service import Service
-from ._service_keys import RouteKey
-from ._supervised import PIPE as SUPERVISOR_PIPE
-from ._supervised import supervisor
-from ._system import AsyncDistributedSystem, DistributedSystem, Request, RequestOutcome, fencing_token
-from ._transport import Transport
+from .asgi import LOAD_HEADER, TOKEN_HEADER, LoadMeter, LoadReports, format_report, parse_report, writes_by_method
+from .owned_keys import PIPE as SUPERVISOR_PIPE
+from .owned_keys import (
+    CallFailed,
+    KeyedFunction,
+    RouteKey,
+    Service,
+    django_test_keys,
+    internal_ports_of,
+    supervisor,
+    with_true_end,
+)
+from .request_locks import (
+    LOCKS,
+    NAMESPACE_DEFAULT,
+    AsyncDistributedSystem,
+    DistributedSystem,
+    KeyedRequests,
+    KeyLock,
+    NodeError,
+    NodeFailed,
+    NodeLost,
+    NodeRefused,
+    NodeUnreachable,
+    Registration,
+    Request,
+    RequestOutcome,
+    fencing_token,
+    key_name,
+    lock_path,
+)
+from .routes import Keyed, creates, unkeyed, writes
+from .transport import SERVICES, Discovery, Transport, http_module, service_path
 
 __all__ = [
     "LOAD_HEADER",

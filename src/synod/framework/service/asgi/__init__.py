@@ -1,0 +1,48 @@
+"""The asgi of services."""
+
+from __future__ import annotations
+
+from ._body_limit import checked_limit
+from ._fencing_token import PAUSE_S, TOKEN_HEADER, run_with_token
+from ._layers import OWN_KEYS, check_application, is_django, layer_with, layers, no_application, root_of
+from ._lazy_timeout import lazy_timeout
+from ._load import LOAD_HEADER, LoadMeter, LoadReports, format_report, parse_report
+from ._problems import APPLIED_HEADER, UNAPPLIED, Problem, without_applied_header
+from ._types import SAFE_METHODS, App, Message, Receive, Scope, Send, writes_by_method
+from ._upload import LEFT, STALLED, TOO_LARGE, BodyRejected, Upload
+
+__all__ = [
+    "APPLIED_HEADER",
+    "LEFT",
+    "LOAD_HEADER",
+    "OWN_KEYS",
+    "PAUSE_S",
+    "SAFE_METHODS",
+    "STALLED",
+    "TOKEN_HEADER",
+    "TOO_LARGE",
+    "UNAPPLIED",
+    "App",
+    "BodyRejected",
+    "LoadMeter",
+    "LoadReports",
+    "Message",
+    "Problem",
+    "Receive",
+    "Scope",
+    "Send",
+    "Upload",
+    "check_application",
+    "checked_limit",
+    "format_report",
+    "is_django",
+    "layer_with",
+    "layers",
+    "lazy_timeout",
+    "no_application",
+    "parse_report",
+    "root_of",
+    "run_with_token",
+    "without_applied_header",
+    "writes_by_method",
+]

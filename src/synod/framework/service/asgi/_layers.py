@@ -1,0 +1,81 @@
+"""The application that a `Service` wraps, which may be hidden behind middleware."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from collections.abc import Iterator
+from typing import Any, Final
+
+from synod.base import UserError
+
+from ._problems import Problem
+from ._types import Receive, Scope, Send
+
+OWN_KEYS: Final = "__synod_keys__"
+"""The attribute of an application that manages its own keys: a `synod.Service`."""
+
+_LAYERS_MAX: Final = 100
+"""Maximum depth of middleware. It ends the search in objects that have every attribute, such as mocks."""
+
+
+def layers(app: object) -> Iterator[Any]:
+    """Yield an application and, if it is middleware, what it wraps. A `Service` is the last layer."""
+    for _ in range(_LAYERS_MAX):
+        if app is None:
+            return
+        yield app
+        if hasattr(app, OWN_KEYS):
+            return
+        by_protocol = getattr(app, "application_mapping", None)  # Channels
+        inner = by_protocol.get("http") if isinstance(by_protocol, dict) else getattr(app, "app", None)
+        if inner is None:
+            inner = getattr(app, "application", None)  # Django's handler for static files
+        app = None if inner is app else inner
+
+
+def layer_with(app: object, attribute: str) -> Any:  # noqa: ANN401 -- any application
+    """Return the outermost layer that has an attribute, or None."""
+    return next((layer for layer in layers(app) if hasattr(layer, attribute)), None)
+
+
+def is_django(app: object) -> bool:
+    """Return whether an application is Django's ASGI handler."""
+    module = sys.modules.get("django.core.handlers.asgi")
+    return module is not None and isinstance(app, module.ASGIHandler)
+
+
+def root_of(app: object) -> str:
+    """Return the path that an application removes from its requests' paths, such as `FastAPI(root_path="/api")`.
+
+    The application serves both `/api/items/5` and `/items/5`, which is what a proxy sends. So both have the same key.
+    """
+    roots = (
+        sys.modules["django.conf"].settings.FORCE_SCRIPT_NAME if is_django(layer) else getattr(layer, "root_path", "")
+        for layer in layers(app)
+    )
+    return next((root.rstrip("/") for root in roots if root and isinstance(root, str)), "")
+
+
+def check_application(app: Any) -> None:  # noqa: ANN401 -- whatever the caller has passed
+    """Reject what a server could not call as an ASGI application.
+
+    Raises:
+        UserError: it is something else, such as an application factory or a WSGI application.
+    """
+    try:
+        inspect.signature(app, follow_wrapped=False).bind("scope", "receive", "send")
+    except ValueError:
+        pass  # compiled code has no signature
+    except TypeError:
+        raise UserError(
+            f"{app!r} is not an ASGI application, which takes (scope, receive, send): if it is a factory, pass its "
+            "result; if it is a WSGI application, wrap it in an adapter such as asgiref.wsgi.WsgiToAsgi"
+        ) from None
+
+
+async def no_application(scope: Scope, _receive: Receive, send: Send) -> None:
+    """Stand in for the application of a service that has only functions."""
+    if scope["type"] != "http":
+        raise UserError(f"this service has no application for a {scope['type']}")
+    await Problem(404, "this service has only functions").respond(send)

@@ -1,0 +1,224 @@
+"""Buffers a request's body before its lock is requested, so that a client that stops sending does not keep a key locked.
+
+The application receives the body unchanged. A large one is kept in a temporary file, as reverse proxies do that buffer
+requests. Start with `read`, then `receive`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import tempfile
+from collections.abc import Callable, Iterator, Mapping
+from typing import Any, Final
+
+from ._body_limit import body_limit
+from ._lazy_timeout import lazy_timeout
+from ._types import Message, Receive
+
+MEMORY_BYTES_MAX: Final = 1 << 20  # size up to which a body stays in memory [Starlette's limit for an uploaded file]
+PART_BYTES: Final = 1 << 16
+ENDING_LOOKS: Final = 4
+"""How often an application that was told of a disconnect is found at work before it is cancelled."""
+
+STALLED: Final = 408
+TOO_LARGE: Final = 413
+LEFT: Final = 499
+"""The client has disconnected. Only middleware and logs see this status [nginx uses the same]."""
+
+_DIGITS_MAX: Final = 20
+"""A longer Content-Length is too large anyway, and Python refuses to convert thousands of digits."""
+
+
+class BodyRejected(Exception):
+    """The body of a request was not read, so the application is not called.
+
+    Args:
+        status: of the response.
+        why: for its text.
+    """
+
+    def __init__(self, status: int, why: str) -> None:
+        super().__init__(why)
+        self.status = status
+
+
+def _check_size(size: int, limit: int) -> int:
+    """Return the limit if a body of this size is within it."""
+    if size > limit:
+        raise BodyRejected(
+            TOO_LARGE,
+            f"the request's body is larger than {limit:,} bytes, the limit of the application or of `max_body_bytes`",
+        )
+    return limit
+
+
+class Upload:
+    """The body of one request, and the end of its connection.
+
+    Args:
+        receive: the server's `receive` function.
+    """
+
+    def __init__(self, receive: Receive) -> None:
+        self._receive = receive
+        self._first = b""
+        """The first part: usually all of the body, which then needs no file."""
+        self._body: tempfile.SpooledTemporaryFile[bytes] | None = None
+        self._left = 0
+        self._is_told = False
+        self._rest: asyncio.Future[Message] | None = None
+        self._heard: asyncio.Future[Message] | None = None
+        self._listening = 0
+        self._chances = ENDING_LOOKS
+        self._tell: Callable[[], None] | None = None
+
+    async def read(self, pause: float, app: object, scope: Mapping[str, Any], max_body_bytes: int | None) -> None:
+        """Read the whole body.
+
+        Args:
+            pause: maximum time without a byte, in seconds.
+            app: the application, which may limit the size of the body.
+            scope: of the request.
+            max_body_bytes: the limit that the user has given to synod.
+
+        Raises:
+            BodyRejected: the body is too large, or did not arrive.
+        """
+        length, offers_upgrade = 0, False
+        for name, value in scope.get("headers", ()):
+            if name == b"content-length" and value.isdigit():
+                length = int(value[:_DIGITS_MAX])
+            elif name == b"upgrade":
+                offers_upgrade = True
+        # Finding the application's limit takes a walk through its routes. It can refuse a small body by itself.
+        allowed = PART_BYTES if max_body_bytes is None else min(PART_BYTES, max_body_bytes)
+        if length > allowed:  # before the first `receive`, which sends "100 Continue"
+            allowed = _check_size(length, body_limit(app, scope, max_body_bytes))
+        try:
+            while True:
+                message = await lazy_timeout(pause, self._receive())
+                if message["type"] != "http.request":
+                    raise BodyRejected(LEFT, "the caller has left")
+                part = message.get("body", b"")
+                if (size := self._left + len(part)) > allowed:
+                    allowed = _check_size(size, body_limit(app, scope, max_body_bytes))
+                if self._keep(part, is_last=not message.get("more_body", False)):
+                    break
+        except TimeoutError:
+            raise BodyRejected(STALLED, f"the request's body stopped for {pause:g} s") from None
+        except OSError as failure:
+            raise BodyRejected(503, f"the request's body cannot be buffered: {failure}") from failure
+        if offers_upgrade and not size and (length or (b"transfer-encoding", b"chunked") in scope["headers"]):
+            raise BodyRejected(
+                400,
+                "the server dropped the request's body because of its Upgrade header, as uvicorn does with httptools: serve "
+                "the application with `synod run` or `uvicorn --http h11`, or make the client use plain HTTP/1.1",
+            )
+
+    def _keep(self, part: bytes, *, is_last: bool) -> bool:
+        """Store a part of the body, and return whether the body is complete."""
+        if self._body is None:
+            if is_last:
+                self._first = part
+                return True
+            self._body = tempfile.SpooledTemporaryFile(max_size=MEMORY_BYTES_MAX)  # noqa: SIM115 - closed by `close`
+        self._left += self._body.write(part)
+        if is_last:
+            self._body.seek(0)
+        return is_last
+
+    @property
+    def left(self) -> int:
+        """How many bytes of the body `receive` has not returned yet."""
+        return len(self._first) if self._body is None else self._left
+
+    def rewind(self) -> None:
+        """Let `receive` return the whole body once more."""
+        self._is_told = False
+        if self._body is not None:
+            self._left = self._body.seek(0, os.SEEK_END)
+            self._body.seek(0)
+
+    def parts(self) -> Iterator[bytes]:
+        """Return the parts of the whole body, and rewind it."""
+        if self._body is None:
+            yield self._first
+            return
+        self._body.seek(0)
+        while part := self._body.read(PART_BYTES):
+            yield part
+        self._body.seek(0)
+
+    def when_abandoned(self, tell: Callable[[], None] | None) -> None:
+        """Call `tell` when the client disconnects; None cancels that."""
+        self._tell = tell
+        if tell is not None:
+            self._behind().add_done_callback(self._came)
+
+    def _behind(self) -> asyncio.Future[Message]:
+        """The message after the body, which reports that the client has disconnected."""
+        if self._rest is None:
+            self._rest = asyncio.ensure_future(self._next_message())
+        return self._rest
+
+    async def _next_message(self) -> Message:
+        return await self._receive()  # which may return a future of the server, without the methods of asyncio's
+
+    def _came(self, rest: asyncio.Future[Message]) -> None:
+        has_left = not rest.cancelled() and rest.exception() is None and rest.result()["type"] == "http.disconnect"
+        if has_left and self._tell is not None:
+            self._tell()
+
+    async def receive(self) -> Message:
+        """The `receive` function for the application."""
+        if self._is_told:
+            return await self._disconnect()
+        if self._body is None:
+            self._is_told = True
+            return {"type": "http.request", "body": self._first, "more_body": False}
+        part = self._body.read(PART_BYTES)
+        self._left -= len(part)
+        self._is_told = not self._left
+        return {"type": "http.request", "body": part, "more_body": not self._is_told}
+
+    async def _disconnect(self) -> Message:
+        """Wait until the client disconnects, or `ask_to_end` says so."""
+        if self._heard is None:
+            self._heard = asyncio.get_running_loop().create_future()
+            self._behind().add_done_callback(self._pass_on)
+        self._listening += 1
+        try:
+            return await asyncio.shield(self._heard)  # an application may cancel this call and repeat it
+        finally:
+            self._listening -= 1
+
+    def _pass_on(self, rest: asyncio.Future[Message]) -> None:
+        heard = self._heard
+        if heard is None or heard.done() or rest.cancelled():
+            return
+        if (failure := rest.exception()) is not None:
+            heard.set_exception(failure)
+        else:
+            heard.set_result(rest.result())
+
+    def ask_to_end(self) -> bool:
+        """Tell an application that listens for it that the client has disconnected; return whether to wait for its end.
+
+        Django runs a request in a task of its own, ends it at a disconnect, and leaves it running if it is cancelled itself.
+        """
+        if self._chances == ENDING_LOOKS:
+            if not self._listening or self._heard is None or self._heard.done():
+                return False
+            self._heard.set_result({"type": "http.disconnect"})
+        self._chances -= 1
+        return self._chances >= 0
+
+    def close(self) -> None:
+        """Delete the body, and stop waiting for the client."""
+        if self._body is not None:
+            self._body.close()
+        if self._rest is not None:
+            self._rest.cancel()
+        if self._heard is not None:
+            self._heard.cancel()

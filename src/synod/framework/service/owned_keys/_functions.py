@@ -1,0 +1,274 @@
+"""Plain functions whose calls run at the owner of a key: `@service.writes(key="/orders/{order_id}")`.
+
+A call is an HTTP request inside the cluster, to a path that names the function and the parts of the key:
+
+    await pay("o-17", 500)    POST /.synod/functions/pay/o-17    {"order_id": "o-17", "cents": 500}
+
+So it waits for its key, is forwarded and is refused as any other write. Read `KeyedFunction.__call__`, then `FunctionsApp`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import functools
+import inspect
+import json
+import logging
+import re
+from collections import OrderedDict
+from collections.abc import Awaitable, Callable, Coroutine
+from typing import Any, Final, Generic, ParamSpec, Protocol, TypeVar
+
+from synod.base import LockLost, NotApplied, OutcomeUnknown, SynodError, UserError
+from synod.framework.service.asgi import Message, Receive, Scope, Send
+from synod.framework.service.peers import Broken, own_chain
+from synod.framework.service.routes import Keyed
+from synod.framework.shards import RunCancelled, current_run
+
+from ._instance import LocalInstance
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+FUNCTIONS_PREFIX: Final = "/.synod/functions/"
+FAILED: Final = 500
+
+_PARAMETER: Final = re.compile(r"\{(\w+)\}")
+
+_log = logging.getLogger("synod.service._functions")
+_serving: set[asyncio.Task[None]] = set()  # the loop keeps only weak references
+
+
+class CallFailed(SynodError):
+    """The function has raised an error; its work may be done in part.
+
+    Args:
+        kind: the name of the error's class.
+        text: its message.
+    """
+
+    def __init__(self, kind: str, text: str) -> None:
+        super().__init__(f"{kind}: {text}")
+        self.kind = kind
+        self.text = text
+
+
+class RequestServer(Protocol):
+    """Runs a request as if it had come from outside."""
+
+    async def request(self, scope: Scope, body: bytes, send: Send) -> None:
+        """Serve a request of this process."""
+        ...
+
+
+class KeyedFunction(Generic[P, R]):
+    """A function whose calls run at the owner of their key, one at a time. Arguments and result are JSON.
+
+    Args:
+        caller: sends the calls.
+        function: a coroutine function.
+        keyed: the key's template, with names of parameters of the function, and how to run the calls.
+
+    Raises:
+        UserError: the template does not fit the function.
+    """
+
+    def __init__(self, caller: RequestServer, function: Callable[P, Awaitable[R]], keyed: Keyed) -> None:
+        if not inspect.iscoroutinefunction(function):
+            raise UserError(f"{function!r} must be a coroutine function: write `async def`")
+        if not keyed.key:
+            raise UserError(f"{function.__name__} needs a key, such as key='/orders/{{order_id}}'")
+        self._signature = inspect.signature(function)
+        self._names = tuple(_PARAMETER.findall(keyed.key))
+        missing = [name for name in self._names if name not in self._signature.parameters]
+        if missing or not self._names:
+            raise UserError(f"the key {keyed.key!r} needs names of parameters of {function.__name__}{self._signature}")
+        self.name = function.__name__
+        self.function = function
+        self.keyed = keyed
+        self._caller = caller
+        functools.update_wrapper(self, function)
+
+    @property
+    def template(self) -> str:
+        """The template of the calls' paths."""
+        path = "/".join(f"{{{name}}}" for name in self._names)
+        return f"POST {FUNCTIONS_PREFIX}{self.name}/{path} key={self.keyed.key}"
+
+    async def run(self, arguments: dict[str, Any]) -> R:
+        """Run the function itself, with the arguments that a call has sent by name."""
+        if unknown := arguments.keys() - self._signature.parameters.keys():
+            raise TypeError(f"{self.name}{self._signature} has no argument {', '.join(sorted(unknown))}")
+        bound = inspect.BoundArguments(self._signature, OrderedDict(arguments))
+        return await self.function(*bound.args, **bound.kwargs)  # `*rest` and `**more` are one argument each
+
+    async def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
+        """Call the function at the owner of the key. Once it has begun, it goes on even if this call is cancelled.
+
+        Raises:
+            NotApplied: the key was not free in time; the function has not run.
+            OutcomeUnknown: the owner was lost while the function ran.
+            CallFailed: the function has raised an error.
+        """
+        bound = self._signature.bind(*args, **kwargs)
+        bound.apply_defaults()
+        try:
+            body = json.dumps(bound.arguments).encode()
+        except (TypeError, ValueError) as error:
+            raise UserError(f"the arguments of {self.name} are sent as JSON; nothing was done: {error}") from error
+        sent = json.loads(body)  # the key is made of what the function gets: for an enum, that is its value
+        path = FUNCTIONS_PREFIX + "/".join([self.name, *(_segment(sent[name]) for name in self._names)])
+        outcome = _CallResult()
+        try:
+            await self._caller.request(_scope(path), body, outcome.send)
+        except Broken as broken:  # in the middle of the answer
+            raise OutcomeUnknown(f"{self.name} may have run, but its result was lost: {broken}") from broken
+        return outcome.result(self.name)  # type: ignore[no-any-return]  # what the function has returned, by JSON
+
+
+def _segment(value: object) -> str:
+    """Return an argument as one segment of a path, as a route with the same template has it.
+
+    Only a slash cannot be there. Two arguments that differ in nothing but its spelling share a key, which does no harm.
+    """
+    text = str(value).replace("/", "%2F")
+    if not text:
+        raise UserError("an argument that is part of the key must not be empty; nothing was done")
+    try:
+        text.encode()
+    except UnicodeEncodeError:
+        raise UserError(f"{text!r} is part of the key and has no form in UTF-8; nothing was done") from None
+    return text
+
+
+def _scope(path: str) -> Scope:
+    return {
+        "type": "http",
+        "http_version": "1.1",
+        "method": "POST",
+        "scheme": "http",
+        "path": path,
+        "query_string": b"",
+        "root_path": "",
+        "headers": [(b"content-type", b"application/json")],
+        "client": None,
+        "server": None,
+        "synod.chain": own_chain(),
+    }
+
+
+class _CallResult:
+    """The result of a call inside this process."""
+
+    def __init__(self) -> None:
+        self._status = 0
+        self._parts: list[bytes] = []
+
+    async def send(self, message: Message) -> None:
+        if message["type"] == "http.response.start":
+            self._status = message["status"]
+        else:
+            self._parts.append(message.get("body", b""))
+
+    def result(self, name: str) -> Any:  # noqa: ANN401 -- any JSON
+        """Return what the function has returned.
+
+        Raises:
+            SynodError: it has returned nothing.
+        """
+        members = json.loads(b"".join(self._parts) or b"{}")
+        if self._status == 200:
+            return members["result"]
+        if "error" in members:
+            raise CallFailed(members["error"], members["text"])
+        detail = members.get("detail", f"status {self._status}")
+        if members.get("applied") == "no":
+            raise NotApplied(f"{name} was not called: {detail}")
+        raise OutcomeUnknown(f"{name} may have run in part: {detail}")
+
+
+async def call_in(instance: LocalInstance, serve: Callable[[Receive], Coroutine[Any, Any, None]], body: bytes) -> None:
+    """Serve a call in the event loop of an instance, which then waits for the call before it leaves."""
+
+    async def serve_counted(receive: Receive) -> None:
+        with instance.calling():  # it may outlast its caller
+            await serve(receive)
+
+    async def call() -> None:
+        with instance.calling():
+            await as_request(serve_counted, body)
+
+    assert instance.loop is not None
+    if instance.loop is not asyncio.get_running_loop():  # such as that of `asyncio.run` in a handler's thread
+        await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(call(), instance.loop))
+    else:
+        await call()
+
+
+async def as_request(serve: Callable[[Receive], Coroutine[Any, Any, None]], body: bytes) -> None:
+    """Serve a call in a task of its own, to which a cancelled caller is a client that has disconnected.
+
+    So a function that has begun is not cut off, whether its key is here or at another instance.
+    """
+    unread, is_left = [body], asyncio.Event()
+
+    async def receive() -> Message:
+        if unread:
+            return {"type": "http.request", "body": unread.pop(), "more_body": False}
+        await is_left.wait()
+        return {"type": "http.disconnect"}
+
+    task = asyncio.get_running_loop().create_task(serve(receive))
+    _serving.add(task)
+    task.add_done_callback(_serving.discard)
+    try:
+        await asyncio.shield(task)
+    except asyncio.CancelledError:
+        caller = asyncio.current_task()
+        if task.cancelled() and caller is not None and not caller.cancelling():
+            raise OutcomeUnknown("the function was cancelled, and may have run in part") from None
+        raise
+    finally:
+        is_left.set()
+
+
+class FunctionsApp:
+    """The ASGI application that runs the functions of a service at the owner of their key."""
+
+    def __init__(self) -> None:
+        self.functions: dict[str, KeyedFunction[Any, Any]] = {}
+
+    def add(self, function: KeyedFunction[Any, Any]) -> None:
+        """Add a function.
+
+        Raises:
+            UserError: there is one of this name.
+        """
+        if function.name in self.functions:
+            raise UserError(f"the service has a function {function.name} already: give this one another name")
+        self.functions[function.name] = function
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Run a function. Its key is held."""
+        name = scope["path"].removeprefix(FUNCTIONS_PREFIX).partition("/")[0]
+        body = b""
+        while (message := await receive())["type"] == "http.request":
+            body += message.get("body", b"")
+            if not message.get("more_body"):
+                break
+        status = 200
+        try:
+            result = {"result": await self.functions[name].run(json.loads(body))}
+            encoded = json.dumps(result).encode()
+        except (Exception, asyncio.CancelledError) as error:
+            task = asyncio.current_task()
+            if isinstance(error, asyncio.CancelledError) and task is not None and task.cancelling():
+                raise  # else the function has awaited something that was cancelled
+            run = current_run()
+            if error is run.refusal or isinstance(error, RunCancelled) or (isinstance(error, LockLost) and run.lost):
+                raise  # the service answers for these
+            _log.exception("the function %s has failed", name)
+            status, encoded = FAILED, json.dumps({"error": type(error).__name__, "text": str(error)}).encode()
+        headers = [(b"content-type", b"application/json"), (b"content-length", b"%d" % len(encoded))]
+        await send({"type": "http.response.start", "status": status, "headers": headers})
+        await send({"type": "http.response.body", "body": encoded})

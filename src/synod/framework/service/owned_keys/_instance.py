@@ -1,0 +1,329 @@
+"""One instance as a member of its service: the client of the cell, the internal port, and the keys that it owns.
+
+`Service` is the face for applications, and this is what it starts and stops. Read `LocalInstance.start`, then `LocalInstance.leave`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import os
+import secrets
+import socket
+import weakref
+from collections import Counter
+from collections.abc import Iterable, Iterator
+from functools import partial
+from typing import Any, Final
+
+from synod.base import SynodError, is_loopback
+from synod.client import (
+    Address,
+    Cell,
+    SessionInfo,
+    State,
+    check_environment,
+    connect_or_local,
+    find_credentials,
+    is_cell_named,
+    is_hosted_here,
+    parse_hosts,
+)
+from synod.framework.service.asgi import App
+from synod.framework.service.peers import PeerClient
+from synod.framework.shards import Instance, KeyRules, Ownership, Stalls
+
+from ._instance_options import SESSION_TIMEOUT_MS_MAX, internal_ports_of, session_timeout_of
+from ._internal_port import InternalPort
+from ._probe import probe
+from ._supervisor import supervisor
+from ._workers import report_sibling_workers, server_of_worker
+
+_log = logging.getLogger("synod.service._member")
+
+SESSION_MS: Final = 4_000
+"""Default session timeout of an instance: after this time, others take over the keys of one that has died unseen."""
+
+READY_S: Final = 10.0
+"""Maximum time that the start waits for the first shards. After it, the instance starts nevertheless."""
+
+ANSWER_S: Final = 1.0
+"""Minimum time at the end for the answers to requests at the internal port, such as to runs that were cancelled."""
+
+DEVELOPMENT_SHARDS: Final = 32
+"""Number of shards in a cell for tests or development. Each shard has a lock, and locks take most of the time of a start."""
+
+LOOPBACK: Final = "127.0.0.1"
+
+HOST: Final = "SYNOD_HOST"
+"""The environment variable with the address at which other instances reach this machine."""
+
+_local_instances: Final[weakref.WeakKeyDictionary[LocalInstance, int]] = weakref.WeakKeyDictionary()
+"""The members that have begun to start and have not ended, each with the id of its process."""
+
+
+class LocalInstance:
+    """This process as an instance of a service.
+
+    Args:
+        service: the name of the service.
+        rules: which requests write to which key.
+        app: serves the internal port.
+        hosts: the cell's addresses; None is the cell that `SYNOD_CELL` or the user's `client.toml` names, else one inside
+            this process, for development.
+        host: the address of this machine for other instances; None finds it.
+        fenced: whether the store checks the token of every write.
+        weight: the share of the keys, relative to other instances.
+        session_timeout_ms: None uses `SYNOD_SESSION_TIMEOUT_MS`, else `SESSION_MS`.
+        internal_ports: a range such as "7200-7210"; None uses `SYNOD_INTERNAL_PORTS`, else any free port.
+
+    Raises:
+        UserError: the session timeout or the range of ports is not valid.
+    """
+
+    def __init__(
+        self,
+        service: str,
+        rules: KeyRules,
+        app: App,
+        *,
+        hosts: str | None,
+        host: str | None,
+        fenced: bool,
+        weight: float,
+        session_timeout_ms: int | None = None,
+        internal_ports: str | int | range | None = None,
+    ) -> None:
+        self.name = f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}"
+        self.peer_client = PeerClient()
+        self.service = service
+        self._rules = rules
+        self._app = app
+        self._hosts = hosts
+        self._host = host
+        self._fenced = fenced
+        self._weight = weight
+        self._session_timeout_ms = session_timeout_of(session_timeout_ms)
+        self._internal_ports = internal_ports_of(internal_ports)
+        self._cell: Cell | None = None
+        self._port: InternalPort | None = None
+        self._ownership: Ownership | None = None
+        self._named_cell = find_credentials(hosts).named
+        self._has_started = False
+        self._is_discarded = False
+        self.attempts: Counter[tuple[str, str | None]] = Counter()
+        """The requests here that run or wait for their key: how many there are of each key and `Idempotency-Key`."""
+        self.loop: asyncio.AbstractEventLoop | None = None
+        """The event loop that the connections, the keys and their queues belong to."""
+        self._calls: set[asyncio.Future[None]] = set()
+
+    @property
+    def ownership(self) -> Ownership:
+        """The keys of this instance."""
+        assert self._ownership is not None, "the instance has not started"
+        return self._ownership
+
+    @property
+    def cell(self) -> Cell:
+        """The client of the cell."""
+        assert self._cell is not None, "the instance has not started"
+        return self._cell
+
+    async def start(self, state: dict[str, Any]) -> None:
+        """Join the service: connect, open the internal port, and wait for the first keys.
+
+        Args:
+            state: of the application's lifespan, for requests at the internal port.
+
+        Raises:
+            SynodError: the cell cannot be reached, or the running instances disagree with this one; nothing is left.
+        """
+        self.loop = asyncio.get_running_loop()
+        _local_instances[self] = os.getpid()
+        try:
+            for other in self._others():
+                if other.is_abandoned and not other.ownership.has_runs:
+                    await other.discard()  # otherwise its keys stay taken until its session times out
+            cell = self._cell = await self._client()
+            supervisor.follow(cell)
+            cell.add_listener(partial(self._log_loss, Stalls.of(cell)))
+            self._check_cell(cell)
+            make = partial(Ownership, cell, self.service, self._rules, self.name, fenced=self._fenced)
+            is_disposable = _is_private(cell) or is_hosted_here(cell)
+            ownership = self._ownership = make(count=DEVELOPMENT_SHARDS) if is_disposable else make()
+            await check_environment(cell, ownership.directory.path, f"the service {self.service}")
+            await ownership.agree()
+            host = self._host or os.environ.get(HOST, "")
+            if not host:
+                host = await asyncio.to_thread(_own_address, (*parse_hosts(cell.session.address), *cell.hosts))
+            self._port = InternalPort(self._app, host=host, port=self._internal_ports or 0, state=state)
+            await self._port.open()
+            peer = self._port.peer
+            await ownership.start(
+                Instance(self.name, peer.address, self._weight, peer.certificate or "", peer.secret),
+                partial(probe, self.peer_client),
+                expects_others=self._expects_others(host),
+            )
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(READY_S):
+                    await ownership.ready()
+        except BaseException:
+            await self.stop()
+            raise
+        self._has_started = True
+
+    def _others(self) -> list[LocalInstance]:
+        """Return the other instances of this service in this process, as tests have them."""
+        here = [
+            instance for instance, pid in list(_local_instances.items()) if pid == os.getpid() and instance is not self
+        ]
+        return [other for other in here if (other.service, other._named_cell) == (self.service, self._named_cell)]  # noqa: SLF001 -- same class
+
+    def _expects_others(self, host: str) -> bool:
+        """Return whether other instances are likely to start at the same time as this one."""
+        if any(not other._has_started for other in self._others()):  # noqa: SLF001 -- same class
+            return True
+        if _is_private(self.cell):
+            return False
+        return supervisor.is_there or server_of_worker() is not None or not is_loopback(host)
+
+    def _check_cell(self, cell: Cell) -> None:
+        """Warn if the cell is not what the service needs or has asked for."""
+        if not is_cell_named(self._hosts):
+            _log.warning(
+                "no cell is named: if %s runs in several processes, each of them owns every key, and updates are lost; set "
+                "SYNOD_CELL to one cell for all of them, or to `local` for a single process",
+                self.service,
+            )
+        if cell.is_in_process:
+            report_sibling_workers(self.service)
+        elif self._session_timeout_ms not in (None, cell.session_timeout_ms) and not _is_private(cell):
+            _log.warning(
+                "%s: the cell has granted a session timeout of %d ms instead of the requested %d ms; to allow that value, "
+                "change session.timeout_ms_min or timeout_ms_max of the replicas (ZooKeeper: minSessionTimeout or "
+                "maxSessionTimeout)",
+                self.service,
+                cell.session_timeout_ms,
+                self._session_timeout_ms,
+            )
+
+    def _log_loss(self, stalls: Stalls, state: State) -> None:
+        if state == "suspended" and (stall := stalls.explain()):
+            _log.warning("%s: the connection to the cell was lost because %s", self.service, stall)
+        elif state == "suspended":
+            after = "go on" if self._fenced else "get 503 if that lasts"
+            _log.warning("%s: the cell does not answer; reads go on, and writes %s", self.service, after)
+        elif state == "expired":
+            _log.warning("%s: the session is over; this instance acquires its keys again", self.service)
+
+    def _client(self, session: SessionInfo | None = None) -> Cell:
+        return connect_or_local(self._hosts, session_timeout_ms=self._session_timeout_ms or SESSION_MS, session=session)
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether the event loop of this instance was closed while the instance was running."""
+        return self._has_started and self.loop is not None and self.loop.is_closed()
+
+    @property
+    def is_stranded(self) -> bool:
+        """Whether this instance is abandoned, and can serve no more requests.
+
+        Test clients without a lifespan have an event loop for each request. They share an instance until its lease is over,
+        or until the next test names another cell.
+        """
+        if self._is_discarded:
+            return True
+        if self.loop is None or not self.loop.is_closed():
+            return False
+        return self._cell is None or self._cell.lease_deadline <= self._cell.now() or self._has_other_cell
+
+    @property
+    def _has_other_cell(self) -> bool:
+        return find_credentials(self._hosts).named != self._named_cell
+
+    async def discard(self) -> None:
+        """End an instance whose event loop does not run any more, from another event loop, so that its keys are free."""
+        if self._is_discarded:
+            return
+        self._is_discarded = True
+        _local_instances.pop(self, None)
+        cell, loop = self._cell, self.loop
+        if loop is not None and not loop.is_closed():  # if that loop runs again, the instance must not rejoin
+            loop.call_soon_threadsafe(lambda: loop.create_task(self.stop()))
+        if cell is not None and not self._has_other_cell:
+            with contextlib.suppress(SynodError, TimeoutError):  # it has expired, or will
+                async with asyncio.timeout(READY_S), self._client(cell.session):
+                    pass
+
+    @contextlib.contextmanager
+    def calling(self) -> Iterator[None]:
+        """Note that this process calls a function of the service, so that `leave` waits for its result."""
+        call = asyncio.get_running_loop().create_future()
+        self._calls.add(call)
+        try:
+            yield
+        finally:
+            self._calls.remove(call)
+            call.cancel()
+
+    async def leave(self, drain_s: float) -> None:
+        """Hand all keys over, let the runs under way end, and then leave.
+
+        A run that is cancelled after `drain_s` may have a thread that goes on, and this waits for it without limit. Another
+        instance gets its key when it has ended, or when this process has: until then, the session must last.
+
+        Args:
+            drain_s: maximum seconds for all runs under way, also those of this process. Then they are cancelled.
+        """
+        if self._port is not None and self._ownership is not None:
+            loop = asyncio.get_running_loop()
+            until = loop.time() + drain_s
+            await self._ownership.drain()
+            await self._ownership.end_runs(drain_s)
+            if self._calls:  # of functions that run in other instances
+                await asyncio.wait(self._calls, timeout=max(until - loop.time(), 0.0))
+            await self._port.close(max(until - loop.time(), ANSWER_S))
+        await self.stop()
+
+    async def stop(self) -> None:
+        """End at once."""
+        _local_instances.pop(self, None)
+        port, self._port = self._port, None
+        if port is not None:
+            await port.close(0.0)
+        await self.peer_client.aclose()
+        cell, self._cell = self._cell, None
+        if cell is not None:
+            with contextlib.suppress(SynodError):
+                if self._ownership is not None:
+                    await self._ownership.close()
+                await cell.close()
+
+
+def _is_private(cell: Cell) -> bool:
+    """Return whether a cell serves only this process. `synod run` shows that with the longest session that a cell grants."""
+    return cell.is_in_process or cell.session_timeout_ms >= SESSION_TIMEOUT_MS_MAX
+
+
+def _own_address(replicas: Iterable[Address]) -> str:
+    """Return the address of this machine on the way to the cell, where other instances can reach it too.
+
+    Args:
+        replicas: the best one first. That on this machine may have a loopback address, and says nothing then: Debian gives
+            one to the machine's own name.
+    """
+    for replica in replicas:
+        with contextlib.suppress(OSError):  # another one may have a name that is known here, or a route
+            own = LOOPBACK if is_loopback(replica.host) else _source_to(replica.host)
+            if not is_loopback(own):
+                return own
+    return LOOPBACK
+
+
+def _source_to(host: str) -> str:
+    """Return the address of this machine on the way to another one."""
+    found = socket.getaddrinfo(host, 9, type=socket.SOCK_DGRAM)[0]
+    with socket.socket(found[0], socket.SOCK_DGRAM) as route_probe:
+        route_probe.connect(found[4])  # chooses the route, and sends nothing
+        return str(route_probe.getsockname()[0])

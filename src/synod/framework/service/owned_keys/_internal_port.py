@@ -1,0 +1,362 @@
+"""A port of its own for requests from inside the cluster, beside whatever server the application runs in.
+
+uvicorn's HTTP protocol serves it, without uvicorn's `Server`: the event loop, the signals and the logging belong to the
+user's own server. A request counts only with the port's secret, which is published with its address in the cell; any
+other gets 403. A secret for each port also tells a late request that it has reached another process, which got the same
+port number after the one that was meant had ended.
+
+On loopback the port speaks plain text. On any other address it speaks TLS, with a certificate that is made for this one
+start and published with the address: callers accept exactly that certificate, so no authority is needed.
+
+Kept connections end with a farewell (`_response.FAREWELL`), so that a request which is on its way at that moment is known
+to be unprocessed.
+
+Start with `InternalPort.open`, then `_SecretGuard`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import errno
+import hmac
+import ipaddress
+import secrets
+import socket
+import ssl
+from collections.abc import Awaitable, Callable, MutableMapping
+from typing import Any, Final
+
+from uvicorn import Config
+from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
+from uvicorn.server import ServerState
+
+from synod._platform import IS_POSIX
+from synod.base import UserError
+from synod.certs import Pair, Pem, add_certificate, self_signed
+from synod.framework.service.asgi import Message, Receive
+from synod.framework.service.peers import (
+    CALLER_HEADER,
+    FAREWELL,
+    HEAD_BYTES_MAX,
+    SECRET_HEADER,
+    WRONG_SECRET,
+    Peer,
+    restore_caller,
+)
+
+from ._finalizer import with_true_end
+from ._instance_options import ports_text
+
+App = Callable[[MutableMapping[str, Any], Receive, Callable[[Message], Awaitable[None]]], Awaitable[None]]
+
+KEPT_S: Final = 60
+"""Time after which an unused connection is closed: more than callers keep theirs (`_exchange.KEPT_S`)."""
+REQUEST_S: Final = 10.0  # maximum time for the headers of a connection's first request, and between two parts of them
+FAREWELL_S: Final = 1.0
+"""Maximum time for a caller to close its side after a farewell. Until then, what it sends is read and thrown away."""
+SECRET_LENGTH_MIN: Final = 16  # characters
+
+_BACKLOG: Final = 2048  # as in uvicorn
+
+
+def needs_tls(host: str, encrypt: bool | None) -> bool:
+    """Whether a port at this numeric address speaks TLS."""
+    return not ipaddress.ip_address(host).is_loopback if encrypt is None else encrypt
+
+
+class InternalPort:
+    """Serves an ASGI application to other instances, in the running event loop.
+
+    The application finds the scheme, the client, the server and the root path of the original request in its scope, and
+    may believe headers named `synod-*`. It is not asked for a lifespan.
+
+    Args:
+        app: the application.
+        secret: requests without it get 403; at least 16 characters. By default, the port makes its own.
+        host: the address at which other instances reach this one. It must be a single address of this machine.
+        port: 0 for any free one, or a range, of which the first free port is taken.
+        state: the `state` of the lifespan's scope, which each request gets a copy of.
+        encrypt: whether to speak TLS; by default, on every address but loopback ones.
+
+    Raises:
+        UserError: the secret is too short.
+    """
+
+    def __init__(
+        self,
+        app: App,
+        *,
+        secret: str | None = None,
+        host: str = "127.0.0.1",
+        port: int | range = 0,
+        state: dict[str, Any] | None = None,
+        encrypt: bool | None = None,
+    ) -> None:
+        secret = secrets.token_urlsafe() if secret is None else secret
+        if len(secret) < SECRET_LENGTH_MIN:
+            raise UserError(
+                f"the internal port's secret needs at least {SECRET_LENGTH_MIN} characters; nothing was started"
+            )
+        self._secret = secret
+        self._host = host
+        self._ports = port if isinstance(port, range) else range(port, port + 1)
+        self._encrypt = encrypt
+        self._state = {} if state is None else state
+        self._config = Config(
+            _SecretGuard(with_true_end(app), secret),
+            log_config=None,
+            lifespan="off",
+            ws="none",
+            proxy_headers=False,
+            timeout_keep_alive=KEPT_S,
+        )
+        self._serving = _PortState()
+        self._server: asyncio.Server | None = None
+        self._peer: Peer | None = None
+
+    @property
+    def peer(self) -> Peer:
+        """What callers need to know; available once the port is open."""
+        assert self._peer is not None, "the internal port is not open"
+        return self._peer
+
+    async def open(self) -> None:
+        """Begin to listen. With TLS this makes a certificate first, in a thread.
+
+        Raises:
+            UserError: the port cannot listen at this address.
+            CertError: the certificate cannot be made.
+        """
+        where = f"{self._host} port {ports_text(self._ports)}" if self._ports[0] else self._host
+        loop = asyncio.get_running_loop()
+        try:
+            found = await loop.getaddrinfo(self._host, 0, type=socket.SOCK_STREAM)
+            host = str(found[0][4][0])
+            if ipaddress.ip_address(host).is_unspecified:
+                raise UserError(f"{where} is no address that other instances can call: name one of this machine")
+            pair = await asyncio.to_thread(_new_certificate) if needs_tls(host, self._encrypt) else None
+            if not self._config.loaded:
+                self._config.load()
+            context = _presenting(pair) if pair else None
+            listener = _listen(found[0][0], found[0][4], self._ports)
+            if listener is None:
+                raise UserError(
+                    f"the internal port cannot listen at {where}: every port is in use; nothing was started: widen the "
+                    "range (--internal-ports, SYNOD_INTERNAL_PORTS or internal_ports=). Each instance on this machine needs "
+                    "one port, and a rolling restart needs more, because old instances keep their ports while they drain"
+                )
+            self._server = await loop.create_server(self._connected, sock=listener, ssl=context, backlog=_BACKLOG)
+        except OSError as failure:
+            raise UserError(f"the internal port cannot listen at {where}: {failure}; nothing was started") from failure
+        port = self._server.sockets[0].getsockname()[1]
+        address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
+        self._peer = Peer(address, pair.cert if pair else None, self._secret)
+
+    async def close(self, drain_s: float) -> None:
+        """Stop listening, and end all connections: those without a request at once, the others after their answer.
+
+        Args:
+            drain_s: maximum time for the requests under way. Then their connections are closed and they are cancelled.
+        """
+        if self._server is None:
+            return
+        self._server.close()
+        serving = self._serving
+        serving.is_closing = True
+        for connection in serving.opened():
+            connection.shutdown()
+        if serving.tasks:
+            await asyncio.wait(serving.tasks, timeout=drain_s)
+        for connection in serving.opened():
+            if connection.is_busy:
+                connection.transport.abort()
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(FAREWELL_S):
+                await serving.wait_for_ends()
+        for connection in serving.opened():
+            connection.transport.abort()
+        await serving.wait_for_ends()
+        for task in serving.tasks:
+            task.cancel()
+        if serving.tasks:
+            await asyncio.wait(serving.tasks, timeout=FAREWELL_S)
+
+    def _connected(self) -> _ServerConnection:
+        return _ServerConnection(self._config, self._serving, self._state)
+
+
+def _listen(family: int, address: tuple[Any, ...], ports: range) -> socket.socket | None:
+    """Return a socket that listens at the first free port; None if all ports are in use.
+
+    Raises:
+        OSError: the address does not belong to this machine, or the port needs privileges.
+    """
+    for port in ports:
+        # asyncio sets TCP_NODELAY only on sockets that name their protocol. Without it each response would take 40 ms.
+        listener = socket.socket(family, socket.SOCK_STREAM, socket.IPPROTO_TCP)
+        try:
+            if IS_POSIX:  # on Windows this option would let two processes share a port
+                listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+            listener.bind((address[0], port, *address[2:]))
+            listener.listen(_BACKLOG)  # of two processes that bind at the same moment, one fails only here
+        except OSError as failure:
+            listener.close()
+            if failure.errno != errno.EADDRINUSE or port == 0:
+                raise
+        else:
+            return listener
+    return None
+
+
+class _SecretGuard:
+    """Lets requests with the secret through, and shows them to the application as their callers sent them."""
+
+    def __init__(self, app: App, secret: str) -> None:
+        self._app = app
+        self._secret = secret.encode()
+
+    async def __call__(
+        self, scope: MutableMapping[str, Any], receive: Receive, send: Callable[[Message], Awaitable[None]]
+    ) -> None:
+        secret = caller = b""
+        headers = []  # a new list, since uvicorn adds a request's trailers to its own
+        for pair in scope["headers"]:
+            if pair[0] == SECRET_HEADER:
+                secret = pair[1]
+            elif pair[0] == CALLER_HEADER:
+                caller = pair[1]
+            else:
+                headers.append(pair)
+        if not hmac.compare_digest(secret, self._secret):
+            await _refuse(send)
+            return
+        scope["headers"] = headers
+        if caller:
+            restore_caller(scope, caller)
+        with contextlib.suppress(asyncio.CancelledError):  # uvicorn would log it as an error of the application
+            await self._app(scope, receive, send)
+
+
+async def _refuse(send: Callable[[Message], Awaitable[None]]) -> None:
+    why = b"this port is for other instances of the service: the request was not applied; use the public port\n"
+    headers = [
+        (b"content-type", b"text/plain; charset=utf-8"),
+        (b"content-length", b"%d" % len(why)),
+        (b"connection", b"close"),
+        WRONG_SECRET,
+    ]
+    await send({"type": "http.response.start", "status": 403, "headers": headers})
+    await send({"type": "http.response.body", "body": why})
+
+
+class _PortState(ServerState):
+    """The connections and the requests of one port."""
+
+    def __init__(self) -> None:
+        super().__init__()
+        self.is_closing = False
+        self._ended: asyncio.Future[None] | None = None
+
+    def opened(self) -> list[_ServerConnection]:
+        """Return the connections that are open."""
+        return [connection for connection in self.connections if isinstance(connection, _ServerConnection)]
+
+    async def wait_for_ends(self) -> None:
+        """Wait until no connection is open."""
+        while self.connections:
+            self._ended = asyncio.get_running_loop().create_future()
+            await self._ended
+
+    def tell_end(self) -> None:
+        """A connection has ended."""
+        if self._ended is not None and not self._ended.done():
+            self._ended.set_result(None)
+
+
+class _ServerConnection(HttpToolsProtocol):
+    """uvicorn's protocol, with limits for requests that have shown no secret yet, and with a farewell."""
+
+    def __init__(self, config: Config, serving: _PortState, state: dict[str, Any]) -> None:
+        super().__init__(config, serving, state)
+        self.access_log = False  # `Config(access_log=False)` would silence the user's own server
+        self._serving = serving
+        self._is_last = False
+        """Whether no request may follow the present one."""
+        self._is_deaf = False
+        """Whether all that still arrives is thrown away."""
+        self._is_in_head = False
+        self._head_bytes = 0
+
+    @property
+    def is_busy(self) -> bool:
+        """Whether a request is under way."""
+        return self.cycle is not None and not self.cycle.response_complete
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as uvicorn has it
+        super().connection_made(transport)
+        self._wait(REQUEST_S)
+        if self._serving.is_closing:
+            self.shutdown()
+
+    def connection_lost(self, exc: Exception | None) -> None:
+        super().connection_lost(exc)
+        self._unset_keepalive_if_required()
+        self._serving.tell_end()
+
+    def data_received(self, data: bytes) -> None:
+        if self._is_deaf:
+            return
+        super().data_received(data)
+        if self._is_in_head and not self.transport.is_closing():
+            self._wait(REQUEST_S)
+            self._head_bytes += len(data)
+            if self._head_bytes > HEAD_BYTES_MAX:
+                self._is_deaf = True
+                self.send_400_response(f"The request's headers have more than {HEAD_BYTES_MAX} bytes.")
+
+    def on_message_begin(self) -> None:
+        super().on_message_begin()
+        self._is_in_head = True
+        self._head_bytes = 0
+
+    def on_headers_complete(self) -> None:
+        self._is_in_head = False
+        super().on_headers_complete()
+
+    def on_response_complete(self) -> None:
+        super().on_response_complete()
+        if self._is_last:
+            self._say_farewell()
+
+    def timeout_keep_alive_handler(self) -> None:
+        self._say_farewell()
+
+    def shutdown(self) -> None:
+        """End the connection: now, or after the answer to the present request."""
+        self._is_last = True
+        if not self.is_busy:
+            self._say_farewell()
+
+    def _say_farewell(self) -> None:
+        if not self._is_deaf and not self.transport.is_closing():
+            self._is_deaf = True
+            self.transport.write(FAREWELL)
+            self.flow.resume_reading()  # to hear of the caller's end
+            self._unset_keepalive_if_required()
+            self.timeout_keep_alive_task = self.loop.call_later(FAREWELL_S, self.transport.abort)
+
+    def _wait(self, seconds: float) -> None:
+        self._unset_keepalive_if_required()
+        self.timeout_keep_alive_task = self.loop.call_later(seconds, self.timeout_keep_alive_handler)
+
+
+def _new_certificate() -> Pair:
+    return self_signed("synod instance")
+
+
+def _presenting(pair: Pair) -> ssl.SSLContext:
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_3
+    add_certificate(context, Pem(pair.cert, "the certificate"), Pem(pair.key, "the key"))
+    return context

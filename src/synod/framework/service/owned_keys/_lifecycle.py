@@ -1,0 +1,179 @@
+"""When an instance joins its service, and when it leaves.
+
+Servers say both through the lifespan (`_lifespan`). Without one, the first request starts the instance.
+
+Tests mix both forms on one service, in any order and on many event loops. So a request after the end of a lifespan, or on another
+event loop, starts a new instance. Only a program that has called `close` and keeps serving gets 503.
+
+Read `InstanceLifecycle.start`, then `InstanceLifecycle.close`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable
+from typing import Any
+
+from synod.base import NotApplied, SynodError, UserError
+from synod.framework.service.asgi import Problem, Send
+
+from ._instance import LocalInstance
+from ._supervisor import supervisor
+
+_log = logging.getLogger("synod.service._joining")
+
+
+class InstanceLifecycle:
+    """Starts this process as an instance of a service, and ends it.
+
+    Args:
+        service: the name of the service.
+        make: returns a new member; it may raise UserError.
+        drain_s: maximum seconds at the end for the runs under way.
+    """
+
+    def __init__(self, service: str, make: Callable[[], LocalInstance], *, drain_s: float) -> None:
+        self.instance: LocalInstance | None = None
+        """This instance, from the end of its start until it has left."""
+        self.is_leaving = False
+        self.drain_s = drain_s
+        self.state: dict[str, Any] | None = None
+        """What the application's lifespan has set, if `start` is not told."""
+        self.is_unattended = False
+        """Whether a request has started this instance, so that no lifespan ends it."""
+        self._service = service
+        self._make = make
+        self._starting: asyncio.Task[LocalInstance] | None = None
+        self._beginning: asyncio.Task[None] | None = None
+        self._closed_on: asyncio.AbstractEventLoop | None = None
+        """The event loop on which `close` was called: its requests must not start a new instance."""
+
+    async def start(self, state: dict[str, Any] | None = None) -> LocalInstance:
+        """Join the other instances, unless that is done. Replace an instance that an earlier event loop has left behind.
+
+        Args:
+            state: what the application's lifespan has set, for each request.
+        """
+        is_left_behind = self._is_left_behind
+        self.is_unattended = False
+        if self.instance is not None and is_left_behind:
+            instance, self.instance = self.instance, None
+            await instance.discard()
+        return await self._ensure_started(state)
+
+    @property
+    def _other_loop(self) -> asyncio.AbstractEventLoop | None:
+        """The event loop of the instance, unless it is the running one."""
+        loop = None if self.instance is None else self.instance.loop
+        return None if loop is asyncio.get_running_loop() else loop
+
+    @property
+    def _is_left_behind(self) -> bool:
+        """Whether the instance belongs to another event loop, on which nothing will end it."""
+        loop = self._other_loop
+        return loop is not None and (self.is_unattended or not loop.is_running())
+
+    async def _ensure_started(self, state: dict[str, Any] | None) -> LocalInstance:
+        if self.instance is not None and not self.is_leaving and not self.instance.is_stranded:
+            return self.instance
+        if self._starting is None:
+            self._starting = asyncio.create_task(self._start(self._make(), state or self.state or {}))
+            self._starting.add_done_callback(self._has_started)
+        starting = self._starting
+        try:
+            return await asyncio.shield(starting)  # other callers may wait for the same task
+        except asyncio.CancelledError:
+            task = asyncio.current_task()
+            if starting.cancelled() and task is not None and not task.cancelling():
+                raise NotApplied(f"{self._service} was closed while it started; nothing was done") from None
+            raise
+
+    def _has_started(self, _starting: asyncio.Task[LocalInstance]) -> None:
+        self._starting = None
+
+    async def _start(self, instance: LocalInstance, state: dict[str, Any]) -> LocalInstance:
+        await self._leave()  # an instance that is stranded, or whose `close` was interrupted
+        await instance.start(state)
+        self.is_leaving = False
+        self._closed_on = None
+        self.instance = instance
+        return instance
+
+    async def joined(self) -> LocalInstance:
+        """Return this instance; the first request starts it if no lifespan has done so.
+
+        Raises:
+            Problem: it cannot start now.
+            UserError: it can never start.
+        """
+        if self.instance is None and self._refuses_to_join:
+            detail = (
+                "this instance has left the service; nothing was done: retry at another one, or start this one again"
+            )
+            raise Problem(503, detail, retry_after_s=1)
+        self.is_unattended = self.is_unattended or (self.instance is None and self._starting is None)
+        try:
+            return await self._ensure_started(None)
+        except UserError:
+            raise
+        except SynodError as failure:
+            _log.warning("%s could not start: %s", self._service, failure)
+            raise Problem(503, f"the service could not start: {failure}", retry_after_s=1) from failure
+
+    @property
+    def _refuses_to_join(self) -> bool:
+        return self.is_leaving and (supervisor.is_there or self._closed_on is asyncio.get_running_loop())
+
+    def begin(self) -> None:
+        """Join in the background, unless that is done. A load balancer sends no request before its health check succeeds."""
+        if self.instance is None and self._starting is None and not self._refuses_to_join:
+            self._beginning = asyncio.create_task(self._join())
+
+    async def _join(self) -> None:
+        try:
+            await self.joined()
+        except Problem:
+            pass  # it was logged
+        except UserError as failure:
+            _log.warning("%s could not start: %s", self._service, failure)
+
+    async def begin_to_leave(self) -> None:
+        """Hand the keys over while requests still come."""
+        self.is_leaving, self._closed_on = True, asyncio.get_running_loop()
+        if self.instance is not None:
+            await self.instance.ownership.drain()
+
+    async def close(self) -> None:
+        """Hand the keys over, let the runs under way end, and leave. If this is interrupted, the next call goes on."""
+        self.is_leaving, self._closed_on = True, asyncio.get_running_loop()
+        if self._starting is not None:
+            self._starting.cancel()  # it undoes what it has done
+            await asyncio.wait({self._starting})
+        await self._leave()
+
+    async def end_lifespan(self) -> None:
+        """Leave as `close` does, but let a later request join again: a server sends none, so it comes from the next test."""
+        if self._other_loop is not None and not self._is_left_behind:
+            return  # two test clients are open, and the lifespan of the first one goes on
+        await self.close()
+        self._closed_on = None
+
+    async def _leave(self) -> None:
+        if self.instance is not None:  # it stays set while it leaves: requests under way still need it
+            if self.instance.is_stranded or self._is_left_behind:
+                await self.instance.discard()
+            else:
+                await self.instance.leave(self.drain_s)
+            self.instance = None
+
+
+async def respond_to_health_check(lifecycle: InstanceLifecycle, send: Send) -> None:
+    """Respond with 200 if this instance can serve all keys, else with 503. The first check makes the instance join."""
+    lifecycle.begin()
+    ownership = None if lifecycle.instance is None else lifecycle.instance.ownership
+    is_ready = ownership is not None and ownership.is_ready and not supervisor.is_leaving
+    if ownership is not None and ownership.is_drained and not supervisor.is_there:
+        is_ready = False  # a load balancer then leaves this instance out; under `synod run`, others share its port
+    await send({"type": "http.response.start", "status": 200 if is_ready else 503, "headers": []})
+    await send({"type": "http.response.body", "body": b"ready\n" if is_ready else b"not ready\n"})

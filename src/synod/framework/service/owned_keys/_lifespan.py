@@ -1,0 +1,190 @@
+"""The lifespan of an application, in which its instance joins the service and leaves it.
+
+    the server says        the application                          the instance
+    ---------------------  ---------------------------------------  ---------------------------------------
+    lifespan.startup       starts, and says that it has             joins, then the server hears of both
+    lifespan.shutdown      hears of it when the instance has left   leaves first: its runs need the application
+
+Many applications know no lifespan: they raise an error or return without a word. Others raise an error because their start has
+failed, and do not tell the server. Such an instance must not join: a restart would replace instances that work with it.
+
+    the application raises an error                          the instance
+    -------------------------------------------------------  ----------------------------------------------
+    since it takes the lifespan for a request                joins
+    after it has read `lifespan.startup`                     does not start
+    since Starlette or FastAPI cannot make its middleware    does not start
+    for another reason                                       joins, as ASGI demands; the error is logged
+
+Read `Lifespan.run`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import concurrent.futures
+import logging
+import traceback
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from synod.base import UserError
+from synod.framework.service.asgi import App, Message, Receive, Scope, Send
+
+_log = logging.getLogger("synod.service._lifespan")
+
+_OF_REQUESTS: Final = ("body", "client", "headers", "method", "more_body", "path", "query_string", "raw_path", "scheme")
+"""Names that only the scope and the messages of a request have."""
+
+STARTUP_S: Final = 60.0
+"""Maximum time that a call waits for the instance to join."""
+
+
+class _NoRequest(RuntimeError):
+    """The application has answered the lifespan as if it were a request."""
+
+
+class Lifespan:
+    """One lifespan.
+
+    Args:
+        scope: of the lifespan.
+        receive: gives the server's messages.
+        send: gets the answers.
+        start: joins the service.
+        close: leaves it.
+    """
+
+    def __init__(
+        self,
+        scope: Scope,
+        receive: Receive,
+        send: Send,
+        *,
+        start: Callable[[], Awaitable[object]],
+        close: Callable[[], Awaitable[object]],
+    ) -> None:
+        self._scope = scope
+        self._receive = receive
+        self._send = send
+        self._start = start
+        self._close = close
+        self._is_heard = False
+        """Whether the application has read a message."""
+        self._has_begun = False
+        """Whether the server has heard that the start has succeeded or failed."""
+        self._is_over = False
+        """Whether the instance has left, or has never started."""
+
+    async def run(self, app: App) -> None:
+        """Run the application's lifespan, and go on without it if it ends early."""
+        failure: Exception | None = None
+        try:
+            await app(self._scope, self._receive_for_app, self._send_from_app)
+        except Exception as error:
+            if self._has_begun:
+                failure = error
+            elif _has_taken_for_request(error):
+                pass
+            elif self._is_heard or _has_broken_middleware(app):
+                await self._send({"type": "lifespan.startup.failed", "message": traceback.format_exc()})
+                raise
+            elif "lifespan" not in str(error) and not isinstance(error, AssertionError):  # so say Django and others
+                _log.warning(
+                    "the application has failed in its lifespan, and the instance starts without one", exc_info=error
+                )
+        if not self._is_over:
+            await self._run_without_app()
+            if failure is None:
+                await self._send({"type": "lifespan.shutdown.complete"})
+        if failure is not None:
+            raise failure
+
+    async def _run_without_app(self) -> None:
+        """Join, if the application has not said that it has started, and leave when the server says so."""
+        if not self._has_begun:
+            await self._begin({"type": "lifespan.startup.complete"})
+        while not self._is_over:
+            await self._receive_for_app()
+
+    async def _receive_for_app(self) -> Message:
+        message = await self._receive()
+        self._is_heard = True
+        if message["type"] == "lifespan.shutdown":
+            self._is_over = True
+            await self._close()
+        return message
+
+    async def _send_from_app(self, message: Message) -> None:
+        if not message["type"].startswith("lifespan."):
+            raise _NoRequest(f"{message['type']} is no answer to the lifespan; it was not sent")
+        if message["type"] == "lifespan.startup.complete":
+            await self._begin(message)
+            return
+        if message["type"] == "lifespan.startup.failed":
+            self._has_begun = self._is_over = True
+        await self._send(message)
+
+    async def _begin(self, complete: Message) -> None:
+        """Join the service, and tell the server."""
+        self._has_begun = True
+        try:
+            await self._start()
+        except Exception as failure:
+            self._is_over = True
+            await self._send({"type": "lifespan.startup.failed", "message": str(failure)})
+            raise
+        await self._send(complete)
+
+
+def _has_taken_for_request(error: Exception) -> bool:
+    """Return whether an error shows that the application does not look at the type of its scope."""
+    return isinstance(error, _NoRequest) or (
+        isinstance(error, KeyError) and any(name in _OF_REQUESTS for name in error.args)
+    )
+
+
+def _has_broken_middleware(app: object) -> bool:
+    """Return whether Starlette cannot make the middleware of an application. It tries that before it reads any message."""
+    while not hasattr(app, "build_middleware_stack"):
+        app, outer = getattr(app, "app", None), app  # a middleware around the application
+        if app is None or app is outer:
+            return False
+    try:
+        if getattr(app, "middleware_stack", None) is None:
+            app.build_middleware_stack()
+    except Exception:  # noqa: BLE001 -- any error of a middleware
+        return True
+    return False
+
+
+class StartupGate:
+    """The time from the beginning of a lifespan until its instance has joined, or has failed to. Create it in that task.
+
+    Args:
+        service: the name of the service.
+    """
+
+    def __init__(self, service: str) -> None:
+        self._service = service
+        self._task = asyncio.current_task()
+        self._end = concurrent.futures.Future[None]()  # callers may have event loops of their own
+        self._end.set_running_or_notify_cancel()  # so a caller that gives up cannot cancel it
+
+    def end(self) -> None:
+        """Let the waiting calls continue."""
+        if not self._end.done():
+            self._end.set_result(None)
+
+    async def wait(self) -> None:
+        """Wait for the end of the startup.
+
+        Raises:
+            UserError: the startup is waiting for this call, or takes longer than `STARTUP_S`.
+        """
+        if not self._end.done() and asyncio.current_task() is not self._task:
+            await asyncio.wait({asyncio.wrap_future(self._end)}, timeout=STARTUP_S)
+        if not self._end.done():
+            raise UserError(
+                f"the service {self._service} has not started, because the application's lifespan is still starting; "
+                "nothing was done: do not wait for one of its functions in the lifespan, call it from a task or a job"
+            )

@@ -1,0 +1,55 @@
+"""Asks another instance at its internal port whether it answers, for `synod.framework.shards`: see `shards/_failure_detector`.
+
+Any answer will do. What counts is why there is none: a refused connection shows that the process has ended, silence only
+that it is slow or far away, and a shortage of this machine nothing about the other one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from typing import Final
+
+from synod.framework.service.peers import LOCAL_RESOURCE_ERRORS, Broken, NotSent, PeerClient, peer_of
+from synod.framework.shards import SILENT_S, Instance, ProbeResult
+
+READY_PATH: Final = "/.synod/ready"
+"""Answers 200 while this instance has its keys, else 503: for a load balancer's or Kubernetes' check."""
+
+
+def unreachable(owner: Instance, failure: Exception | None) -> str:
+    """Return which instance a write could not be forwarded to, and what to check, for the detail of a 503 response."""
+    cause = None if failure is None else failure.__cause__
+    if not isinstance(cause, OSError):  # the instance has responded: its keys are moving
+        return f"the last attempt went to {owner.address or owner.name}"
+    return (
+        f"{owner.address} accepts no connection ({str(cause) or 'timed out'}); if this lasts, open that port in the "
+        "firewall between the instances"
+    )
+
+
+async def probe(peer_client: PeerClient, instance: Instance) -> ProbeResult:
+    """Ask an instance; return after `SILENT_S` at the latest."""
+    try:
+        async with asyncio.timeout(SILENT_S):
+            response = await peer_client.request(
+                peer_of(instance), "GET", READY_PATH.encode(), connect_s=2 * SILENT_S, answer_s=2 * SILENT_S
+            )
+            async with response:
+                await response.read()
+    except TimeoutError:
+        return ProbeResult.SILENT
+    except Broken:
+        return ProbeResult.REFUSED
+    except NotSent as failure:
+        return _meaning_of(failure.__cause__)
+    return ProbeResult.ANSWERED
+
+
+def _meaning_of(cause: BaseException | None) -> ProbeResult:
+    """Return what it means that a question was not sent."""
+    if cause is None or isinstance(cause, ConnectionError | ssl.SSLError):
+        return ProbeResult.REFUSED  # also by another process, which has got the same port
+    if isinstance(cause, OSError) and cause.errno not in LOCAL_RESOURCE_ERRORS:
+        return ProbeResult.SILENT  # such as "no route to host"
+    return ProbeResult.UNRELATED

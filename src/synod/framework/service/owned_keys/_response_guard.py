@@ -1,0 +1,113 @@
+"""The answer of an application to a write, between the application and the server.
+
+Start with `ResponseGuard.send`, then `problem_of`.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable
+
+from synod.base import LockLost
+from synod.client.recipes import StaleToken
+from synod.framework.service.asgi import APPLIED_HEADER, Message, Problem, Send
+from synod.framework.shards import KeyTurn, Run, RunCancelled, run_if_any
+from synod.framework.stores import IdempotencyKeyReused
+
+
+class ResponseGuard:
+    """Holds back what an application says at its end, if that would mislead the caller.
+
+    An answer with the status 500: the error that caused it may call for another answer. Starlette sends the answer first, and
+    raises the application's error afterwards.
+
+    The end of a stream whose run was cancelled: the caller would take a part for the whole. Some middleware and libraries end
+    a stream properly when its application has stopped in the middle. Without this message, the server breaks it off.
+
+    Args:
+        send: of the server.
+        hold: the request's turn at its key.
+    """
+
+    __slots__ = ("_held", "_hold", "_is_stream", "_send", "is_begun", "is_over", "status")
+
+    def __init__(self, send: Send, hold: KeyTurn) -> None:
+        self._send = send
+        self._hold = hold
+        self._is_stream = False
+        self._held: list[Message] = []
+        self.is_begun = False
+        self.is_over = False
+        self.status = 0
+
+    @property
+    def is_held(self) -> bool:
+        """Whether an answer with the status 500 waits for `finish`."""
+        return bool(self._held)
+
+    def send(self, message: Message) -> Awaitable[None]:
+        """The `send` function for the application; no coroutine function, since each one costs a small write 1 % of its time."""
+        kind = message["type"]
+        if kind == "http.response.start":
+            self._read_headers(message)
+        if not self.is_begun and (self._held or message.get("status") == 500):
+            self._held.append(message)
+            return self.finish() if message.get("more_body") else _nothing()
+        if kind == "http.response.body" and not message.get("more_body"):
+            if self._is_stream and self._hold.cancelled is not None:
+                return _nothing()
+            self.is_over = True
+        self.is_begun = True
+        return self._send(message)
+
+    def _read_headers(self, start: Message) -> None:
+        """Note whether the answer is a stream or a success, and remove `synod-applied`: see `without_applied_header`."""
+        self.status = start.get("status", 0)
+        has_length = False
+        for name, _ in start.get("headers", ()):
+            lower = name.lower()
+            if lower == b"content-length":
+                has_length = True
+            elif lower == APPLIED_HEADER:
+                start["headers"] = [pair for pair in start["headers"] if pair[0] != name]
+        self._is_stream = not has_length and start.get("status") != 500 and self._hold.cancelled is None
+        if self.status < 400 and (has_length or self.status == 204) and (run := run_if_any()) is not None:
+            run.has_responded = True
+
+    async def finish(self) -> None:
+        """Send what was held back."""
+        held, self._held = self._held, []
+        for message in held:
+            self.is_begun = True
+            await self._send(message)
+
+
+async def _nothing() -> None:
+    """Stand for a message that is not sent now."""
+
+
+def with_connection_close(send: Send) -> Send:
+    """Have the server close the connection after the answer."""
+
+    async def send_last(message: Message) -> None:
+        if message["type"] == "http.response.start":
+            message["headers"] = [*message.get("headers", ()), (b"connection", b"close")]
+        await send(message)
+
+    return send_last
+
+
+def problem_of(error: Exception, hold: KeyTurn, run: Run | None, *, is_fenced: bool) -> Problem | None:
+    """Return the answer to a request whose run was told to stop, or None for an error of the application.
+
+    Callers repeat a write that was not applied. An error of `synod.fenced` says so for its own block only. For the request it
+    holds if the run itself was refused before any other block was committed, and if the service promises that all its writes
+    are checked (`is_fenced`).
+    """
+    has_written = run is None or run.has_written or error is not run.refusal
+    if isinstance(error, IdempotencyKeyReused):
+        return Problem(422, str(error), applied=has_written or not is_fenced)
+    if isinstance(error, StaleToken):
+        return Problem(503, str(error), applied=has_written or not is_fenced, retry_after_s=1)
+    if isinstance(error, RunCancelled) or (isinstance(error, LockLost) and run is not None and run.lost):
+        return Problem(504 if hold.is_late else 503, str(error), applied=True)
+    return None

@@ -1,0 +1,431 @@
+"""`synod.Service`: an ASGI application whose writes to one key run one at a time, over all instances of the service.
+
+What happens to a request:
+
+    a read, or a path without a key      the application runs at once, in the instance that has got it
+    a write to a key of this instance    its body is read; it waits in memory until the key is free; it runs
+    a write to another one's key         it is forwarded to the owner, and its answer is passed back
+
+The cell is asked for none of this. It only says which instance owns which keys (`synod.framework.shards`).
+
+Start with `Service.__call__`. `_service_keys` decides the keys, `_write` runs a write, and `_joining` starts and stops.
+"""
+
+from __future__ import annotations
+
+from asyncio import CancelledError
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+from types import TracebackType
+from typing import Any, Final, ParamSpec, Self, TypeVar
+from urllib.parse import unquote
+
+from synod.base import UserError
+from synod.client import Cell, arguments
+from synod.framework.service.asgi import (
+    OWN_KEYS,
+    App,
+    Problem,
+    Receive,
+    Scope,
+    Send,
+    check_application,
+    checked_limit,
+    layer_with,
+    layers,
+    no_application,
+    without_applied_header,
+    writes_by_method,
+)
+from synod.framework.service.peers import FORWARD_HEADER, ORIGINAL_PATH
+from synod.framework.service.routes import Creates, Keyed, Mark
+from synod.framework.service.transport import service_path
+from synod.framework.shards import RUN_S, WAIT_S, Busy, KeyTooLong
+
+from ._finalizer import ResponseFinalizer
+from ._functions import FUNCTIONS_PREFIX, KeyedFunction, call_in
+from ._instance import LocalInstance
+from ._instance_options import internal_ports_of, session_timeout_of
+from ._keyed_write import KeyedWrite
+from ._lifecycle import InstanceLifecycle, respond_to_health_check
+from ._lifespan import Lifespan, StartupGate
+from ._middleware_deadline import DEADLINE_IN_SCOPE, MiddlewareDeadline
+from ._probe import READY_PATH
+from ._response_guard import with_connection_close
+from ._service_keys import RouteKey, ServiceKeys
+from ._unprotected import UnprotectedWrites, run_without_key
+
+P = ParamSpec("P")
+R = TypeVar("R")
+
+DRAIN_S: Final = 30.0
+"""Maximum time that shutdown waits for requests in flight, unless a route has a longer `run_s`."""
+
+_WITH_KEY: Final = (Keyed, Creates)
+
+
+class Service:
+    """An ASGI application whose writes to one key run one at a time, over all instances.
+
+        app = synod.Service("inventory", app, key="/items/{sku}")
+
+    Every instance runs the same program, and finds the others through the cell that `SYNOD_CELL` names. Requests may reach
+    any instance, and reads run concurrently. `key`, `keys` and the decorator `synod.writes` declare which requests write to
+    which key. The attributes of the application, such as `state` and `dependency_overrides`, are available on the service.
+
+    Args:
+        name: the name of the service, the same in all instances.
+        app: the application; None for a service of plain functions: see `writes`.
+        key: a template such as `/items/{sku}`, or several: all writes to that path and below it share a key.
+        keys: an alternative to decorators: `{"POST /chats/{chat}/run": Keyed(busy="refuse"), "POST /login": unkeyed()}`.
+        cell: the cell's addresses; None is the cell that `SYNOD_CELL` or the user's `client.toml` names, else one inside
+            this process, for development.
+        fenced: every write of a request is made in `synod.fenced(connection)`, with the request's own key. Then writes go on
+            while the cell cannot be reached, keys move sooner when an instance is lost, and a write whose instance was lost
+            is repeated. Another check of `synod.current_run().token` is not enough: it would apply the repeat again.
+        strict: respond with 500 to a write that has no key and is not `unkeyed`, and do not run it.
+        host: the address at which other instances reach this machine; None uses `SYNOD_HOST`, else the address that this
+            machine has on the way to the cell.
+        weight: the share of the keys, relative to the other instances.
+        drain_s: maximum seconds that shutdown waits for requests in flight; None is 30, or the longest `run_s` that you set.
+        session_timeout_ms: how long the cell waits for an unresponsive instance; None uses `SYNOD_SESSION_TIMEOUT_MS`, else 4,000.
+        internal_ports: the ports for traffic between instances, such as "7200-7210"; None uses `SYNOD_INTERNAL_PORTS`, else
+            any free port.
+        max_body_bytes: the largest body of a keyed write; None is the application's own limit, else 1 GiB.
+
+    Raises:
+        UserError: an argument is not valid.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        app: App | None = None,
+        *,
+        key: str | tuple[str, ...] | list[str] = (),
+        keys: Mapping[str, Mark] | None = None,
+        cell: str | None = None,
+        fenced: bool = False,
+        strict: bool = False,
+        host: str | None = None,
+        weight: float = 1.0,
+        drain_s: float | None = None,
+        session_timeout_ms: int | None = None,
+        internal_ports: str | int | range | None = None,
+        max_body_bytes: int | None = None,
+    ) -> None:
+        service_path(name)  # checks it
+        self._owners: dict[str, object] = {}
+        self.name = name
+        self._app = app or no_application
+        check_application(self._app)
+        setattr(self, OWN_KEYS, True)
+        self._outer_app: App | None = None
+        self._startup: StartupGate | None = None
+        self._keys = ServiceKeys(name, self._app, [key] if isinstance(key, str) else key, keys or {})
+        self._unprotected = UnprotectedWrites(name, is_strict=strict)
+        self._max_body_bytes = checked_limit(max_body_bytes)
+        self._new_instance = partial(
+            LocalInstance,
+            hosts=cell,
+            host=host,
+            fenced=fenced,
+            weight=weight,
+            session_timeout_ms=session_timeout_of(session_timeout_ms),
+            internal_ports=internal_ports_of(internal_ports),
+        )
+        self._drain_s = arguments.seconds_or_none(drain_s, "drain_s")
+        self._lifecycle = InstanceLifecycle(name, self._make_instance, drain_s=DRAIN_S)
+
+    def writes(
+        self, *, key: str, busy: Busy = "wait", wait_s: float = WAIT_S, run_s: float = RUN_S, read_only: bool = False
+    ) -> Callable[[Callable[P, Awaitable[R]]], KeyedFunction[P, R]]:
+        """Have the calls of a coroutine function run at the owner of their key, one at a time.
+
+            @billing.writes(key="/orders/{order_id}")
+            async def pay(order_id: str, cents: int) -> dict: ...
+
+            await pay("o-17", 500)    # in any instance
+
+        Arguments and result are JSON. The service must have started. The other arguments are those of `Keyed`.
+
+        Raises:
+            UserError: the key names no parameter of the function, or the service has started already.
+        """
+        keyed = Keyed(key, busy, wait_s, run_s, read_only).checked()
+
+        def add(function: Callable[P, Awaitable[R]]) -> KeyedFunction[P, R]:
+            if self._keys.table.rules:
+                raise UserError(f"the service {self.name} has started: mark {function.__name__} before that")
+            made = KeyedFunction(self, function, keyed)
+            self._keys.functions.add(made)
+            return made
+
+        return add
+
+    def route_keys(self) -> tuple[list[RouteKey], list[str]]:
+        """List the routes with their keys, as `synod routes` does. The service need not have started.
+
+        Returns:
+            The routes, and a warning for each pair of keys that may belong to one resource.
+
+        Raises:
+            UserError: the service has no keys, or they contradict each other.
+        """
+        return self._keys.report()
+
+    # -- the wrapped application ----------------------------------------------------------------------
+
+    def __getattr__(self, name: str) -> Any:  # noqa: ANN401 -- any attribute of the application
+        """Return an attribute of the application, so that `app = synod.Service("shop", app)` hides nothing."""
+        owner = self._owner_of(name)
+        if owner is None:
+            raise AttributeError(f"neither synod.Service nor its application has an attribute {name!r}", name=name)
+        return getattr(owner, name)
+
+    def __setattr__(self, name: str, value: object) -> None:
+        owner = self._owner_of(name)
+        (super().__setattr__ if owner is None else partial(setattr, owner))(name, value)
+
+    def __delattr__(self, name: str) -> None:
+        owner = self._owner_of(name)
+        if owner is None:
+            super().__delattr__(name)
+        else:
+            delattr(owner, name)
+            self._owners[name] = owner  # `mock.patch.object` deletes an attribute before it restores the value
+
+    def _owner_of(self, attribute: str) -> Any:  # noqa: ANN401 -- any application
+        """Return the application that has an attribute which is not the service's own."""
+        # With `app`, other code would take this service for middleware and look past it.
+        if attribute.startswith("_") or attribute in ("app", "name") or hasattr(type(self), attribute):
+            return None
+        return self._owners.get(attribute) or layer_with(self._app, attribute)
+
+    @property
+    def routes(self) -> Sequence[Any]:
+        """The routes of the application. Starlette reads those of a mounted application for `request.url_for`."""
+        return getattr(layer_with(self._app, "routes"), "routes", ())
+
+    def is_around(self, app: object) -> bool:
+        """Whether this service runs an application, perhaps inside of middleware. Requests to that alone have no keys."""
+        return any(layer is app for layer in layers(self._app))
+
+    # -- start and end --------------------------------------------------------------------------------
+
+    async def __aenter__(self) -> Self:
+        await self.start()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.close()
+
+    async def start(self, state: dict[str, Any] | None = None) -> None:
+        """Join the other instances. Servers do this through the lifespan; else the first request does it.
+
+        Args:
+            state: what the application's lifespan has set, for each request.
+        """
+        await self._lifecycle.start(state)
+
+    async def run_lifespan(self, app: App, scope: Scope, receive: Receive, send: Send) -> None:
+        """Run the lifespan of an application, and belong to the other instances during it.
+
+        Args:
+            app: that of this service, or one that has mounted this service and does not pass the lifespan on.
+            scope: of the lifespan.
+            receive: gives the server's messages.
+            send: gets the answers.
+        """
+        lifecycle = self._lifecycle
+        if app is not self._app:
+            self.enter_through(app, scope.get("state"))
+        startup = self._startup = StartupGate(self.name)
+
+        async def start() -> None:
+            await lifecycle.start(scope.get("state"))
+            startup.end()
+
+        try:
+            await Lifespan(scope, receive, send, start=start, close=lifecycle.end_lifespan).run(app)
+        finally:
+            startup.end()
+
+    def enter_through(self, app: App, state: dict[str, Any] | None = None) -> None:
+        """Let requests that other instances pass on go through the application that is around this service.
+
+        They have done so where they came from outside. But the handler may need what its middleware puts into the scope, such as
+        the user's session.
+
+        Args:
+            app: the application.
+            state: of its lifespan, for a service that joins with its first request.
+        """
+        self._outer_app = app
+        self._lifecycle.state = state
+
+    async def begin_to_leave(self) -> None:
+        """Hand the keys over while requests still come: callers are told to use another connection for their next one."""
+        await self._lifecycle.begin_to_leave()
+
+    async def close(self) -> None:
+        """Hand the keys over, let the runs under way end, and leave."""
+        await self._lifecycle.close()
+
+    @property
+    def is_unattended(self) -> bool:
+        """Whether a request has made this process an instance of the service, so that no lifespan ends it."""
+        return self._instance is not None and self._lifecycle.is_unattended
+
+    @property
+    def has_runs(self) -> bool:
+        """Whether any run is under way in this instance."""
+        return self._instance is not None and self._instance.ownership.has_runs
+
+    @property
+    def drain_s(self) -> float:
+        """Maximum seconds that shutdown waits for requests in flight."""
+        return max(DRAIN_S, self.longest_run_s or 0.0) if self._drain_s is None else self._drain_s
+
+    @drain_s.setter
+    def drain_s(self, seconds: float) -> None:
+        self._drain_s = self._lifecycle.drain_s = seconds
+
+    @property
+    def longest_run_s(self) -> float | None:
+        """The largest `run_s` that the application sets explicitly; None if it sets none."""
+        return self._keys.longest_run_s
+
+    @property
+    def cell(self) -> Cell:
+        """This instance's client of the cell, for locks, rate limits and `Transport`. Do not close it.
+
+        Raises:
+            UserError: the service has not started.
+        """
+        if self._instance is None:
+            raise UserError(
+                f"the service {self.name} has not started, so it has no client yet: use `service.cell` in a request "
+                "handler or inside `async with service`; in the application's lifespan, use `synod.connect()`"
+            )
+        return self._instance.cell
+
+    @property
+    def _instance(self) -> LocalInstance | None:
+        return self._lifecycle.instance
+
+    _member = _instance  # TEMPORARY
+
+    def _make_instance(self) -> LocalInstance:
+        rules = self._keys.decide().published()
+        self._lifecycle.drain_s = self.drain_s
+        return self._new_instance(self.name, rules, self._serve_internal)
+
+    # -- requests -------------------------------------------------------------------------------------
+
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve a request from outside, or the lifespan."""
+        if scope["type"] == "lifespan":
+            await self.run_lifespan(self._app, scope, receive, send)
+            return
+        if scope["type"] != "http":
+            await run_without_key(self._app, scope, receive, send)
+            return
+        if scope["path"].startswith(FUNCTIONS_PREFIX):
+            await Problem(404, "functions are called from inside the cluster").respond(send)
+            return
+        deadline = scope.get(DEADLINE_IN_SCOPE)
+        if deadline is not None:
+            if deadline.service is self:
+                del scope[DEADLINE_IN_SCOPE]
+                if deadline.arrive():
+                    await self._serve(scope, receive, send, is_internal=True)
+            else:  # this service has a run for the request, in the instance that has passed it on
+                await self._app(scope, receive, send)
+            return
+        for name, _ in scope["headers"]:
+            if name.startswith(b"synod-"):
+                scope["headers"] = [pair for pair in scope["headers"] if not pair[0].startswith(b"synod-")]
+                break
+        if self._outer_app is not None and (
+            path := ResponseFinalizer.of(scope).path
+        ):  # else code of this process has sent it
+            scope[ORIGINAL_PATH] = path.decode("latin-1")
+        await self._serve(
+            scope, receive, with_connection_close(send) if self._lifecycle.is_leaving else send, is_internal=False
+        )
+
+    async def _serve_internal(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve a request at the internal port. One from outside has come through the applications around this service there."""
+        if self._outer_app is None or not scope.get(ORIGINAL_PATH):
+            await self._serve(scope, receive, send, is_internal=True)
+            return
+        scope["path"], scope["raw_path"] = unquote(scope[ORIGINAL_PATH]), scope[ORIGINAL_PATH].encode("latin-1")
+        scope["root_path"] = ""  # that of the service; `synod run` has none
+        await MiddlewareDeadline(self).run(self._outer_app, scope, receive, send)
+
+    async def request(self, scope: Scope, body: bytes, send: Send) -> None:
+        """Serve a request of this process itself: a call of a function, from any event loop."""
+        if self._instance is None and self._startup is not None:
+            await self._startup.wait()
+        instance = self._instance
+        if instance is None or instance.loop is None:
+            raise UserError(f"the service {self.name} has not started; nothing was done: use `async with` or a server")
+        await call_in(instance, partial(self._serve, scope, send=send, is_internal=False), body)
+
+    async def _serve(self, scope: Scope, receive: Receive, send: Send, *, is_internal: bool) -> None:
+        path = scope["path"]
+        mount = scope.get("root_path", "")  # where a server or an outer application has mounted this one
+        try:
+            if path.endswith(READY_PATH) and self._keys.table.local_path(path, mount) == READY_PATH:
+                await respond_to_health_check(self._lifecycle, send)
+                return
+            if not self._keys.table.rules:
+                await self._lifecycle.joined()
+            rule, key, is_published = self._keys.table.find(scope["method"], path, mount) or (None, "", True)
+            mark = None if rule is None else rule.mark
+            if not isinstance(mark, _WITH_KEY):
+                if path.startswith(FUNCTIONS_PREFIX):
+                    raise Problem(
+                        503, "the owner runs another version, which does not have this function", retry_after_s=1
+                    )
+                respond = without_applied_header(send)
+                if mark is None and writes_by_method(scope):
+                    respond = self._unprotected.watch(scope, None if rule is None else rule.route, respond)
+                await run_without_key(self._app, scope, receive, respond)
+                return
+            instance = self._lifecycle.instance
+            if instance is None or instance.is_stranded:
+                instance = await self._lifecycle.joined()
+            if isinstance(mark, Creates):
+                key, mark = self._keys.key_for_creation(scope, instance.ownership), mark.keyed
+            elif not is_published:
+                key = self._keys.key_during_upgrade(scope, instance.ownership) or key
+            if (
+                is_internal and not is_published and "synod.forwarded" not in scope
+            ):  # the caller could not know the owner
+                scope["headers"] = [*scope["headers"], (FORWARD_HEADER, b"yes")]
+            app = self._keys.functions if path.startswith(FUNCTIONS_PREFIX) else self._app
+            await KeyedWrite(
+                instance,
+                app,
+                scope,
+                receive,
+                send,
+                key,
+                mark,
+                is_internal=is_internal,
+                max_body_bytes=self._max_body_bytes,
+            ).run()
+        except KeyTooLong as error:
+            await Problem(414, str(error)).respond(send)
+        except Problem as problem:
+            await problem.respond(send)
+        except CancelledError:  # the server ends, and waits no longer for this request
+            with suppress(Exception):  # its answer has begun
+                what = "this instance has ended while it processed the request, which may have been applied"
+                await Problem(503, what, applied=True).respond(send)
+            raise

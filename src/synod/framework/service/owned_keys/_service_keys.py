@@ -1,0 +1,168 @@
+"""The keys of one service: collects what declares them, decides them at startup, and lists them for `synod routes`."""
+
+from __future__ import annotations
+
+import logging
+import secrets
+from collections.abc import Iterable, Mapping
+from typing import Final, Literal, NamedTuple
+
+from synod.base import UserError
+from synod.framework.service.asgi import Scope, layer_with, root_of
+from synod.framework.service.routes import (
+    WEBSOCKET,
+    Creates,
+    Declarations,
+    Keyed,
+    KeyTable,
+    Mark,
+    RouteRule,
+    Unkeyed,
+    declared,
+    describe,
+    describe_all,
+    is_write,
+    options_of,
+    routes_of,
+)
+from synod.framework.shards import RUN_S, Ownership, creation_key
+
+from ._functions import FunctionsApp
+from ._idempotency import idempotency_key_of
+
+_log = logging.getLogger("synod.service._service_keys")
+
+_DRAWS_MAX: Final = 200
+"""Maximum number of random keys that an instance tries in order to find one that it owns."""
+
+
+class RouteKey(NamedTuple):
+    """One row of `synod routes`.
+
+    Args:
+        method: the HTTP method; "WEBSOCKET"; or "*" for a template or a mounted application.
+        path: the route's path.
+        kind: "writes" and "creates" have a key. "unkeyed" is exempt, "read" and "websocket" need none, "unprotected" is a write
+            without a key, and "unknown" is an application whose routes cannot be read.
+        key: the template of the key; None unless the kind is "writes".
+        options: how the requests hold their key; None if they have none.
+    """
+
+    method: str
+    path: str
+    kind: Literal["writes", "creates", "unkeyed", "read", "websocket", "unprotected", "unknown"]
+    key: str | None
+    options: Keyed | None
+
+
+class ServiceKeys:
+    """Everything that says which request writes to which key. Routes and functions may be added until `decide` is called.
+
+    Args:
+        service: the name of the service.
+        app: its application.
+        key: templates without options.
+        keys: templates with their marks.
+
+    Raises:
+        UserError: a template is not valid.
+    """
+
+    def __init__(self, service: str, app: object, key: Iterable[str], keys: Mapping[str, Mark]) -> None:
+        self.functions: Final = FunctionsApp()
+        self.table = KeyTable((), root_of(app))
+        """Has no rules until the keys are decided."""
+        self._service = service
+        self._app = app
+        self._declarations = Declarations(key, keys)
+        describe(layer_with(app, "routes"), self._rules)  # for scripts that export the schema without starting
+
+    def decide(self) -> KeyTable:
+        """Fix the keys, unless that is done, and log the doubtful ones.
+
+        Raises:
+            UserError: the service has no keys, or they contradict each other.
+        """
+        if not self.table.rules:
+            self.table = table = self._checked()
+            for warning in self._declarations.warnings(table):
+                _log.warning("%s: one resource may have two keys: %s", self._service, warning)
+            describe_all(table.rules)
+        return self.table
+
+    @property
+    def longest_run_s(self) -> float | None:
+        """The largest `run_s` that the application sets explicitly."""
+        marks = [*self._declarations.marks, *(route.mark for route in routes_of(self._app))]
+        options = [*map(options_of, marks), *(function.keyed for function in self.functions.functions.values())]
+        # The default is recognized by its identity, so that an explicit `run_s=60` counts.
+        return max((keyed.run_s for keyed in options if keyed is not None and keyed.run_s is not RUN_S), default=None)
+
+    def report(self) -> tuple[list[RouteKey], list[str]]:
+        """Return each route with its key, and the warnings that the service would log at startup.
+
+        Raises:
+            UserError: the service would not start.
+        """
+        table = self._checked()
+        is_readable = all(rule.route.method or rule.mark for rule in table.rules)
+        functions = {declared(one.template, one.keyed).route.path for one in self.functions.functions.values()}
+        rules = (
+            rule
+            for rule in table.rules
+            if rule.route.handler is not None or rule.route.path in functions or (rule.mark and not is_readable)
+        )
+        return [_row_of(rule) for rule in rules], self._declarations.warnings(table)
+
+    def _rules(self) -> tuple[RouteRule, ...]:
+        return self.table.rules or self._planned().rules
+
+    def _planned(self) -> KeyTable:
+        functions = [declared(function.template, function.keyed) for function in self.functions.functions.values()]
+        return self._declarations.table(routes_of(self._app), functions, root_of(self._app))
+
+    def _checked(self) -> KeyTable:
+        table = self._planned()
+        if not any(options_of(rule.mark) for rule in table.rules):
+            raise UserError(
+                f"the service {self._service} has no keys; nothing was started: give `key`, such as key='/items/{{id}}', or "
+                "mark its routes with @synod.writes()"
+            )
+        return table
+
+    def key_during_upgrade(self, scope: Scope, ownership: Ownership) -> str | None:
+        """Return the key that instances of 0.2.0 give a request, if any of them is running.
+
+        They use the path's own spelling. A caller that always sends uppercase UUIDs has one key there, and must not have a
+        second one here.
+        """
+        if all(instance.canonical_keys for instance in ownership.directory.instances.values()):
+            return None
+        return self.table.literal_key(scope["method"], scope["path"], scope.get("root_path", ""))
+
+    def key_for_creation(self, scope: Scope, ownership: Ownership) -> str:
+        """Return the key of a request that creates something.
+
+        Without an `Idempotency-Key`, any new key is correct. One that this instance owns saves forwarding the request.
+        """
+        path = self.table.local_path(scope["path"], scope.get("root_path", "")).rstrip("/")
+        if (given := idempotency_key_of(scope)) is not None:
+            return creation_key(path, given)
+        for _ in range(_DRAWS_MAX):
+            key = creation_key(path, secrets.token_hex(16))
+            owner = ownership.directory.owner_of(key)
+            if owner is not None and owner.name == ownership.name:
+                break
+        return key
+
+
+def _row_of(rule: RouteRule) -> RouteKey:
+    route = rule.route
+    row = RouteKey(route.method or "*", route.path, "read", rule.key or None, options_of(rule.mark))
+    if route.method == WEBSOCKET:
+        return row._replace(kind="websocket")
+    if rule.mark is None:
+        return row._replace(kind="unprotected" if is_write(rule) else "read" if route.method else "unknown")
+    if isinstance(rule.mark, Unkeyed):
+        return row._replace(kind="unkeyed")
+    return row._replace(kind="creates" if isinstance(rule.mark, Creates) else "writes")

@@ -1,0 +1,46 @@
+"""Warns when a service with `fenced=True` completes a write without a `synod.fenced` block.
+
+That flag promises that the database checks every write. The service relies on the promise: it retries a write whose instance
+was lost, and keeps serving while the cell is unreachable. A handler that breaks the promise can be applied twice.
+"""
+
+from __future__ import annotations
+
+import logging
+import re
+import weakref
+from typing import Final
+
+from synod.framework.service.asgi import Scope
+
+from ._instance import LocalInstance
+
+_log = logging.getLogger("synod.service._unfenced")
+
+ROUTES_MAX: Final = 1_000
+"""Maximum number of routes that one instance warns about."""
+
+_WITH_DIGIT: Final = re.compile(r"[^/]*\d[^/]*")
+_warned: Final[weakref.WeakKeyDictionary[LocalInstance, set[object]]] = weakref.WeakKeyDictionary()
+
+
+def warn_unfenced(instance: LocalInstance, scope: Scope, key: str) -> None:
+    """Log the mistake once for each route."""
+    # Starlette and FastAPI name the handler in the scope, Litestar the route. For others, leave the ids out of the path.
+    handler = scope.get("endpoint")
+    route = getattr(handler, "__code__", None) or scope.get("path_template")
+    if route is None:
+        path = scope["path"]
+        route = _WITH_DIGIT.sub("*", path.replace(key, key.rpartition("/")[0] + "/*", 1))
+    warned = _warned.setdefault(instance, set())
+    if (scope["method"], route) in warned or len(warned) >= ROUTES_MAX:
+        return
+    warned.add((scope["method"], route))
+    _log.warning(
+        "%s: %s %s succeeded without a synod.fenced block, although the service has fenced=True. A retry would apply it twice, "
+        "and an instance that has lost the key could overwrite newer data. Write inside `with synod.fenced(connection):`, or "
+        "mark a route that writes nothing with @synod.writes(read_only=True)",
+        instance.service,
+        scope["method"],
+        scope["path"],
+    )

@@ -1,0 +1,262 @@
+"""Passes an ASGI request on to another instance, and its answer back to the caller.
+
+The application there sees the request as if the caller had come to it directly: the raw path and the query are untouched,
+and the caller's address, the scheme and the root path travel in a header of their own (`synod-caller`). Headers that
+describe one connection are removed in both directions [RFC 9110 7.6.1], and so are the caller's headers that begin with
+`synod-`: at the internal port, these are believed.
+
+Nothing is buffered beyond a part or two: a slow caller holds back the peer, and a slow peer the caller.
+
+Start with `forward`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, MutableMapping
+from typing import Any, Final
+from urllib.parse import quote, unquote
+
+from synod.framework.service.asgi import LOAD_HEADER, UNAPPLIED, Message, Receive
+
+from ._client import CONNECT_S, Peer, PeerClient
+from ._connection import PeerResponse
+from ._parser import Headers
+
+CALLER_HEADER: Final = b"synod-caller"
+MISDIRECTED: Final = 421
+LOOK_S: Final = 0.05
+"""Time after which it is watched whether the caller disconnects: most answers come sooner, and watching costs a task."""
+CONTINUE_S: Final = 1.0
+"""Maximum time to wait for a peer's "100 Continue"; then the body is sent without it."""
+
+_OF_CONNECTION: Final = frozenset(
+    {
+        b"connection",
+        b"content-length",  # `PeerClient` writes it
+        b"expect",
+        b"keep-alive",
+        b"proxy-connection",
+        b"te",
+        b"trailer",
+        b"transfer-encoding",
+        b"upgrade",
+    }
+)
+_DROPPED: Final = _OF_CONNECTION | {LOAD_HEADER.encode()}
+ORIGINAL_PATH: Final = "synod.outside"
+"""In the scope of a request that has come through the applications around the service: the path with which it came there."""
+_RESTORED: Final = ("scheme", "client", "server", "root_path", ORIGINAL_PATH)
+INTERNAL_HEADER_PREFIX: Final = b"synod-"
+"""How the headers begin that are believed at the internal port, and removed from all other requests."""
+
+FORWARD_HEADER: Final = b"synod-forward"
+"""Allows the instance that gets a request to pass it on once more: its caller cannot send the body again."""
+
+
+class Misdirected(Exception):
+    """The peer does not own the key (421), and has not applied the request: it may go to another instance."""
+
+
+async def forward(
+    peer_client: PeerClient,
+    peer: Peer,
+    scope: MutableMapping[str, Any],
+    receive: Receive,
+    send: Callable[[Message], Awaitable[None]],
+    *,
+    more_headers: Iterable[tuple[bytes, bytes]] = (),
+    size: int | None = None,
+    connect_s: float = CONNECT_S,
+    answer_s: float | None = None,
+    watch_from_start: bool = False,
+) -> None:
+    """Send a write to a peer, and its answer to the caller.
+
+    If the caller disconnects, the connection to the peer is closed, and this returns.
+
+    Args:
+        peer_client: the connections.
+        peer: the instance.
+        scope: of the request.
+        receive: gives the request's body.
+        send: gets the answer.
+        more_headers: for the peer; names in lower case.
+        size: of the body, if it is known: middleware may have changed the body, and not the header with its length.
+        connect_s: maximum time for a new connection.
+        answer_s: maximum time for which the peer neither begins to answer nor takes a part of the body; None is no limit.
+        watch_from_start: watch whether the caller disconnects from the start, and not only after `LOOK_S`.
+
+    Raises:
+        Misdirected: the peer does not own the key. Nothing was sent to the caller.
+        NotSent: the peer has not processed the request. Nothing was sent to the caller.
+        Broken: the peer may have processed the request. If `is_begun`, a part of the answer was sent to the caller: let
+            the server close that connection, by raising this from the application.
+    """
+    headers, length, is_asking = _for_peer(scope["headers"])
+    if length is not None and size is not None:
+        length = size
+    headers.append((CALLER_HEADER, _caller(scope)))
+    headers.extend(more_headers)
+    caller = _Caller(receive)
+    try:
+        async with asyncio.timeout(None) as presence:
+            caller.watch(lambda: presence.reschedule(0), at_once=watch_from_start)
+            first = b"" if is_asking else await caller.part()
+            body: bytes | AsyncIterator[bytes] | None = first
+            if not caller.is_over:
+                body = caller.parts(first)
+            elif not first and length is None:
+                body = None
+            response = await peer_client.request(
+                peer,
+                scope["method"],
+                _target(scope),
+                headers,
+                body,
+                length=length,
+                is_write=True,
+                connect_s=connect_s,
+                answer_s=answer_s,
+                continue_s=CONTINUE_S if is_asking else None,
+            )
+            async with response:
+                if response.status == MISDIRECTED and UNAPPLIED in response.headers:  # else the application says so
+                    raise Misdirected(f"{peer.address} does not own the key of this request: it was not applied")
+                await _pass_back(response, send)
+    except TimeoutError:
+        if not presence.expired():
+            raise
+    except _CallerLeft:
+        pass
+    finally:
+        await caller.close()
+
+
+async def _pass_back(response: PeerResponse, send: Callable[[Message], Awaitable[None]]) -> None:
+    await send({"type": "http.response.start", "status": response.status, "headers": _for_caller(response)})
+    is_over = False
+    while not is_over:
+        part = await response.part()
+        is_over = response.is_over
+        await send({"type": "http.response.body", "body": part, "more_body": not is_over})
+
+
+class _CallerLeft(Exception):
+    """The caller has disconnected while it sent its request."""
+
+
+class _Caller:
+    """The caller's side of the request: the parts of the body, then whether it is still connected."""
+
+    def __init__(self, receive: Receive) -> None:
+        self.is_over = False
+        """Whether the whole body was taken."""
+        self._receive = receive
+        self._left: Callable[[], None]
+        self._timer: asyncio.TimerHandle
+        self._rest: asyncio.Future[Message] | None = None
+
+    async def part(self) -> bytes:
+        """Return the next part of the body; it may be empty."""
+        message = await self._receive()
+        if message["type"] != "http.request":
+            raise _CallerLeft
+        self.is_over = not message.get("more_body", False)
+        part: bytes = message.get("body", b"")
+        return part
+
+    async def parts(self, first: bytes) -> AsyncIterator[bytes]:
+        """Iterate over the body, of which the first part was taken already."""
+        yield first
+        while not self.is_over:
+            yield await self.part()
+
+    def watch(self, left: Callable[[], None], *, at_once: bool = False) -> None:
+        """Call `left` when the caller disconnects after its request."""
+        self._left = left
+        self._timer = asyncio.get_running_loop().call_later(0.0 if at_once else LOOK_S, self._look)
+
+    def _look(self) -> None:
+        if self.is_over:
+            self._rest = asyncio.ensure_future(self._receive())
+            self._rest.add_done_callback(self._came)
+        else:  # `part` hears of it
+            self.watch(self._left)
+
+    def _came(self, rest: asyncio.Future[Message]) -> None:
+        if not rest.cancelled() and (rest.exception() or rest.result()["type"] == "http.disconnect"):
+            self._left()
+
+    async def close(self) -> None:
+        """Stop watching."""
+        self._timer.cancel()
+        self._left = lambda: None  # `_came` may be called later
+        if self._rest is not None and not self._rest.done():
+            self._rest.cancel()
+            await asyncio.wait((self._rest,))
+
+
+def _for_peer(headers: Iterable[tuple[bytes, bytes]]) -> tuple[Headers, int | None, bool]:
+    """The headers to pass on, the body's length if there is one, and whether the caller waits for "100 Continue"."""
+    kept: Headers = []
+    length, is_asking, options = None, False, b""
+    for pair in headers:
+        name, value = pair
+        if name in _OF_CONNECTION:
+            if name == b"content-length" and value.isdigit():
+                length = int(value)
+            elif name == b"expect":
+                is_asking = value.lower() == b"100-continue"
+            elif name == b"connection":
+                options += b"," + value
+        elif not name.startswith(INTERNAL_HEADER_PREFIX):
+            kept.append(pair)
+    return _without(kept, options), length, is_asking
+
+
+def _for_caller(response: PeerResponse) -> Headers:
+    """The answer's headers to pass back. The load is left out: it is the peer's, and the caller did not ask the peer."""
+    kept: Headers = []
+    options = b""
+    has_length = response.status not in (204, 304)  # some servers wait for the body that it promises
+    for pair in response.headers:
+        name = pair[0]
+        if name == b"connection":
+            options += b"," + pair[1]
+        elif name == b"content-length":
+            if has_length:
+                kept.append(pair)
+        elif name not in _DROPPED:
+            kept.append(pair)
+    return _without(kept, options)
+
+
+def _without(headers: Headers, options: bytes) -> Headers:
+    """Remove the headers that a `connection` header names."""
+    if options in (b"", b",keep-alive", b",close"):
+        return headers
+    named = {option.strip() for option in options.lower().split(b",")}
+    return [pair for pair in headers if pair[0] not in named]
+
+
+def _target(scope: MutableMapping[str, Any]) -> bytes:
+    path: bytes = scope.get("raw_path") or b""
+    if unquote(path.decode("latin-1")) != scope["path"]:  # there is none, or a middleware has changed the other one
+        path = quote(scope["path"], safe="/:@!$&'()*+,;=~").encode()
+    query: bytes = scope.get("query_string", b"")
+    return b"%b?%b" % (path, query) if query else path
+
+
+def _caller(scope: MutableMapping[str, Any]) -> bytes:
+    """What the peer's server cannot know of the caller's connection; `restore_caller` reads it."""
+    return json.dumps([scope.get(name) for name in _RESTORED]).encode()
+
+
+def restore_caller(scope: MutableMapping[str, Any], said: bytes) -> None:
+    """Let a forwarded request look as it did where the caller sent it."""
+    scope["synod.forwarded"] = True
+    for name, value in zip(_RESTORED, json.loads(said), strict=False):
+        if value is not None:
+            scope[name] = tuple(value) if isinstance(value, list) else value

@@ -1,0 +1,238 @@
+"""The dispatch of a request."""
+
+from __future__ import annotations
+
+import contextlib
+import time
+import weakref
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import Any, Final
+
+from synod.client import arguments
+from synod.framework.balance import Lease, NoEndpoint, Outcome
+from synod.framework.service.transport import (
+    ATTEMPTS_MAX,
+    CONNECT_S,
+    CONNECT_SOON_S,
+    key_bytes,
+    needs_short_connect_timeout,
+    now_micros,
+    outcome_of_status,
+)
+
+from ._locks import KeyLock
+from ._nodes import Handler, Nodes
+from ._sender import HttpSender, NodeError, NodeLost, NodeUnreachable
+
+FOREVER_S: Final = 1e9  # maximum timeout: a huge int would overflow a float
+
+
+@dataclass(frozen=True, slots=True)
+class Request:
+    """A request for a DistributedSystem. Any other object with `type` and `key` can be used, too.
+
+    Args:
+        type: "write" or "read".
+        key: the key that the request reads or writes.
+        value: any value for the handler. It is sent to a URL if there is no `body`.
+        body: the body for a URL: bytes, or a value that JSON can represent.
+        method: the HTTP method; None is PUT for a write and GET for a read.
+        path: the path below the URL; None is "/" and the quoted key.
+    """
+
+    type: str
+    key: str | bytes
+    value: Any = None
+    body: Any = None
+    method: str | None = None
+    path: str | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class RequestOutcome:
+    """The outcome of a request; true if a node handled it.
+
+    Args:
+        handled: whether a node handled the request. If not, no node saw it.
+        value: the return value of the node.
+        node: the function or address that handled the request.
+        fencing_token: the token of the lock that a write ran under.
+        reason: why the request was not handled, or that the lock was lost while the node ran.
+    """
+
+    handled: bool
+    value: Any = None
+    node: Handler | str | None = None
+    fencing_token: int | None = None
+    reason: str = ""
+
+    def __bool__(self) -> bool:
+        return self.handled
+
+
+LOST_BEFORE: Final = "the lock was lost before a node was reached"
+LOST_MEANWHILE: Final = "the lock was lost while the node ran; what it wrote is fenced by its token"
+
+
+class RequestDeadline:
+    """The deadline of a whole request.
+
+    Args:
+        seconds: the time from now to the deadline; None is no deadline.
+
+    Raises:
+        BadArguments: the value is not a valid timeout.
+    """
+
+    __slots__ = ("_end", "seconds")
+
+    def __init__(self, seconds: float | None) -> None:
+        given = arguments.seconds_or_none(seconds, "a request's timeout")
+        self.seconds = None if given is None else min(given, FOREVER_S)
+        self._end = None if self.seconds is None else time.monotonic() + self.seconds
+
+    @property
+    def left(self) -> float | None:
+        """The seconds that are left, or None without a deadline."""
+        return None if self._end is None else max(0.0, self._end - time.monotonic())
+
+    def at_most(self, seconds: float) -> float:
+        """The given seconds, or fewer if the deadline is sooner."""
+        left = self.left
+        return seconds if left is None else min(seconds, left)
+
+
+class Attempt:
+    """One attempt at one node."""
+
+    __slots__ = ("_connect", "_deadline", "is_write", "lease", "report", "token", "value")
+
+    def __init__(
+        self, lease: Lease, lock: KeyLock | None, deadline: RequestDeadline, *, is_write: bool, has_failed: bool
+    ) -> None:
+        self.lease = lease
+        self._deadline = deadline
+        self._connect = CONNECT_SOON_S if needs_short_connect_timeout(lease, has_failed=has_failed) else CONNECT_S
+        self.token = None if lock is None else lock.fencing_token
+        self.is_write = is_write
+        self.value: Any = None
+        self.report: Any = None
+
+    async def send(self, sender: HttpSender, request: Any) -> None:  # noqa: ANN401
+        """Send the request to the instance."""
+        self.value, self.report = await sender.send(
+            self.lease.endpoint.address,
+            request,
+            is_write=self.is_write,
+            token=self.token,
+            connect=self._connect,
+            longest=self._deadline.left,
+        )
+
+
+_given_up: Final[weakref.WeakKeyDictionary[Exception, int]] = weakref.WeakKeyDictionary()
+"""The errors with which requests have ended because they reached no node, and when: a program may raise one again."""
+
+
+def _give_up(error: Exception) -> Exception:
+    """Return the error, and note that no function has raised it to have its own request tried elsewhere."""
+    _given_up[error] = time.monotonic_ns()
+    return error
+
+
+class Dispatcher:
+    """The attempts of one request: picks the node, judges a failure, and decides whether to try again.
+
+    If a node was not reached, it has not seen the request, and the next one is tried. If the connection to a node was lost,
+    it may have applied the request: a read is tried elsewhere, a write is not. Errors of the node's own code go to the caller.
+    """
+
+    def __init__(
+        self, nodes: Nodes, key: str | bytes, lock: KeyLock | None, deadline: RequestDeadline, *, is_write: bool
+    ) -> None:
+        self._is_write = is_write
+        self._nodes = nodes
+        self._deadline = deadline
+        self._key = key_bytes(key)
+        self._lock = lock
+        self._tried: set[str] = set()
+        self._lost = 0
+        self._failure: Exception | None = None
+        self.outcome: RequestOutcome | None = None
+
+    @contextlib.contextmanager
+    def one(self) -> Iterator[Attempt]:
+        """Pick a node, let the `with` body run the request there, and judge the result. Afterwards read `outcome`.
+
+        Raises:
+            NodeLost: a node was lost during a write, or too many were lost during a read.
+            NoEndpoint: there is no node.
+            NodeUnreachable: no node could be reached.
+            Exception: the node's own code raised it.
+        """
+        if self._deadline.left == 0:
+            late = f"no node was tried within {self._deadline.seconds:g} s; the request was not applied"
+            raise _give_up(self._failure or NodeUnreachable(late, Outcome.UNRELATED))
+        try:
+            lease = self._nodes.pick(self._key, self._tried)
+        except NoEndpoint as none:
+            raise _give_up(self._failure or none) from none
+        attempt = Attempt(
+            lease, self._lock, self._deadline, is_write=self._is_write, has_failed=self._failure is not None
+        )
+        began = now_micros()
+        judged = Outcome.CANCELLED
+        try:
+            with self._own_errors():
+                yield attempt
+            judged = Outcome.SUCCESS
+            self._handled(attempt)
+        except NodeUnreachable as unreachable:
+            judged = unreachable.outcome
+            if judged is Outcome.UNRELATED:  # the reason is on this machine, so other nodes cannot be reached either
+                _give_up(unreachable)
+                raise
+            self._failure = unreachable
+            if self._lock is not None and not self._lock.is_held:
+                self.outcome = RequestOutcome(handled=False, reason=LOST_BEFORE)
+        except NodeLost as lost:
+            # One request may eject only one node. If the next ones are lost as well, the request may be the cause.
+            judged = lost.outcome if not self._lost else Outcome.UNRELATED
+            self._lost += 1
+            if self._is_write or self._lost >= ATTEMPTS_MAX:
+                raise
+            self._failure = lost
+        except NodeError as answer:
+            judged = outcome_of_status(answer.status)
+            raise
+        except Exception:
+            judged = Outcome.ERROR if self._nodes.handler(lease) is not None else Outcome.UNRELATED
+            raise
+        finally:
+            self._nodes.done(lease, judged, began, attempt.report)
+
+    @contextlib.contextmanager
+    def _own_errors(self) -> Iterator[None]:
+        """Keep the end of a function's own request from passing for the end of this write: the function has run."""
+        began = time.monotonic_ns()
+        try:
+            yield
+        except (NodeUnreachable, NoEndpoint) as error:
+            if not self._is_write or _given_up.get(error, 0) < began:
+                raise
+            raise NodeLost(
+                f"the function has run, and its own request reached no node ({error}); the write "
+                f"may have been applied in part",
+                Outcome.ERROR,
+            ) from error
+
+    def _handled(self, attempt: Attempt) -> None:
+        is_lost = self._lock is not None and not self._lock.is_held
+        self.outcome = RequestOutcome(
+            handled=True,
+            value=attempt.value,
+            node=self._nodes.node(attempt.lease),
+            fencing_token=attempt.token,
+            reason=LOST_MEANWHILE if is_lost else "",
+        )

@@ -1,0 +1,395 @@
+"""The locks that one system holds. Each is a lock of the cell.
+
+A lock is owned by the task that acquired it, or by the job that its thread was running (`threads.ThreadCaller`). Only the
+owner can acquire it again (`reentrant`) or release it by its key. The `KeyLock` object can be passed on, and released from
+anywhere.
+
+Start with `Locks.acquire`. `acquire_in_time` and `release_in_time` return in time even if the cell does not answer.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import re
+from collections.abc import Callable, Iterator
+from contextvars import ContextVar
+from types import FrameType
+from typing import TYPE_CHECKING, ClassVar, Final, Self
+
+from synod.base import BadArguments, NotApplied, OutcomeUnknown, SessionExpired, SynodError, UserError
+from synod.client import Block, Cell, Exit, WithBlock, arguments, threads
+from synod.client.recipes import Lock
+from synod.framework.service._fork import Home
+from synod.framework.service.transport import key_bytes
+
+from ._lock_paths import lock_path
+
+_log = logging.getLogger("synod.service._locks")
+
+TRY_S: Final = 1.0
+"""Maximum wait of a caller that tries once. It covers the reply of a healthy cell, not the release by another holder."""
+
+RELEASE_S: Final = 0.5
+"""Maximum wait for the cell to confirm the release of a lock, or of a place in its queue: many round trips. After that the
+release continues in the background."""
+
+_NUMBER: Final = re.compile(r"-?\d{10}$", re.ASCII)
+
+
+async def acquire_in_time(lock: Lock, seconds: float) -> bool:
+    """Try to acquire a lock for some seconds; 0 tries once. If this returns False, nothing is held."""
+    try:
+        async with asyncio.timeout((seconds or TRY_S) + RELEASE_S):
+            return await lock.acquire(timeout=seconds, blocking=seconds > 0)
+    except TimeoutError:  # the client deletes the place in the queue as soon as the cell answers
+        return False
+
+
+async def release_in_time(lock: Lock) -> None:
+    """Release a lock; if the cell does not answer in time, in the background."""
+    with contextlib.suppress(TimeoutError, SynodError):  # a closed client has ended its session, and the lock with it
+        async with asyncio.timeout(RELEASE_S):
+            await lock.release()
+
+
+async def token_of_holder(cell: Cell, path: str) -> int | None:
+    """The fencing token of the current holder of a lock; None if the lock is free or the cell does not answer."""
+    with contextlib.suppress(SynodError, TimeoutError):
+        async with asyncio.timeout(TRY_S):
+            return await _token_of_first(cell, path)
+    return None
+
+
+async def _token_of_first(cell: Cell, path: str) -> int | None:
+    places = {int(found[0]): name for name in await cell.children(path) if (found := _NUMBER.search(name))}
+    stat = await cell.exists(f"{path}/{places[min(places)]}") if places else None
+    return None if stat is None else stat.czxid
+
+
+_request: ContextVar[tuple[object, Lock] | None] = ContextVar("synod_request", default=None)
+
+
+@contextlib.contextmanager
+def running_under(lock: Lock) -> Iterator[None]:
+    """Mark the current task, and the threads that it waits for, as running under a lock that `Locks` does not know."""
+    before = _request.set((asyncio.current_task(), lock))
+    try:
+        yield
+    finally:
+        _request.reset(before)
+
+
+class KeyLock(WithBlock):
+    """A lock on a key that a system has acquired. `release_lock` or the end of a `with` block releases it.
+
+    The locks of an `AsyncDistributedSystem` need `async with`.
+
+    Attributes:
+        key: the key as the caller gave it.
+        fencing_token: rises with every holder of the key. A store must refuse writes with a lower token.
+    """
+
+    IS_HELD_BEFORE: ClassVar[bool] = True
+
+    def __init__(
+        self, key: str | bytes, lock: Lock, owner: object, *, locks: Locks | None = None, is_requests: bool = False
+    ) -> None:
+        super().__init__()
+        self._locks = locks
+        self.leave: Callable[[KeyLock, list[object]], object] | None = None  # `Locks.take` and `release` for a thread
+        self.key = key
+        self.fencing_token = lock.fencing_token
+        self._lock = lock
+        self._home = Home("this lock")
+        self.owner = owner  # the task or `ThreadCaller` that acquired it
+        self.generators: tuple[FrameType, ...] = ()  # those in which a thread has acquired it
+        self.is_requests = is_requests  # released at the end of a request, whatever the handler does
+        # One object for each release that is due. Changes of a list are atomic.
+        self.dues: list[object] = [] if is_requests else [object()]
+
+    def __enter__(self) -> Self:
+        if self.leave is None:
+            self._lock.leave_soon()
+            raise UserError("the lock of an AsyncDistributedSystem needs `async with`; it was released")
+        try:
+            self._begin_block(self.dues[-1:])
+        except BaseException:  # a signal handler raised
+            self._release_soon()
+            raise
+        return self
+
+    def _exit(self, kind: type[BaseException] | None = None, *_: object, block: Block | None = None) -> None:
+        block = self._block_of(block)
+        due = self._due_of(block)
+        try:
+            if threads.must_not_wait(kind):
+                self._release_soon(due)
+            elif self._home.is_here and self.leave is not None:
+                with contextlib.suppress(NotApplied, OutcomeUnknown):  # the system was closed, which released the lock
+                    self.leave(self, due)
+            self._has_ended(block)
+        except BaseException:  # a signal handler raised, perhaps before the release was started
+            self._release_soon(due)
+            self._has_ended(block)
+            raise
+
+    if TYPE_CHECKING:
+        __exit__ = _exit
+    else:
+        __exit__ = Exit(_exit)
+
+    def _release_soon(self, acquired: object = None) -> None:
+        if self._home.is_here and self._locks is not None:
+            self._locks.release_soon(self, acquired if isinstance(acquired, list) else self.dues[-1:])
+
+    async def __aenter__(self) -> Self:
+        if self._home.is_here and self._locks is not None:
+            self._locks.check_loop()
+        self._begin_block(self.dues[-1:])
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        if self._home.is_here and self._locks is not None:
+            self._locks.check_loop()
+            block = self._own_block()
+            due = self._due_of(block)
+            self._has_ended(block)
+            if self._locks.take(self, self.owner, due=due) is not None:
+                await self._locks.release(self)
+
+    def _due_of(self, block: Block | None) -> list[object]:
+        """Return the release that is due at the end of a block; `reentrant` blocks have one object."""
+        due = self.dues[-1:] if block is None else self._running.get(block)
+        return due if isinstance(due, list) else []
+
+    def take(self, due: list[object] | None = None) -> bool:
+        """Count a release as done, and return whether it was due.
+
+        Args:
+            due: the release; None takes one that no block will do, else that of the innermost block.
+        """
+        if due is None:
+            of_blocks = [one for block in tuple(self._running) for one in self._due_of(block)]
+            due = [one for one in self.dues if one not in of_blocks][-1:] or self.dues[-1:]
+        for one in due:
+            with contextlib.suppress(ValueError):  # another thread was faster
+                self.dues.remove(one)
+                return True
+        return False
+
+    @property
+    def count(self) -> int:
+        """Number of releases that are due."""
+        return len(self.dues)
+
+    @property
+    def is_held(self) -> bool:
+        """Whether the lock was neither released nor reported as lost."""
+        return self._home.is_here and self._lock.held
+
+    @property
+    def is_valid(self) -> bool:
+        """Whether, by this machine's clock, no other client can hold the lock at this moment."""
+        return self._home.is_here and self._lock.is_valid
+
+    async def release(self) -> None:
+        """Release the lock. Call this on the event loop of the cell's client."""
+        await release_in_time(self._lock)
+
+
+def _may_release(caller: object, lock: KeyLock, generators: tuple[FrameType, ...]) -> bool:
+    """Whether a caller may release this lock by its key: the same job, or the generator that has acquired it.
+
+    Another job of the same thread may belong to another request. Code outside of all known jobs may release what its
+    thread has acquired: servers in C call the functions at the end of a response so, such as Flask's `call_on_close`.
+    """
+    owner = lock.owner
+    if isinstance(caller, threads.ThreadCaller) and isinstance(owner, threads.ThreadCaller):
+        if not caller.is_job:
+            return caller.thread is owner.thread
+        return caller is owner or any(one is other for one in generators for other in lock.generators)
+    return caller is owner
+
+
+class Locks:
+    """Acquires and releases locks. Any thread may read the table of held locks.
+
+    Only the event loop changes the table, and it replaces each entry as a whole. So no mutex is needed, which a signal
+    handler could find locked by the code that it has interrupted.
+
+    Args:
+        cell: a started client.
+        namespace: the namespace of the keys.
+    """
+
+    def __init__(self, cell: Cell, namespace: str) -> None:
+        self._cell = cell
+        self._namespace = namespace
+        self._held: dict[bytes, tuple[KeyLock, ...]] = {}
+        self._is_closed = False
+        self._loop: asyncio.AbstractEventLoop | None = None
+
+    def check_loop(self) -> None:
+        """Check that the caller runs on the event loop of the cell's client, which alone can release a lock.
+
+        Raises:
+            UserError: the caller runs on another event loop; nothing was released.
+        """
+        self._cell.check_owner()
+
+    def _of(self, key: str | bytes, owner: object) -> KeyLock | None:
+        """The lock on a key that this owner holds."""
+        for lock in self._held.get(key_bytes(key), ()):
+            if lock.owner is owner and lock.is_held:
+                return lock
+        return None
+
+    def again(self, key: str | bytes, owner: object) -> KeyLock | None:
+        """Return the lock that this owner already holds, and count one more release as due."""
+        lock = self._of(key, owner)
+        if lock is not None:
+            due = object()
+            try:
+                lock.dues.append(due)
+            except BaseException:  # a signal handler raised
+                lock.take([due])
+                raise
+        return lock
+
+    async def acquire(
+        self, key: str | bytes, seconds: float, owner: object, *, is_requests: bool = False
+    ) -> KeyLock | str:
+        """Acquire the lock on a key; or return the reason why it was not acquired, and hold nothing.
+
+        Args:
+            key: the key to lock.
+            seconds: maximum wait; 0 tries once.
+            owner: the thread or task that calls.
+            is_requests: whether the lock is for a request, whose end releases it.
+
+        Raises:
+            NotApplied: the client of the cell is closed, and the lock is not for a request.
+        """
+        path = lock_path(key, self._namespace)
+        seconds = arguments.seconds(seconds, "a lock's timeout")
+        if seconds < 0:
+            raise BadArguments(f"a lock's timeout is a number of seconds from 0, not {seconds!r}; nothing was locked")
+        if self._of(key, owner) is not None or await self._is_requests(path, owner):
+            reason = (
+                f"the caller itself holds the lock on {key!r}, and would wait for itself: use that lock, or give "
+                f"KeyedRequests another namespace"
+            )
+            _log.warning("%s", reason)
+            return reason
+        loop = self._loop = asyncio.get_running_loop()
+        deadline = loop.time() + seconds
+        while True:
+            lock = Lock(self._cell, path)
+            left = max(0.0, deadline - loop.time())
+            try:
+                got = await acquire_in_time(lock, left)
+            except SessionExpired as over:
+                if loop.time() < deadline:
+                    continue
+                return str(over)
+            except SynodError as failure:
+                is_misused = isinstance(failure, UserError) or (self._cell.state == "closed" and not self._is_closed)
+                if is_misused and not is_requests:
+                    raise
+                return f"the lock on the key could not be acquired: {failure}"
+            if not got:
+                if self._cell.state != "connected" or (left > 0 and not lock.has_waited):
+                    return f"the lock on the key was not acquired within {round(seconds, 3):g} s: the cell could not be reached"
+                return f"the lock on the key was not acquired within {round(seconds, 3):g} s: another client holds it"
+            held = KeyLock(key, lock, owner, locks=self, is_requests=is_requests)
+            if not self._is_closed:
+                self._held[key_bytes(key)] = (*self._held.get(key_bytes(key), ()), held)
+                return held
+            await held.release()  # acquired only because `close` released another lock on the key
+            return "this system was closed while it waited for the lock on the key"
+
+    async def _is_requests(self, path: str, owner: object) -> bool:
+        """Whether the caller is an application that `KeyedRequests` runs under the same lock."""
+        task, lock = _request.get() or (None, None)
+        if (
+            lock is None
+            or lock.path != path
+            or not lock.held
+            or (isinstance(owner, asyncio.Task) and owner is not task)
+        ):
+            return False
+        return lock.fencing_token == await token_of_holder(self._cell, path)  # otherwise the lock is in another cell
+
+    def take(
+        self,
+        key: str | bytes | KeyLock,
+        owner: object,
+        generators: tuple[FrameType, ...] = (),
+        *,
+        due: list[object] | None = None,
+    ) -> KeyLock | None:
+        """Count one release of this lock, or of the owner's lock on this key; None if there is nothing to release.
+
+        Args:
+            key: the lock, or its key.
+            owner: the task or `ThreadCaller` that calls.
+            generators: those that a thread calls from.
+            due: the release of the `with` block that ends.
+        """
+        if isinstance(key, KeyLock):
+            locks = [lock for lock in self._held.get(key_bytes(key.key), ()) if lock is key]
+        else:
+            locks = [lock for lock in self._held.get(key_bytes(key), ()) if _may_release(owner, lock, generators)]
+        # A lock that was lost but not yet released must not come before its successor.
+        for lock in sorted(locks, key=lambda lock: not lock.is_held):
+            if lock.take(due):
+                return lock
+        if not isinstance(key, KeyLock) and (others := self._held.get(key_bytes(key))):
+            # Without this warning the mistake goes unnoticed, and the key stays locked until the program ends.
+            whose = "a request" if _may_release(owner, others[0], generators) else "another thread or task"
+            _log.warning(
+                "release_lock(%r) released nothing: %s holds that lock; pass on what get_lock returned, and release that",
+                key,
+                whose,
+            )
+        return None
+
+    async def release(self, lock: KeyLock) -> bool:
+        """Release a lock after its last due release; True if it was still held."""
+        was_held = lock.is_held
+        if not lock.dues and not lock.is_requests:
+            await self.force_release(lock)
+        return was_held
+
+    def release_soon(self, lock: KeyLock, due: list[object]) -> None:
+        """Release a lock in the background, from any thread, unless the release that was due has begun."""
+
+        async def release() -> None:
+            if lock.take(due):
+                await self.release(lock)
+
+        if self._loop is not None:
+            with contextlib.suppress(RuntimeError):  # the loop is closed, and the session with it
+                self._loop.call_soon_threadsafe(lambda: self._cell.run_in_background(release()))
+
+    async def force_release(self, lock: KeyLock) -> None:
+        """Release a lock, even if more releases are due."""
+        lock.generators = ()  # they refer to the variables of the program
+        key = key_bytes(lock.key)
+        others = tuple(other for other in self._held.get(key, ()) if other is not lock)
+        if others:
+            self._held[key] = others
+        else:
+            self._held.pop(key, None)
+        await lock.release()
+
+    give_back = force_release  # TEMPORARY
+
+    async def close(self) -> None:
+        """Release all locks."""
+        self._is_closed = True
+        everything = [lock for locks in self._held.values() for lock in locks]
+        self._held.clear()
+        await asyncio.gather(*(lock.release() for lock in everything), return_exceptions=True)

@@ -1,0 +1,102 @@
+"""An event loop in a thread of its own, for callers that block.
+
+Every wait ends: with the result or with the end of the loop. A call that could never end raises at once: in the loop's own
+thread, after `stop`, and in a forked child. If a caller is interrupted while it waits, a result that still arrives is undone.
+Signal handlers may call too, whatever code they interrupt: see `synod.client.threads`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Callable, Coroutine
+from typing import Any, Final, TypeVar
+
+from synod.base import NotApplied, OutcomeUnknown, UserError
+from synod.client import threads
+from synod.framework.service._fork import Home
+
+T = TypeVar("T")
+
+Undo = Callable[[Any], Coroutine[Any, Any, object]]
+
+STOP_S: Final = 5.0  # maximum time to close a system if its cell does not answer
+
+
+class SystemLoop:
+    """A thread with an event loop, from the construction to `stop`."""
+
+    def __init__(self) -> None:
+        self.home = Home("this system")
+        self._is_stopping = False
+        self._runner = threads.LoopThread("synod-system")
+
+    @property
+    def is_current(self) -> bool:
+        """Whether the caller runs in the loop's own thread."""
+        return self._runner.is_current
+
+    def run(self, work: Coroutine[Any, Any, T], undo: Undo | None = None) -> T:
+        """Run a coroutine on the loop, and wait for its result.
+
+        Args:
+            work: the coroutine; it is cancelled if the waiting thread is interrupted.
+            undo: called with the result if that arrived at the moment of the interrupt.
+
+        Raises:
+            NotApplied: the system is closed or belongs to the parent process, or the caller runs in the loop's thread.
+            OutcomeUnknown: the system was closed during the wait.
+        """
+        try:
+            self.home.check()
+            if self.is_current:
+                raise UserError(
+                    "a coroutine must not block the event loop that runs it; nothing was done: use AsyncDistributedSystem"
+                )
+        except UserError:
+            work.close()
+            raise
+        try:
+            return self._runner.run(work, undo)
+        except threads.LoopEnded as ended:
+            if ended.has_begun:
+                raise OutcomeUnknown(
+                    "this system was closed during the call, which may or may not have been applied"
+                ) from None
+            raise NotApplied("this system is closed; nothing was done") from None
+
+    def finish(self, function: Callable[[], Coroutine[Any, Any, object]]) -> None:
+        """Call a coroutine function on the loop without waiting, to release what an interrupted thread held."""
+        if self.home.is_here:
+            self._runner.finish(function)
+
+    def stop(self, last: Coroutine[Any, Any, object]) -> None:
+        """Run a last coroutine, cancel what still waits, and end the thread. The second call does nothing."""
+        if self._is_stopping:
+            last.close()
+            return
+        self._is_stopping = True
+        failures: list[BaseException] = []
+
+        async def end() -> None:
+            try:
+                await self._end(last)
+            except BaseException as failure:  # noqa: BLE001 - raised below, in the thread of the caller
+                failures.append(failure)
+
+        self._runner.end(end)
+        self._runner.wait_ended(None)
+        if failures:
+            raise failures[0]
+
+    async def _end(self, last: Coroutine[Any, Any, object]) -> None:
+        try:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(STOP_S):
+                    await last
+        finally:
+            await threads.end_other_tasks()
+            await asyncio.get_running_loop().shutdown_default_executor()
+
+
+LoopThread = SystemLoop  # TEMPORARY

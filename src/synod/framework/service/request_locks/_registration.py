@@ -1,0 +1,457 @@
+"""Keeps one instance registered: creates its ephemeral znode, watches it, and creates it again for every new session.
+
+One task, the `_EntryWriter`, is the only writer of the entry. It compares the entry with the wanted state, and changes it with one
+request at a time and the version that it has read. It ends when the entry is deleted. So no entry is left behind, even if a
+caller of `Registration` is cancelled or does not call `close`.
+
+    the entry            an instance is wanted                   no entry is wanted
+    -------------------  --------------------------------------  --------------------------
+    is missing           create it, unless another process has   done
+                         taken it over and this one drains
+    is ours              write what is wanted, if it differs     delete it
+    is ours, but of an   replace it in one step                  delete it
+    earlier session
+    is another process's replace it in one step, if it was never  done
+                         ours; else that process is newer:
+                         yield until its entry is gone or drains
+
+Several processes may serve one address, as the workers of uvicorn do. The last one that registered has the entry, and the
+others take it over when that one drains or is gone. An entry that may be shared drains for a moment before it is deleted, so
+that clients see the instance all the time.
+
+While an operator wants the instance to drain, its entry has the weight 0, whatever the program has set: see `Drain`. No other
+worker of the same address takes such an entry over.
+
+Start with `_EntryWriter._look`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+from collections.abc import Awaitable
+from dataclasses import replace
+from types import TracebackType
+from typing import Final, Self
+from urllib.parse import urlsplit
+
+from synod.base import (
+    BadVersion,
+    NoAuth,
+    NodeExists,
+    NoNode,
+    NotApplied,
+    OperationTimeout,
+    SynodError,
+    UserError,
+)
+from synod.client import Cell, Stat, Unavailable, arguments
+from synod.framework.balance import WEIGHT_DEFAULT, Endpoint
+from synod.framework.service._fork import Home
+from synod.framework.service.transport import (
+    decode_entry,
+    encode_entry,
+    is_address,
+    new_service_path,
+    registration_id_of,
+)
+from synod.framework.shards import Drain
+
+from ._lock_paths import key_name
+
+_log = logging.getLogger("synod.service._registration")
+
+RETRY_S: Final = 0.2  # after an error of the cell, which elects a new leader within about a second
+
+CLOSE_S: Final = 2.0
+"""Maximum wait of `close` for a cell that does not answer. After that the entry is deleted in the background, or by the end
+of the session."""
+
+HAND_OVER_S: Final = 0.25
+"""Maximum wait for another worker of the same address to take the entry over, which takes two round trips to the cell."""
+
+
+class Registration:
+    """The entry of one instance below `/services/NAME/`, kept there while this object is open.
+
+    `async with Registration(cell, "orders", "http://10.0.0.7:8000") as registration:` registers the instance, and deletes
+    the entry at the end. Before the instance stops listening, call `drain` and give the clients a moment.
+
+    The entry is named after the address. So an instance that restarts after a crash replaces the entry of its old session
+    at once, and is not listed twice until that session ends. If a *newer* process registers the same name, this one
+    yields: it changes nothing until that one drains or is gone, and then takes the entry over, unless it drains itself.
+    So each of several workers that serve one address can register it.
+
+    Args:
+        cell: a started client; the entry belongs to its session.
+        service: the name under which clients find the service.
+        address: the URL at which clients reach this instance, such as `http://host:port`.
+        weight: capacity relative to the other instances.
+        zone: where it runs; free text.
+        instance: the entry's name, if not the address.
+
+    Raises:
+        UserError: the name of the service, the address or the weight cannot be used; nothing was registered.
+    """
+
+    def __init__(
+        self,
+        cell: Cell,
+        service: str,
+        address: str,
+        *,
+        weight: int = WEIGHT_DEFAULT,
+        zone: str = "",
+        instance: str | None = None,
+    ) -> None:
+        self._cell = arguments.asyncio_client(cell, "Registration", "an event loop in a thread of its own")
+        self._service_path = new_service_path(service)
+        if not is_address(address):
+            raise UserError(
+                f"{address!r} is not the address of an instance; nothing was registered: give the URL at which clients reach it, "
+                f"as in http://host:port"
+            )
+        if urlsplit(address).hostname in ("0.0.0.0", "::"):  # noqa: S104 -- it is refused
+            raise UserError(
+                f"{address} means all addresses of a machine, and clients cannot connect to it; nothing was registered: give the "
+                f"name or the address of this machine"
+            )
+        self._endpoint = Endpoint(key_name(instance or address.partition("://")[2] or address), address, weight, zone)
+        self._weight = weight  # without a drain
+        self._writer: _EntryWriter | None = None
+
+    @property
+    def endpoint(self) -> Endpoint:
+        """The entry as this program wants it. While an operator drains the instance, the cell has the weight 0."""
+        return self._endpoint
+
+    @property
+    def yielded(self) -> bool:
+        """Whether a newer process has taken the entry over, and still has it."""
+        return self._writer is not None and self._writer.yielded
+
+    async def __aenter__(self) -> Self:
+        await self.start()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.close()
+
+    async def start(self) -> None:
+        """Register the instance, and wait until the entry exists. If this fails or is cancelled, no entry is left behind.
+
+        Raises:
+            UserError: another address is registered under this instance's name; nothing was changed.
+            SynodError: the cell refused the request, or did not answer.
+        """
+        writer = self._writer
+        if writer is not None:
+            writer.check_caller()
+        if writer is not None and writer.was_ours and not writer.is_wanted:
+            self._endpoint = replace(self._endpoint, weight=self._weight)
+        if writer is None or not writer.is_wanted:
+            writer = self._writer = _EntryWriter(self._cell, self._service_path, self._endpoint)
+        if writer.was_ours and not writer.is_over:
+            return
+        writer.starts += 1
+        try:
+            await writer.settle(self._cell.timeout)
+        except BaseException:
+            writer.starts -= 1
+            if not writer.starts:
+                writer.drop()
+            raise
+
+    async def drain(self) -> None:
+        """Set the weight to 0, so that clients send no new requests. Requests in flight continue.
+
+        The drain ends with `set_weight`, or when the registration is closed and started again.
+        """
+        await self._change(0)
+
+    async def set_weight(self, weight: int) -> None:
+        """Change the instance's capacity relative to the others.
+
+        Raises:
+            SynodError: the cell has not confirmed the change; it is retried in the background.
+        """
+        self._weight = replace(self._endpoint, weight=weight).weight  # checks it
+        await self._change(weight)
+
+    async def _change(self, weight: int) -> None:
+        writer = self._writer
+        if writer is not None:
+            writer.check_caller()
+        self._endpoint = replace(self._endpoint, weight=weight)
+        if writer is not None and writer.is_wanted:
+            writer.wanted = self._endpoint
+            await writer.settle(self._cell.timeout)
+
+    async def close(self) -> None:
+        """Delete the entry. Does nothing in a forked child."""
+        writer = self._writer
+        if writer is not None and writer.home.is_here:
+            writer.check_caller()
+            writer.drop()
+            with contextlib.suppress(SynodError):
+                await writer.settle(min(CLOSE_S, self._cell.timeout))
+
+
+class _EntryWriter:
+    """The only writer of an entry, until the entry is deleted.
+
+    Args:
+        cell: a started client.
+        service_path: the path below which the service's entries are.
+        wanted: the wanted entry; None deletes it.
+    """
+
+    def __init__(self, cell: Cell, service_path: str, wanted: Endpoint) -> None:
+        self.home = Home("this registration")
+        self.wanted: Endpoint | None = wanted
+        self.starts = 0  # the calls of `start` that wait, or have returned
+        self.was_ours = False
+        self.yielded = False
+        self._last = wanted
+        self._is_shared = False  # whether another process has, or had, an entry for the same address
+        self._cell = cell
+        self._path = f"{service_path}/{wanted.name}"
+        self._name = wanted.name
+        self._mark = cell.draw_name()  # distinguishes this registration's entry from those of other processes
+        self._has_written = False
+        self._is_unsure = False  # whether a write without an answer may still take effect
+        self._said = ""
+        self._changed = asyncio.Event()
+        self._waiting: list[asyncio.Future[None]] = []
+        self._drain = Drain(cell, service_path.rpartition("/")[2], wanted.name, self._changed.set)
+        self._task = cell.run_in_background(self._keep())
+        self._task.add_done_callback(self._ended)
+
+    @property
+    def is_wanted(self) -> bool:
+        """Whether an entry is wanted."""
+        return self.wanted is not None
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the task has ended: the entry is gone, or the client was closed."""
+        return self._task.done()
+
+    def check_caller(self) -> None:
+        """Raise `UserError` for a call from a forked child, or from another event loop while this keeper works."""
+        self.home.check()
+        if not self.is_over:
+            self._cell.check_owner()
+
+    def drop(self) -> None:
+        """Delete the entry in the background."""
+        self.wanted = None
+        if self._has_written:
+            self._changed.set()
+        else:
+            self._task.cancel()
+
+    async def settle(self, seconds: float) -> None:
+        """Wait until the entry is in the wanted state, or until there is nothing more to do.
+
+        Raises:
+            OperationTimeout: the cell has not confirmed the entry in time.
+            Unavailable: the client was closed; the end of its session has deleted the entry.
+            SynodError: the error of the last attempt. It is retried while an entry is wanted.
+        """
+        if self.is_over:
+            if self.wanted is not None and self.wanted.weight:  # an instance that drains needs no entry
+                raise self._closed()
+            return
+        settled: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+        self._waiting.append(settled)
+        self._changed.set()
+        try:
+            async with asyncio.timeout(seconds):
+                await settled
+        except TimeoutError:
+            raise OperationTimeout(
+                f"{self._path} is not confirmed within {seconds:g} s; it is retried in the background"
+            ) from None
+        finally:
+            if settled in self._waiting:
+                self._waiting.remove(settled)
+
+    def _ended(self, task: asyncio.Task[None]) -> None:
+        """Wake the callers that wait, because the task has ended."""
+        self._drain.stop()
+        failure: BaseException | None = None if task.cancelled() else task.exception()
+        if failure is None and self.is_wanted and not self.was_ours:
+            failure = self._closed()
+        self._tell(self._waiting, failure)
+
+    def _closed(self) -> Unavailable:
+        return Unavailable(f"the cell was closed; {self._path} is not registered")
+
+    def _tell(self, waiting: list[asyncio.Future[None]], failure: BaseException | None) -> None:
+        for settled in waiting:
+            if settled.done():
+                continue
+            if failure is None:
+                settled.set_result(None)
+            else:
+                settled.set_exception(failure)
+
+    async def _keep(self) -> None:
+        """Update the entry whenever the wanted state or the entry changes, and after the end of a session."""
+        waiting: list[asyncio.Future[None]] = []
+        try:
+            while True:
+                self._changed.clear()
+                waiting, self._waiting = self._waiting, []
+                try:
+                    is_over = await self._look()
+                except SynodError as failure:
+                    if not waiting and self._said != str(failure):
+                        self._said = str(failure)
+                        _log.warning("%s: %s; registering again", self._path, failure)
+                    self._tell(waiting, failure)
+                    await asyncio.sleep(RETRY_S)
+                    await self._cell.wait_connected()
+                else:
+                    self._tell(waiting, None)
+                    if is_over:
+                        return
+                    await self._changed.wait()
+        except Unavailable:  # the client is closed, and the end of its session deletes the entry
+            return
+        finally:
+            self._waiting += waiting  # `_ended` wakes them
+            self._cell.unwatch(self._path, self._ring)
+
+    def _ring(self, _event: object) -> None:
+        self._changed.set()
+
+    async def _look(self) -> bool:
+        """Bring the entry into the wanted state. True if no change can follow."""
+        await self._drain.known()
+        while True:
+            wanted = self.wanted
+            if self._is_unsure:
+                await self._cell.sync(self._path)  # after this, the write was applied or never will be
+                self._is_unsure = False
+            self._cell.unwatch(self._path, self._ring)
+            with contextlib.suppress(BadVersion, NodeExists, NoNode):  # another process was faster: look again
+                try:
+                    value, stat = await self._cell.get(self._path, watch=self._ring)
+                except NoNode:
+                    if wanted is None:
+                        return True
+                    if self.yielded and not wanted.weight:
+                        return False  # leave the name free for the newer process, which may be creating its entry again
+                    if not self._has_written:
+                        await self._drain.begin_anew()
+                    data = self._encode(wanted)
+                    await self._write(self._cell.create(self._path, data, ephemeral=True, makepath=True))
+                    self.was_ours = True
+                    self._is_shared = self._is_shared or self.yielded
+                    self.yielded = False
+                    continue
+                is_ours = registration_id_of(value) == self._mark
+                if wanted is None:
+                    if not is_ours:
+                        return True
+                    if self._is_shared:
+                        self._is_shared = False
+                        await self._hand_over(value, stat)
+                        continue
+                    await self._write(self._delete(stat))
+                    continue
+                self._last = wanted
+                data = self._encode(wanted)
+                if not is_ours:
+                    if self.was_ours and not self._may_take_over(wanted, value):
+                        if not self.yielded:
+                            _log.warning("%s was taken over by a newer process; this one yields", self._path)
+                        self.yielded = True
+                        return False
+                    self._check_address(wanted, value)
+                    self._is_shared = True
+                if not is_ours or stat.ephemeral_owner != self._cell.session_id:
+                    await self._write(self._replace(stat, data))
+                    self.was_ours = True
+                    self.yielded = False
+                elif value != data:
+                    await self._write(self._cell.set(self._path, data, version=stat.version))
+                else:
+                    self.was_ours = True
+                    return False
+
+    def _encode(self, wanted: Endpoint) -> bytes:
+        """Return the value of the entry as others shall see it."""
+        return encode_entry(replace(wanted, weight=0) if self._drain.is_wished else wanted, self._mark)
+
+    def _may_take_over(self, wanted: Endpoint, value: bytes) -> bool:
+        """Whether the entry's newer process drains, and this one still takes requests at the same address."""
+        if self._drain.is_wished:
+            return False  # the other one follows the same wish
+        other = decode_entry(self._name, value)
+        return wanted.weight > 0 and other is not None and (other.address, other.weight) == (wanted.address, 0)
+
+    async def _hand_over(self, value: bytes, stat: Stat) -> None:
+        """Let our entry drain, and give another worker of the same address a moment to take it over."""
+        drained = encode_entry(replace(self._last, weight=0), self._mark)
+        if value != drained:
+            await self._write(self._cell.set(self._path, drained, version=stat.version))
+        changed = asyncio.Event()
+
+        def ring(_event: object) -> None:
+            changed.set()
+
+        try:
+            async with asyncio.timeout(HAND_OVER_S):
+                while registration_id_of((await self._cell.get(self._path, watch=ring))[0]) == self._mark:
+                    await changed.wait()
+                    changed.clear()
+        except TimeoutError:
+            return
+        finally:
+            self._cell.unwatch(self._path, ring)
+
+    async def _write(self, request: Awaitable[object]) -> None:
+        """Wait for a write, and remember whether its outcome is unknown."""
+        self._has_written = self._is_unsure = True
+        try:
+            await request
+        except NotApplied:
+            self._is_unsure = False
+            raise
+        self._is_unsure = False
+
+    async def _delete(self, stat: Stat) -> None:
+        """Delete our entry, and show clients that the instance has left on purpose: see `_discovery`."""
+        service = self._path.rpartition("/")[0]
+        try:
+            value, of_service = await self._cell.get(service)  # users may keep a value there
+            change = self._cell.transaction()
+            change.delete(self._path, version=stat.version)
+            change.set(service, value, version=of_service.version if value else -1)
+            await change.commit()
+        except NoAuth:  # the access list of the service's znode does not let us change it
+            await self._cell.delete(self._path, version=stat.version)
+
+    async def _replace(self, stat: Stat, data: bytes) -> None:
+        """Replace another entry by ours in one transaction, so that clients see the instance all the time."""
+        change = self._cell.transaction()
+        change.delete(self._path, version=stat.version)
+        change.create(self._path, data, ephemeral=True)
+        if stat.version == 0:
+            # The previous process may be deleting the entry with the version that it has read: ours must differ.
+            change.set(self._path, data)
+        await change.commit()
+
+    def _check_address(self, wanted: Endpoint, value: bytes) -> None:
+        other = decode_entry(self._name, value)
+        if other is not None and other.address != wanted.address:
+            raise UserError(
+                f"{self._path} is registered for {other.address}: give each instance a name of its own; "
+                f"nothing was changed"
+            )

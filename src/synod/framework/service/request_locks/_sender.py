@@ -1,0 +1,394 @@
+"""Sends the requests of a DistributedSystem to instances over HTTP.
+
+`_http` defines what a response or an exception means. Redirects are followed if they stay within the instance:
+
+    301 307 308      nothing was applied: a read or a write is sent again to the new location
+    302              the same for a read, and for a write if the locations differ only in the last slash
+    another 302      a write may have been applied: many applications redirect after their work, others before it
+    301 to a POST    the same; also a 301 back to a location that has had the write
+    303              a write was applied: its result is read from the new location
+
+Start with `HttpSender.send`, then `_HttpCall.follow`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import re
+from types import ModuleType
+from typing import Any, Final
+from urllib.parse import quote_from_bytes, unquote
+
+from synod.base import BadArguments, NotApplied, OutcomeUnknown, SynodError, UserError
+from synod.framework.balance import LoadReport, Outcome
+from synod.framework.service.asgi import APPLIED_HEADER, LOAD_HEADER, TOKEN_HEADER, parse_report
+from synod.framework.service.transport import (
+    ATTEMPTS_MAX,
+    CONNECT_S,
+    LOCATION,
+    RequestProgress,
+    classify_failure,
+    http_module,
+    key_bytes,
+    make_client,
+)
+
+REQUEST_TIMEOUT_S: Final = 10.0  # equal to the default timeout of a lock
+LOCATION_SHOWN: Final = 200  # characters of a redirect's location in an error message
+
+REDIRECTS_MAX: Final = 5  # one for a missing slash and one for a moved resource are usual; more are probably a loop
+
+_JSON: Final = re.compile(r"[/+.-]json\s*(;|$)", re.IGNORECASE)  # but no sequences of documents, such as x-ndjson
+
+
+class NodeError(SynodError):
+    """An instance answered with an HTTP error: see `NodeRefused` and `NodeFailed`.
+
+    Attributes:
+        status: the HTTP status.
+        value: the response's body, decoded if it is JSON.
+    """
+
+    def __init__(self, message: str, status: int, value: object) -> None:
+        super().__init__(message)
+        self.status = status
+        self.value = value
+
+
+class NodeRefused(NodeError, NotApplied):
+    """An instance refused the request (4xx) or redirected it (3xx): it was not applied."""
+
+
+class NodeFailed(NodeError, OutcomeUnknown):
+    """An instance failed during the request (5xx): it may or may not have been applied."""
+
+
+class NodeUnreachable(NotApplied):
+    """A node could not be reached, and has not seen the request.
+
+    A handler may raise this as well; the request is then tried at another node.
+
+    Attributes:
+        outcome: what the failure tells about the node; UNRELATED if the reason is on this machine.
+    """
+
+    def __init__(self, message: str = "", outcome: Outcome = Outcome.REFUSED) -> None:
+        super().__init__(message)
+        self.outcome = outcome
+
+
+class NodeLost(OutcomeUnknown):
+    """The connection to a node was lost during the request: a write may or may not have been applied."""
+
+    def __init__(self, message: str, outcome: Outcome) -> None:
+        super().__init__(message)
+        self.outcome = outcome
+
+
+class HttpSender:
+    """Sends requests with an HTTP client, which is made for the first URL. Systems that have only handlers need none.
+
+    These attributes of a request are used, if it has them:
+
+        method      by default PUT for a write and GET for a read
+        path        below the node's URL; by default "/" and the quoted key
+        headers     the fencing token is added as `synod-fencing-token`
+        body        bytes, or a value that JSON can represent; by default the request's `value`
+
+    Args:
+        http: `httpx2` or `httpx`; None takes the one that is installed.
+        timeout: seconds from getting a connection to the last byte of the response; None is no limit. If all connections
+            are in use, a request waits for one for the same time, and is then not sent. With a `transport`, a read may
+            take `ATTEMPTS_MAX` times as long in all, and an instance may be silent for this time.
+    """
+
+    def __init__(self, http: ModuleType | None, timeout: float | None) -> None:
+        self.transport: Any = None  # a `Transport` that picks the instances itself; None sends to the address
+        self._module = http
+        self._timeout = timeout
+        self._client: Any = None
+        self._loop: asyncio.AbstractEventLoop | None = None  # of its connections
+
+    async def send(
+        self,
+        address: str,
+        request: Any,  # noqa: ANN401 - any object with the attributes above
+        *,
+        is_write: bool,
+        token: int | None,
+        connect: float = CONNECT_S,
+        longest: float | None = None,
+    ) -> tuple[Any, LoadReport | None]:
+        """Send a request; return the decoded response and the load report that came with it.
+
+        Args:
+            address: the URL of the instance.
+            request: the request to send.
+            is_write: whether the request may change something.
+            token: the fencing token of the lock that the request runs under.
+            connect: timeout for opening a connection, in seconds.
+            longest: timeout for the whole call, in seconds; None leaves only the sender's own timeout.
+
+        Raises:
+            BadArguments: the request cannot be encoded; nothing was sent.
+            NodeUnreachable: there was no connection; the request was not applied.
+            NodeLost: there was no response; the request may have been applied.
+            NodeError: the response is an HTTP error.
+        """
+        http: Any = self._module or http_module()
+        loop = asyncio.get_running_loop()
+        if self._client is None or (self._loop is not None and self._loop.is_closed()):
+            self._client, self._loop = make_client(http, self.transport), loop
+        if self._loop not in (None, loop):
+            raise UserError("this system belongs to another event loop; nothing was sent: make one for each loop")
+        headers = http.Headers(getattr(request, "headers", None) or {})
+        for counted in ("content-length", "transfer-encoding"):  # the library sets these
+            headers.pop(counted, None)
+        if token is not None:
+            headers[TOKEN_HEADER] = str(token)
+        path, body = _path_of(request, http), _body_of(request, headers)
+        method = (getattr(request, "method", None) or ("PUT" if is_write else "GET")).upper()
+        call = _HttpCall(self._client, http, address, self._timeout, connect, longest, is_write=is_write)
+        if self.transport is not None and not is_write:
+            call.leave_attempts_to_transport(key_bytes(request.key))
+        if getattr(request, "path", None) is None and "%" in path:
+            call.quoted_key = unquote(path)
+        try:
+            async with call.limit:
+                response = await call.follow(method, below(address, path), headers, body)
+        except Exception as failure:
+            if call.applied is not None:  # only the read of the result has failed
+                response = call.applied
+            elif isinstance(failure, SynodError):
+                raise
+            else:
+                raise call.error_for(failure) from failure
+        return _value_of(response), parse_report(response.headers.get(LOAD_HEADER))
+
+    async def close(self) -> None:
+        """Close every connection; the next request opens new ones."""
+        client, self._client = self._client, None
+        if client is not None:
+            await client.aclose()
+
+
+class _HttpCall:
+    """One request and its response, including redirects."""
+
+    def __init__(
+        self,
+        client: Any,  # noqa: ANN401 - of either library
+        http: Any,  # noqa: ANN401 - of either library
+        address: str,
+        timeout: float | None,
+        connect: float,
+        longest: float | None,
+        *,
+        is_write: bool,
+    ) -> None:
+        self._end = None if longest is None else asyncio.get_running_loop().time() + longest
+        if timeout is None or (longest is not None and longest < timeout):
+            timeout = longest
+        self.limit = asyncio.timeout(timeout)
+        self._client = client
+        self._http = http
+        self._seconds = timeout
+        self._timeout = http.Timeout(None, connect=connect)
+        self._address = address
+        self._is_write = is_write
+        self._progress = RequestProgress(is_traced=True)
+        self._has_begun = False
+        self._extensions: dict[str, object] = {}
+        self.quoted_key = ""
+        """The key, if it is the path of the request and has characters that are quoted there."""
+        self.applied: Any = None
+        """The response 303 to a write, which says that the write was applied."""
+
+    def leave_attempts_to_transport(self, key: bytes) -> None:
+        """Give each attempt of a read the whole timeout, so that the transport can try other instances."""
+        self._extensions = {"synod": {"key": key, "read": True}}
+        if self._seconds is not None:
+            self._timeout = self._http.Timeout(None, connect=self._timeout.connect, read=self._seconds)
+            end = asyncio.get_running_loop().time() + self._seconds * ATTEMPTS_MAX
+            self.limit = asyncio.timeout_at(end if self._end is None else min(end, self._end))
+
+    async def _begun(self, event: str, _info: dict[str, Any]) -> None:
+        """Start the instance's timeout when the request has a connection, and send nothing after its end.
+
+        anyio before 4.16 drops a cancellation that comes just as a connection opens. The request would then leave after the
+        caller was told that it was not sent.
+        """
+        if event.endswith("send_request_headers.started") and self.limit.expired():
+            self._progress.is_sent = False
+            raise TimeoutError
+        if not self._has_begun:
+            self._has_begun = True
+            if self._seconds is not None and not self.limit.expired():
+                end = asyncio.get_running_loop().time() + self._seconds
+                self.limit.reschedule(end if self._end is None else min(end, self._end))
+
+    async def follow(self, method: str, url: Any, headers: Any, body: bytes | None) -> Any:  # noqa: ANN401 - of either library
+        """Send the request, and follow redirects up to the final response.
+
+        Raises:
+            NodeError: the response is an error, or a redirect that cannot be followed.
+        """
+        paths: set[bytes] = set()
+        for _ in range(REDIRECTS_MAX + 1):
+            response = await self._request(method, url, headers, body)
+            paths.add(response.url.raw_path)
+            status = response.status_code
+            asked = f"{self._address} answered {status} to {method} {response.url.raw_path.decode('ascii')}"
+            location = response.extensions.get(LOCATION)
+            if 200 <= status < 300 or (status < 400 and not self._is_write and location is None):
+                return response
+            applied = response.headers.get(APPLIED_HEADER.decode())  # a `Service` says so
+            if status >= 500 and applied == "no":
+                raise NodeRefused(f"{asked}; the request was not applied", status, _value_of(response))
+            is_after_work = location is None and (status in (302, 303) or (status, method) == (301, "POST"))
+            if status >= 500 or status < 200 or applied == "perhaps" or is_after_work:
+                raise NodeFailed(f"{asked}; the request may have been applied", status, _value_of(response))
+            if location is None:
+                raise NodeRefused(f"{asked}; the request was not applied", status, _value_of(response))
+            if self._is_write and status == 303:
+                self.applied = response
+                return await self._result_of(response, headers)
+            url = self._target_of(response)
+            if self._is_write and status in (301, 302) and _is_unclear(method, response, url, paths):
+                raise NodeFailed(
+                    f"{asked}, which does not tell whether the request was applied: let the application answer 303 or 307",
+                    status,
+                    _value_of(response),
+                )
+            if url is not None and self._changes_key(response.url, location, url):
+                raise NodeRefused(
+                    f"{asked} and points to another key; the request was not applied",
+                    status,
+                    _value_of(response),
+                )
+            if url is None:
+                raise NodeRefused(
+                    f"{asked} and points to {location[:LOCATION_SHOWN]}, which is no URL of this instance; the request "
+                    f"was not applied",
+                    status,
+                    _value_of(response),
+                )
+            if status == 303 or (method == "POST" and status in (301, 302)):
+                method, body = "GET", None
+        raise NodeRefused(f"{asked}, after {REDIRECTS_MAX} redirects; the request was not applied", status, b"")
+
+    def _changes_key(self, asked: Any, location: str, target: Any) -> bool:  # noqa: ANN401 - of either library
+        """Whether a redirect for a last slash has changed the key: frameworks unquote it, or drop a slash of its own."""
+        key = self.quoted_key
+        if not key or not _bare(location).endswith(_bare(asked.path)):
+            return False
+        return not target.path.endswith((f"/{key}", f"/{key}/"))
+
+    async def _request(self, method: str, url: Any, headers: Any, body: bytes | None) -> Any:  # noqa: ANN401 - of either library
+        self._progress = RequestProgress(is_traced=True, is_repeatable=not self._is_write, also=self._begun)
+        extensions = {"trace": self._progress, **self._extensions}
+        return await self._client.request(
+            method, url, headers=headers, content=body, timeout=self._timeout, extensions=extensions
+        )
+
+    def _target_of(self, response: Any) -> Any:  # noqa: ANN401 - of either library
+        """The target of a redirect if it is at this instance, otherwise None."""
+        asked = response.url
+        try:
+            target = asked.join(response.extensions[LOCATION])
+            is_here = (target.scheme, target.host, target.port) == (asked.scheme, asked.host, asked.port)
+        except (self._http.InvalidURL, ValueError):  # the second one for a host name that cannot be decoded
+            return None
+        return target if is_here else None
+
+    async def _result_of(self, response: Any, headers: Any) -> Any:  # noqa: ANN401 - of either library
+        """The resource that the response to an applied write points to; if there is none, that response itself."""
+        target = self._target_of(response)
+        result = response if target is None else await self._request("GET", target, headers, None)
+        return result if result.status_code < 300 else response
+
+    def error_for(self, failure: Exception) -> SynodError:
+        """The error for the caller, which says whether the request may have been applied."""
+        why = str(failure) or type(failure).__name__
+        seconds = round(self._seconds or 0.0, 3)
+        if isinstance(failure, TimeoutError):
+            why = f"nothing within {seconds:g} s"
+            is_unknown = self._progress.is_sent
+            outcome = Outcome.TIMEOUT if is_unknown else Outcome.REFUSED
+            if self._end is not None and asyncio.get_running_loop().time() >= self._end:
+                outcome = Outcome.CANCELLED  # the caller's timeout has passed, not the instance's
+            if not self._progress.is_begun:
+                why, outcome = f"all connections to it were in use for {seconds:g} s", Outcome.UNRELATED
+        else:
+            is_unknown, outcome = classify_failure(failure, self._progress)
+        if is_unknown:
+            return NodeLost(f"{self._address} gave no answer ({why}): the request may have been applied", outcome)
+        return NodeUnreachable(f"{self._address} could not be reached: {why}; the request was not applied", outcome)
+
+
+def _is_unclear(method: str, response: Any, target: Any, asked: set[bytes]) -> bool:  # noqa: ANN401 - of either library
+    """Whether a 301 or 302 may mean what a 303 does: the write was applied, and the target shows its result."""
+    if method == "POST" or (target is not None and target.raw_path in asked):
+        return True
+    return response.status_code == 302 and (target is None or _slashless(target) != _slashless(response.url))
+
+
+def _bare(text: str) -> str:
+    """A path without last slashes and without any quoting, however often and in whichever parts it was quoted."""
+    while (plain := unquote(text)) != text:
+        text = plain
+    return text.rstrip("/")
+
+
+def _slashless(url: Any) -> tuple[str, bytes]:  # noqa: ANN401 - of either library
+    return url.path.rstrip("/"), url.query
+
+
+def below(address: str, path: str) -> str:
+    """The URL of a path at an instance. The path of the instance's own address is its prefix."""
+    return address.partition("#")[0].partition("?")[0].rstrip("/") + "/" + path.removeprefix("/")
+
+
+def _path_of(request: Any, http: Any) -> str:  # noqa: ANN401 - any object with these attributes
+    path = getattr(request, "path", None)
+    if path is None:
+        path = quote_from_bytes(key_bytes(request.key), safe="")
+        if path in (".", ".."):  # relative path segments, unless they are quoted
+            path = path.replace(".", "%2E")
+    try:
+        http.URL(below("http://instance", path))
+    except http.InvalidURL as failure:
+        raise BadArguments(f"no URL can carry the path of this request: {failure}; nothing was sent") from failure
+    return str(path)
+
+
+def _body_of(request: Any, headers: Any) -> bytes | None:  # noqa: ANN401 - any object with these attributes
+    body = getattr(request, "body", None)
+    if body is None:
+        body = getattr(request, "value", None)
+    if body is None or isinstance(body, bytes):
+        return body
+    if isinstance(body, bytearray | memoryview):
+        return bytes(body)
+    try:
+        encoded = json.dumps(body).encode()
+    except (TypeError, ValueError, RecursionError) as failure:
+        raise BadArguments(
+            f"the body for a URL must be bytes or a value that JSON can represent: {failure}; nothing was sent"
+        ) from failure
+    headers.setdefault("content-type", "application/json")
+    return encoded
+
+
+def _value_of(response: Any) -> Any:  # noqa: ANN401 - of either library; what JSON can say, or bytes
+    """The decoded body if it is JSON, None for an empty JSON body, otherwise the bytes."""
+    content: bytes = response.content
+    if not _JSON.search(response.headers.get("content-type", "")):
+        return content
+    if not content:
+        return None
+    try:
+        return json.loads(content)
+    except (ValueError, RecursionError):  # the response is valid even if its body is not
+        return content

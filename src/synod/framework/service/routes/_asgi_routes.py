@@ -1,0 +1,185 @@
+"""Reads the routes of Starlette, FastAPI and Litestar applications, including those of mounts and included routers.
+
+No framework is imported here: each one is recognized by its attributes. Start with `routes_of`.
+"""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Container, Iterable, Iterator
+from dataclasses import replace
+from functools import partial
+from typing import Any, Final
+
+from synod.framework.service.asgi import OWN_KEYS, is_django, layers, no_application
+from synod.framework.shards import TYPES
+
+from . import _paths as paths
+from ._canonical import ParameterParser, converter, of_type
+from ._decorators import Unkeyed, mark_of
+from ._django_routes import django_routes
+from ._route import WEBSOCKET, WRITE_METHODS, Route
+
+_CLASS_METHODS: Final = ("GET", *WRITE_METHODS, "OPTIONS")
+
+
+def routes_of(app: object) -> list[Route]:
+    """Return the routes of an application, in the order in which it tries them.
+
+    An application whose routes cannot be read is one route without a method and without a mark.
+    """
+    if app is no_application:
+        return []
+    return [replace(route, path=paths.joined(paths.segments(route.path))) for route in _routes_in(app, Route(""))]
+
+
+def _routes_in(app: object, mount: Route) -> Iterator[Route]:
+    for layer in layers(app):
+        if hasattr(layer, OWN_KEYS):  # that service protects its own writes
+            yield replace(mount, mark=Unkeyed(), handler=layer)
+            return
+        if is_django(layer):
+            yield from django_routes(replace(mount, handler=layer))
+            return
+        routes = getattr(layer, "routes", None)
+        if isinstance(routes, Iterable):
+            if hasattr(layer, "state"):  # two applications may share their handlers, and not their database
+                mount = replace(mount, context=(id(layer),))
+            if hasattr(layer, "asgi_router"):  # Litestar prefers literal segments, whatever the order of the routes is
+                for route in sorted(routes, key=lambda each: ["{" in part for part in paths.segments(each.path)]):
+                    yield from _litestar_routes(route, mount)
+            else:
+                for route in _unfolded(routes):
+                    yield from _starlette_routes(route, mount, layer)
+            return
+    yield replace(mount, handler=app)
+
+
+def _unfolded(routes: Iterable[object]) -> Iterable[object]:
+    """Return the routes, with those of included routers: FastAPI keeps such a router as one route [since 0.137]."""
+    unfold = getattr(sys.modules.get("fastapi.routing"), "iter_route_contexts", None)
+    return routes if unfold is None else unfold(routes)
+
+
+def _path_of(route: object, types: Iterable[str]) -> str:
+    """Return the path of a route, keeping only the given types of parameters."""
+    path = getattr(route, "path", None) or ""
+    return paths.PARAMETER.sub(lambda found: found[0] if found[2] in types else f"{{{found[1]}}}", path)
+
+
+# -- Starlette and FastAPI ----------------------------------------------------------------------------
+
+
+def _starlette_routes(route: Any, mount: Route, app: object) -> Iterator[Route]:  # noqa: ANN401 -- the framework's route
+    path = _path_of(route, TYPES)
+    convertors = {
+        name: one for name, one in getattr(route, "param_convertors", {}).items() if name in paths.names(path)
+    }
+    parsers = [
+        (name, converter(repr(type(one)), one.regex, one.convert, one.to_string))
+        for name, one in convertors.items()
+        if type(one).__module__ != "starlette.convertors"
+    ]
+    dependants = list(_dependants(getattr(route, "dependant", None)))
+    parsers += [pair for dependant in dependants for pair in _pydantic_parsers(dependant.path_params)]
+    found = mount.extended(path, {name: one.regex for name, one in convertors.items()}, tuple(parsers))
+    endpoint = getattr(route, "endpoint", None)
+    if endpoint is None:
+        yield from _routes_in(getattr(route, "app", None), found)
+        return
+    found = replace(
+        found,
+        handler=endpoint,
+        context=(*found.context, *(id(dependant.call) for dependant in dependants)),
+        documented=(app, route.path_format) if dependants and hasattr(app, "openapi") else None,
+    )
+    if not hasattr(getattr(route, "original_route", route), "methods"):
+        callbacks = (getattr(endpoint, name, None) for name in ("on_connect", "on_receive"))
+        yield replace(found, method=WEBSOCKET, mark=mark_of(endpoint, *callbacks))
+    elif isinstance(endpoint, type):  # a function for each method; a mark on the class applies to its writes
+        for method in _CLASS_METHODS:
+            if (function := getattr(endpoint, method.lower(), None)) is not None:
+                mark = mark_of(function, endpoint if method in WRITE_METHODS else None)
+                yield replace(found, method=method, mark=mark)
+    else:
+        for method in _without_head(route.methods or WRITE_METHODS):
+            yield replace(found, method=method, mark=mark_of(endpoint))
+
+
+def _without_head(methods: Iterable[str]) -> list[str]:
+    """Return the methods in order. HEAD is left out next to GET, whose rule applies to it."""
+    known = {str(getattr(method, "value", method)) for method in methods}
+    return sorted(known - {"HEAD"} if "GET" in known else known)
+
+
+def _dependants(dependant: Any) -> Iterator[Any]:  # noqa: ANN401 -- FastAPI's description of a function
+    """Yield the handler of a FastAPI route and all of its dependencies, since each may declare a path parameter."""
+    if dependant is not None:
+        yield dependant
+        for below in dependant.dependencies:
+            yield from _dependants(below)
+
+
+def _pydantic_parsers(fields: Iterable[Any]) -> Iterator[tuple[str, ParameterParser]]:
+    for field in fields:
+        annotation = getattr(field.field_info, "annotation", None) or getattr(
+            field, "outer_type_", Any
+        )  # pydantic 2, 1
+        metadata = getattr(field.field_info, "metadata", [])
+        if metadata or annotation not in (str, Any):
+            name = getattr(field, "validation_alias", None) or field.alias
+            kind = None if any(hasattr(each, "func") for each in metadata) else annotation  # a validator has one
+            yield name, of_type(f"{annotation!r} {metadata!r}", partial(_validated, field), kind)
+
+
+def _validated(field: Any, text: str) -> object:  # noqa: ANN401 -- FastAPI's description of a parameter
+    value, errors = field.validate(text, {}, loc=())
+    if errors:
+        raise ValueError(text)
+    return value
+
+
+# -- Litestar -----------------------------------------------------------------------------------------
+
+
+def _litestar_routes(route: Any, mount: Route) -> Iterator[Route]:  # noqa: ANN401 -- the framework's route
+    parsers = tuple(
+        (name, of_type(f"Litestar {definition.type!r}", definition.parser, definition.type))
+        for name, definition in route.path_parameters.items()
+        if definition.parser is not None
+    )
+    # Litestar's types accept more than the template types of the same name: `{chat:int}` may be -100.
+    found = mount.extended(_path_of(route, {"path"}), parsers=parsers)
+    if not hasattr(route, "route_handlers"):
+        handler = route.route_handler
+        if route.scope_type == "websocket":
+            mark = mark_of(handler, handler.fn)
+            yield replace(found, method=WEBSOCKET, mark=mark, handler=handler.fn)
+        else:
+            yield from _routes_in(handler.fn, found)
+        return
+    for handler in route.route_handlers:
+        providers = list(handler.resolve_dependencies().values())
+        signatures = [
+            each.parsed_fn_signature for each in (handler, *providers) if hasattr(each, "parsed_fn_signature")
+        ]
+        owner = getattr(handler.fn, "__self__", None)  # a controller
+        of_handler = replace(
+            found.extended("", parsers=tuple(_msgspec_parsers(signatures, route.path_parameters))),
+            handler=getattr(handler.fn, "__func__", handler.fn),
+            context=(*found.context, id(type(owner)), *(id(provider.dependency) for provider in providers)),
+            documented=(handler, route.path_format),
+        )
+        for method in _without_head(handler.http_methods):  # the mark may be above the route's decorator, too
+            mark = mark_of(handler, handler.fn, owner if method in WRITE_METHODS else None)
+            yield replace(of_handler, method=method, mark=mark)
+
+
+def _msgspec_parsers(signatures: Iterable[Any], in_path: Container[str]) -> Iterator[tuple[str, ParameterParser]]:
+    """Yield parsers for the annotations of path parameters: Litestar converts `{id:str}` for an argument `id: int`."""
+    convert = sys.modules["msgspec"].convert
+    for signature in signatures:
+        for argument, field in signature.parameters.items():
+            name = getattr(field.kwarg_definition, "name", None) or argument
+            if name in in_path and (kind := field.annotation) is not str:
+                yield name, of_type(f"msgspec {kind!r}", partial(convert, type=kind, strict=False), kind)

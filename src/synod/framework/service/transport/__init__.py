@@ -1,0 +1,53 @@
+"""The transport of services."""
+
+from __future__ import annotations
+
+from ._balancers import PolicyChoice, key_bytes, make_balancer, now_micros
+from ._discovery import Discovery
+from ._outcomes import (
+    ATTEMPTS_MAX,
+    CONNECT_S,
+    CONNECT_SOON_S,
+    RequestProgress,
+    classify_failure,
+    http_module,
+    needs_short_connect_timeout,
+    outcome_of_status,
+)
+from ._pools import LOCATION, make_client
+from ._registry import (
+    SERVICES,
+    decode_entry,
+    encode_entry,
+    is_address,
+    new_service_path,
+    registration_id_of,
+    service_path,
+)
+from ._transport import Transport
+
+__all__ = [
+    "ATTEMPTS_MAX",
+    "CONNECT_S",
+    "CONNECT_SOON_S",
+    "LOCATION",
+    "SERVICES",
+    "Discovery",
+    "PolicyChoice",
+    "RequestProgress",
+    "Transport",
+    "classify_failure",
+    "decode_entry",
+    "encode_entry",
+    "http_module",
+    "is_address",
+    "key_bytes",
+    "make_balancer",
+    "make_client",
+    "needs_short_connect_timeout",
+    "new_service_path",
+    "now_micros",
+    "outcome_of_status",
+    "registration_id_of",
+    "service_path",
+]

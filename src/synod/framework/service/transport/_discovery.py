@@ -1,0 +1,156 @@
+"""Discovery: turns the entries of a service into a balancer's view, and keeps the view up to date.
+
+If several instances disappear together and none is left, they have probably not crashed but lost the cell, and still work.
+So the last view is kept for a while, as in Eureka (self-preservation) and Envoy (panic mode). If the instances are gone after
+all, their machines refuse the connections, and nothing is applied either. The view is kept for a limited time, because
+another program may listen at these addresses later. It is not kept after a single instance, which has probably crashed.
+
+An instance that leaves on purpose changes the service's znode, and with it `mzxid`, in the same transaction that deletes
+its entry. The end of a session does not.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Callable, Iterable, Mapping
+from types import TracebackType
+from typing import Final, Self
+
+from synod.client import Cell, Unavailable, waiting
+from synod.client.recipes import Cache
+from synod.framework.balance import Endpoint, MemberStatistics, View
+
+from ._caller_reports import CallerReports
+from ._registry import decode_entry, service_path
+
+_log = logging.getLogger("synod.service._discovery")
+
+TOGETHER_S: Final = 10.0
+"""Maximum time between the session ends of instances that lose the cell together: their last pings differ in time."""
+
+KEPT_S: Final = 60.0
+"""How long the last view is kept: most partitions end sooner."""
+
+
+class Discovery:
+    """The instances of a service. While the cell cannot be reached, the last view remains in use.
+
+    Args:
+        cell: a started client.
+        service: the name that instances registered under.
+        on_view: called with every new view, the first included. A coroutine function runs as a task for each view, and
+            these may overlap: read `view` after an await.
+        statistics: returns what the caller knows of the instances, such as `Balancer.statistics`, for the live page.
+    """
+
+    def __init__(
+        self,
+        cell: Cell,
+        service: str,
+        on_view: Callable[[View], object] | None = None,
+        *,
+        statistics: Callable[[], Iterable[MemberStatistics]] | None = None,
+    ) -> None:
+        self._cell = cell
+        self._on_view = on_view
+        self._cache = Cache(cell, service_path(service), on_change=self._changed)
+        self._path = service_path(service)
+        self._reports = None if statistics is None else CallerReports(cell, service, statistics)
+        self._ignored: set[str] = set()
+        self._vanished: dict[str, tuple[float, Endpoint]] = {}  # the time of disappearance and the endpoint
+        self._listed: list[Endpoint] = []
+        self._mzxid = 0  # of the service's znode
+        self._kept_until: asyncio.TimerHandle | None = None
+        self.view = View()
+
+    async def __aenter__(self) -> Self:
+        await self.start()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.close()
+
+    async def start(self) -> None:
+        """Start to follow the service, and wait for the first view, which may be empty.
+
+        Raises:
+            Unavailable: the cell returned no view within the client's timeout; the service is not followed.
+        """
+        try:
+            async with asyncio.timeout(self._cell.timeout):
+                await self._cache.start()
+        except TimeoutError:
+            raise Unavailable(
+                f"the instances of a service could not be read within {self._cell.timeout:g} s; nothing was sent"
+            ) from None
+        if self._reports is not None:
+            self._reports.start()
+
+    async def close(self) -> None:
+        """Stop following the service."""
+        await waiting.to_its_end(self._close())
+
+    async def _close(self) -> None:
+        if self._reports is not None:
+            await self._reports.close()
+        await self._cache.stop()
+        self._keep_no_more()
+        self._listed, self._vanished = [], {}  # at the next start, a missing instance may be long gone
+
+    def _changed(self, entries: Mapping[str, bytes]) -> None:
+        endpoints: list[Endpoint] = []
+        for name, value in entries.items():
+            endpoint = decode_entry(name, value)
+            if endpoint is not None:
+                endpoints.append(endpoint)
+            elif name not in self._ignored:
+                self._ignored.add(name)  # logged once
+                _log.warning("the entry %s describes no instance and is ignored", name)
+        listed, self._listed = self._listed, endpoints
+        service = self._cache.stat("")
+        mzxid, self._mzxid = self._mzxid, service.mzxid if service is not None else 0
+        has_left = mzxid != self._mzxid  # at least one instance has left on purpose
+        if not endpoints and not listed:
+            if self._kept_until is None:
+                self._show(View())
+            return
+        self._keep_no_more()
+        now = asyncio.get_running_loop().time()
+        names = {endpoint.name for endpoint in endpoints}
+        if not has_left:
+            self._vanished |= {endpoint.name: (now, endpoint) for endpoint in listed if endpoint.weight > 0}
+        self._vanished = {
+            name: left for name, left in self._vanished.items() if name not in names and left[0] > now - TOGETHER_S
+        }
+        if endpoints or has_left or len(self._vanished) < 2:
+            self._show(View.of(endpoints))
+            return
+        kept = View.of([endpoint for _, endpoint in self._vanished.values()])
+        _log.warning(
+            "all %d instances of %s have lost the cell; requests still go to them for %g s",
+            len(kept),
+            self._path,
+            KEPT_S,
+        )
+        self._kept_until = asyncio.get_running_loop().call_later(KEPT_S, self._give_up)
+        self._show(kept)
+
+    def _give_up(self) -> None:
+        self._keep_no_more()
+        self._show(View())
+
+    def _keep_no_more(self) -> None:
+        if self._kept_until is not None:
+            self._kept_until.cancel()
+        self._kept_until = None
+
+    def _show(self, view: View) -> None:
+        self.view = view
+        if self._on_view is not None:
+            try:
+                self._cell.finish(self._on_view(self.view), f"on_view of {self._path}")
+            except (Exception, asyncio.CancelledError):  # noqa: BLE001 - the view must not freeze
+                _log.exception("on_view failed for a view of %d instances; the next one will be shown", len(self.view))

@@ -1,0 +1,203 @@
+"""What the result of an HTTP request means: whether a write was applied, and what it tells about the instance.
+
+    answer or exception                           a write was     the instance
+    --------------------------------------------  --------------  ---------------------------------------
+    2xx                                           applied         works
+    3xx, 4xx                                      not applied     works   (redirects: `_sender`)
+    1xx, 5xx                                      may be applied  has failed
+    ConnectError, ConnectTimeout                  not applied     refuses
+    ReadTimeout, WriteTimeout, ...                may be applied  gives no answer in time
+    ReadError, WriteError, RemoteProtocolError    may be applied  breaks the connection; of an old one: fails
+    InvalidURL, UnsupportedProtocol               not applied     has an address that cannot be used: refuses
+    PoolTimeout, ProxyError                       not applied     has not seen it
+    anything before a connection is free          not applied     has not seen it
+    anything before the request's first byte      not applied     as above
+
+`MEANINGS` lists every exception of the libraries by name, so that one table serves httpx2 and httpx.
+
+Start with `classify_failure`. The connections are in `_pools`.
+"""
+
+from __future__ import annotations
+
+import importlib
+from collections.abc import Awaitable, Callable
+from http import HTTPStatus
+from types import ModuleType
+from typing import Any, Final
+
+from synod.base import UserError
+from synod.framework.balance import Lease, Outcome
+from synod.framework.service.peers import LOCAL_RESOURCE_ERRORS
+
+LIBRARIES: Final = ("httpx2", "httpx")
+"""The names of the HTTP client libraries, the preferred one first."""
+
+CONNECTIONS_MAX: Final = 100
+"""Maximum number of concurrent requests from one client to one instance [httpx's default]. More would wait there."""
+
+ATTEMPTS_MAX: Final = 3
+"""Maximum number of attempts of a request that may have reached an instance [SRE book, chapter 22: three attempts]: the
+request may be what ends the instances. Refused connections do not count."""
+
+IDLE_S: Final = 1.0
+"""How long an idle connection is kept. Servers close theirs after 2 s (gunicorn), 5 s (uvicorn, Node) or more, and a
+request that is sent at that moment is lost."""
+
+CONNECT_S: Final = 3.0  # allows for two lost packets [RFC 6298: retransmitted after 1 s, and after 2 s more]
+
+CONNECT_SOON_S: Final = 0.5
+"""Connect timeout for an instance that is on trial, and for the next one after a failed connection, while there are others
+to try. It is enough if no packet is lost. With `CONNECT_S`, the waits for several dead instances would add up, while the
+key of a write stays locked."""
+
+MEANINGS: Final[dict[str, tuple[bool, Outcome]]] = {
+    # name: (a write may have been applied, what it says about the instance)
+    "ConnectError": (False, Outcome.REFUSED),
+    "ConnectTimeout": (False, Outcome.REFUSED),
+    "PoolTimeout": (False, Outcome.UNRELATED),
+    "UnsupportedProtocol": (False, Outcome.REFUSED),
+    "ProxyError": (False, Outcome.UNRELATED),
+    "InvalidURL": (False, Outcome.REFUSED),
+    "ReadTimeout": (True, Outcome.TIMEOUT),
+    "WriteTimeout": (True, Outcome.TIMEOUT),
+    "TimeoutException": (True, Outcome.TIMEOUT),
+    "ReadError": (True, Outcome.BROKEN),
+    "WriteError": (True, Outcome.BROKEN),
+    "CloseError": (True, Outcome.BROKEN),
+    "NetworkError": (True, Outcome.BROKEN),
+    "RemoteProtocolError": (True, Outcome.BROKEN),
+    "LocalProtocolError": (
+        True,
+        Outcome.UNRELATED,
+    ),  # a body that does not match its header; see also `RequestProgress`
+    "ProtocolError": (True, Outcome.BROKEN),
+    "TransportError": (True, Outcome.BROKEN),
+    "DecodingError": (True, Outcome.ERROR),  # there was a response, but its body is not gzip
+    "SSEError": (True, Outcome.SUCCESS),  # there was a response, but it is not a stream of events
+    "TooManyRedirects": (True, Outcome.SUCCESS),
+    "HTTPStatusError": (True, Outcome.SUCCESS),
+    "RequestError": (True, Outcome.UNRELATED),
+    "HTTPError": (True, Outcome.UNRELATED),
+    "CookieConflict": (True, Outcome.UNRELATED),
+    "StreamConsumed": (True, Outcome.UNRELATED),  # caused by the caller's body, or by its use of the response
+    "StreamClosed": (True, Outcome.UNRELATED),
+    "ResponseNotRead": (True, Outcome.UNRELATED),
+    "RequestNotRead": (True, Outcome.UNRELATED),
+    "StreamError": (True, Outcome.UNRELATED),
+}
+
+_CAUSES_MAX: Final = 8
+
+Tracer = Callable[[str, dict[str, Any]], Awaitable[None]]
+
+
+def outcome_of_status(status: int, *, is_chosen: bool = True) -> Outcome:
+    """Return what a response says about the instance that sent it.
+
+    429 counts as an error: an instance that sheds load responds quickly, and would otherwise attract more requests.
+
+    Args:
+        status: of the response.
+        is_chosen: whether the policy chose the instance. A write goes to the owner of its key in any case.
+    """
+    is_shed = is_chosen and status == HTTPStatus.TOO_MANY_REQUESTS
+    return Outcome.ERROR if status >= 500 or is_shed else Outcome.SUCCESS
+
+
+class RequestProgress:
+    """How far a request got, as the HTTP library reports it through its `trace` extension.
+
+    Args:
+        is_traced: whether the transport supports this extension; a transport for tests does not.
+        is_repeatable: whether the request may be sent twice: it changes nothing, and its body is still available.
+        also: the caller's own trace function.
+    """
+
+    __slots__ = ("_also", "_is_repeatable", "is_begun", "is_reused", "is_sent")
+
+    def __init__(self, *, is_traced: bool, is_repeatable: bool = False, also: Tracer | None = None) -> None:
+        self.is_begun = not is_traced
+        """Whether the request has a connection, or one is being opened. Until then it waits for another request to end."""
+        self.is_sent = not is_traced
+        """Whether the instance may have seen the request: its head was sent, at least in part."""
+        self.is_reused = is_traced
+        """Whether the connection was used by an earlier request."""
+        self._is_repeatable = is_repeatable
+        self._also = also
+
+    def may_repeat(self, failure: Exception) -> bool:
+        """Whether a kept connection was closed during a request that may be sent twice."""
+        return self._is_repeatable and self.is_reused and _found(failure)[1] is Outcome.BROKEN
+
+    def is_direct(self) -> None:
+        """Note that the request goes to its instance without the HTTP library, and waits for no connection."""
+        self.is_begun = True
+        self.is_sent = self.is_reused = False
+
+    async def __call__(self, event: str, info: dict[str, Any]) -> None:
+        """Take an event of the HTTP library."""
+        self.is_begun = True
+        if event.startswith("connection.connect"):
+            self.is_reused = False
+        elif event.endswith("send_request_headers.started"):
+            self.is_sent = True
+        elif event.endswith("send_request_headers.failed") and "LocalProtocolError" in type(info["exception"]).__name__:
+            self.is_sent = False  # a header that cannot be written, such as one with a line break
+        if self._also is not None:
+            await self._also(event, info)
+
+
+def classify_failure(failure: BaseException, progress: RequestProgress) -> tuple[bool, Outcome]:
+    """Whether a write may have been applied, and what the failure says about the instance."""
+    is_unknown, outcome = _found(failure)
+    if outcome is Outcome.REFUSED:
+        return False, Outcome.UNRELATED if _is_own_shortage(failure) else outcome
+    if not progress.is_begun:
+        return False, Outcome.UNRELATED
+    if outcome is Outcome.BROKEN and progress.is_reused:
+        outcome = Outcome.ERROR  # perhaps it closed an idle connection; a dead instance refuses the next connection
+    return is_unknown and progress.is_sent, outcome
+
+
+def needs_short_connect_timeout(lease: Lease, *, has_failed: bool) -> bool:
+    """Whether `CONNECT_SOON_S` is the timeout of a connection, in place of `CONNECT_S`.
+
+    Args:
+        lease: the pick of the instance.
+        has_failed: whether the request has failed at another instance.
+    """
+    return not lease.is_last and (has_failed or lease.reason != "healthy")
+
+
+def _found(failure: BaseException) -> tuple[bool, Outcome]:
+    for kind in type(failure).__mro__:
+        found = MEANINGS.get(kind.__name__)
+        if found is not None:
+            return found
+    return True, Outcome.UNRELATED if isinstance(failure, Exception) else Outcome.CANCELLED
+
+
+def _is_own_shortage(failure: BaseException) -> bool:
+    cause: BaseException | None = failure
+    for _ in range(_CAUSES_MAX):
+        if cause is None:
+            return False
+        if isinstance(cause, OSError) and cause.errno in LOCAL_RESOURCE_ERRORS:
+            return True
+        cause = cause.__cause__ or cause.__context__
+    return False
+
+
+def http_module() -> ModuleType:
+    """The installed HTTP client library.
+
+    Raises:
+        UserError: neither httpx2 nor httpx is installed.
+    """
+    for name in LIBRARIES:
+        try:
+            return importlib.import_module(name)
+        except ModuleNotFoundError:
+            continue
+    raise UserError("talking to instances over HTTP needs an HTTP client: pip install httpx2")

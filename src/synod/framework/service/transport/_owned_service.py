@@ -1,0 +1,481 @@
+"""How `Transport` reaches a `Service`: each write goes to the owner of its key, and reads go where the policy says.
+
+The caller follows the same table as the instances, so a write needs no forwarding. If the table has just changed, the
+instance that gets the request says that it did nothing, and the request goes to the next one.
+
+A *fenced* service applies a write to a key once, however often it is sent with the same `Idempotency-Key`. So such writes get
+one, and are repeated when their connection breaks.
+
+Read `OwnedService.send`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+from collections.abc import AsyncIterator
+from functools import cache, partial
+from types import ModuleType
+from typing import Any, Final
+from urllib.parse import unquote
+
+from synod.base import NoAuth, NoNode
+from synod.client import Cell
+from synod.framework.balance import Balancer, Endpoint, Lease, NoEndpoint, Outcome, View
+from synod.framework.service.asgi import APPLIED_HEADER, SAFE_METHODS, UNAPPLIED, lazy_timeout
+from synod.framework.service.peers import (
+    CONNECT_S,
+    FORWARD_HEADER,
+    INTERNAL_HEADER_PREFIX,
+    MISDIRECTED,
+    Broken,
+    InstanceMonitor,
+    NotSent,
+    PeerClient,
+    PeerResponse,
+    chain_header,
+    own_chain,
+    peer_of,
+)
+from synod.framework.shards import ROOT, Directory, is_creation_key
+
+from ._balancers import PolicyChoice, make_balancer, now_micros, result_of_lookup
+from ._caller_reports import CallerReports
+from ._outcomes import ATTEMPTS_MAX, RequestProgress
+from ._registry import service_path
+
+REPEATED_BYTES_MAX: Final = 1 << 20
+"""Maximum size of a request's body that is kept, so that the request can be sent again."""
+
+PATIENCE_S: Final = 4.0
+"""Maximum time for which a request that was not applied is sent again while the instances change. The time for which
+an instance has had the request does not count: a run, and the wait behind one, may take minutes."""
+
+AVOIDED_S: Final = 10.0
+"""Time for which the other instances pass on the writes to one that accepted no connection in time. Each further attempt to
+connect would delay a write by up to `CONNECT_S`."""
+
+RETRY_S: Final = 0.05
+"""Pause before the next attempt, unless the table changes earlier."""
+
+_OF_LIBRARY: Final = frozenset({b"connection", b"transfer-encoding", b"keep-alive"})
+
+
+class OwnedService:
+    """A service whose instances own keys, as a caller sees it.
+
+    Args:
+        cell: a started client.
+        service: the name of the service.
+        policy: picks the instances for reads.
+        seed: of the policy's random choices.
+    """
+
+    def __init__(self, cell: Cell, service: str, policy: PolicyChoice, *, seed: int | None) -> None:
+        self.balancer: Balancer = make_balancer(policy, seed=seed)
+        self.peer_client = PeerClient()
+        self._name = service
+        self._is_closed = False
+        self._directory = Directory(cell, service, self._changed)
+        self._avoided: dict[str, float] = {}  # by the instance's name: until when
+        self._reports = CallerReports(cell, service, self.balancer.statistics)
+
+    async def start(self) -> None:
+        """Begin to follow the service."""
+        await self._directory.start()
+        self._reports.start()
+
+    async def close(self) -> None:
+        """Close every connection."""
+        self._is_closed = True
+        await self._reports.close()
+        await self._directory.stop()
+        await self.peer_client.aclose()
+
+    def _changed(self) -> None:
+        reachable = [instance for instance in self._directory.instances.values() if instance.address]
+        endpoints = [  # an instance that drains is better than none
+            Endpoint(instance.name, f"http://{instance.address}", max(1, round(instance.weight * 100)))
+            for instance in [one for one in reachable if one.weight > 0] or reachable
+        ]
+        self.balancer.update(View.of(endpoints), now_micros())
+        self._avoided = {name: until for name, until in self._avoided.items() if name in self._directory.instances}
+
+    @property
+    def has_instances(self) -> bool:
+        """Whether any instance runs."""
+        return bool(self._directory.instances)
+
+    async def send(self, http: Any, request: Any, *, is_read: bool, affinity: bytes | None) -> tuple[Any, Lease, int]:  # noqa: ANN401 -- of either library
+        """Send a request, and return its response, the pick, and the number of attempts.
+
+        Args:
+            http: the library that the request comes from.
+            request: its request.
+            is_read: whether it only reads.
+            affinity: the caller's key for a policy that sends equal keys to one instance.
+        """
+        loop = asyncio.get_running_loop()
+        until = loop.time() + PATIENCE_S
+        path = unquote(request.url.raw_path.partition(b"?")[0].decode())
+        found = self._directory.rules.match_request(request.method, path)
+        key = None if found is None else found[1]
+        if is_read and request.method in SAFE_METHODS:  # a route with a mark writes
+            is_read = key is None
+        outgoing = await _OutgoingRequest.of(http, request, needs_id=not is_read and self._is_checked(key))
+        maybe_applied: Exception | None = None  # why an earlier attempt may have been applied
+        tried = {name for name, until in self._avoided.items() if loop.time() < until}
+        attempts = losses = 0
+        while True:
+            attempts, began = attempts + 1, loop.time()
+            outgoing.progress.is_sent = maybe_applied is not None
+            try:
+                lease = self._pick(key, tried, affinity)
+            except NoEndpoint as none:
+                if loop.time() > until or self._is_closed:
+                    raise maybe_applied or http.ConnectError(f"{self._name}: {none}", request=request) from none
+                await self._changed_or_soon()
+                tried.clear()
+                continue
+            try:
+                response = await outgoing.send(
+                    self.peer_client, self._directory, lease.endpoint.name, key, is_read=is_read
+                )
+            except NotSent as refused:
+                failure = http.ConnectError(str(refused), request=request)
+                lease.done(Outcome.REFUSED, now_micros())
+                tried.add(lease.endpoint.name)
+                if isinstance(refused.__cause__, TimeoutError):
+                    self._avoided[lease.endpoint.name] = loop.time() + AVOIDED_S
+            except Broken as broken:
+                is_late = isinstance(broken.__cause__, TimeoutError)
+                failure = (http.ReadTimeout if is_late else http.ReadError)(str(broken), request=request)
+                outcome = Outcome.TIMEOUT if is_late else Outcome.BROKEN
+                # One read may eject only one instance. If the next ones fail as well, the request may be the cause.
+                lease.done(Outcome.UNRELATED if is_read and losses else outcome, now_micros())
+                may_repeat = outgoing.is_repeatable and (is_read or (self._is_checked(key) and outgoing.has_id))
+                losses += 1
+                is_last = losses >= ATTEMPTS_MAX or (is_late and (not is_read or lease.is_last))
+                if is_last or not may_repeat:
+                    raise failure from broken
+                maybe_applied = None if is_read else failure
+                if key is None:
+                    tried.add(lease.endpoint.name)
+                until = loop.time() + PATIENCE_S  # the attempt may have used it up
+            except BaseException as ended:
+                # A write that its caller gives up may only have waited for its key.
+                has_given_up = is_read and not losses and isinstance(ended, asyncio.CancelledError)
+                lease.done(Outcome.CANCELLED if has_given_up else Outcome.UNRELATED, now_micros())
+                raise
+            else:
+                if response.status == MISDIRECTED:  # it may have waited there until its key moved
+                    until += loop.time() - began
+                is_last = not _says_unapplied(response) or not outgoing.is_repeatable or loop.time() > until
+                if is_last and (
+                    maybe_applied is None or not any(name == APPLIED_HEADER for name, _ in response.headers)
+                ):
+                    return _response_of(http, response, outgoing), lease, attempts
+                await outgoing.end(response)
+                lease.done(Outcome.SUCCESS, now_micros())
+                failure = http.ConnectError(f"{self._name}: no instance has taken the request", request=request)
+            if not outgoing.is_repeatable or loop.time() > until or self._is_closed:
+                raise maybe_applied or failure
+            if key is not None or len(tried) >= len(self._directory.instances):
+                await self._changed_or_soon()
+                if key is None or len(tried) > 1:  # the others may reach an owner that refuses this caller
+                    tried.clear()
+
+    async def _changed_or_soon(self) -> None:
+        """Wait until the table or the instances change, or for a moment."""
+        with contextlib.suppress(TimeoutError):
+            async with asyncio.timeout(RETRY_S):
+                await self._directory.changed()
+
+    def _is_checked(self, key: str | None) -> bool:
+        """Whether the store recognises the repeat of a write. One without a key has no run, and runs again."""
+        return key is not None and self._directory.settings is not None and self._directory.settings.fenced
+
+    def _pick(self, key: str | None, tried: set[str], affinity: bytes | None) -> Lease:
+        """Pick the owner of the key, or an instance for a read. If the owner cannot be reached from here, others may reach it.
+
+        Raises:
+            NoEndpoint: there is none, or none that was not tried.
+        """
+        # The instance that gets a creation derives its key, so any one will do.
+        owner = None if key is None or is_creation_key(key) else self._directory.owner_of(key)
+        if owner is not None and owner.name not in tried:
+            with contextlib.suppress(NoEndpoint):
+                others = {name for name in self._directory.instances if name != owner.name}
+                return self.balancer.pick(now_micros(), None, others)
+        return self.balancer.pick(now_micros(), affinity, tried)
+
+
+class _OutgoingRequest:
+    """A request in the form in which it is sent, perhaps several times."""
+
+    def __init__(self, request: Any, headers: list[tuple[bytes, bytes]], body: Any, length: int | None) -> None:  # noqa: ANN401 -- of either library
+        self._request = request
+        self._length = length
+        self._headers = headers
+        self._body: Any = body
+        self._monitor: InstanceMonitor | None = None
+        self._timeouts = request.extensions.get("timeout") or {}
+        self._is_streamed = not (body is None or isinstance(body, bytes))
+        self.is_repeatable = True
+        """Whether the whole body is still there: the library gives the parts of a stream once."""
+        self.has_id = any(name == b"idempotency-key" for name, _ in headers)
+        trace = request.extensions.get("trace")
+        self.progress = trace if isinstance(trace, RequestProgress) else RequestProgress(is_traced=True)
+        """Tells a `DistributedSystem`, whose time may be over at any moment, whether the request may have been applied."""
+        self.progress.is_direct()
+
+    @classmethod
+    async def of(cls, http: Any, request: Any, *, needs_id: bool) -> _OutgoingRequest:  # noqa: ANN401 -- of either library
+        """Read the body if it is there and small; else it is streamed, and sent once."""
+        headers = []
+        length = None
+        for raw, value in request.headers.raw:  # the library's own look-ups take longer than all of this
+            name = raw.lower()
+            if name == b"content-length":
+                length = int(value)
+            elif name not in _OF_LIBRARY and not name.startswith(
+                INTERNAL_HEADER_PREFIX
+            ):  # it may be a stranger's, passed on
+                needs_id = needs_id and name != b"idempotency-key"
+                headers.append((name, value))
+        if chain := own_chain():
+            headers.append(chain_header(chain))
+        if isinstance(request.stream, http.ByteStream) and (length or 0) <= REPEATED_BYTES_MAX:
+            body: Any = b"".join([part async for part in request.stream])
+            if not body and length is None:
+                body = None
+            if needs_id:
+                headers.append((b"idempotency-key", secrets.token_hex(16).encode()))
+        else:
+            body = request.stream
+            headers.append((FORWARD_HEADER, b"yes"))
+        return cls(request, headers, body, length)
+
+    async def _parts(self) -> AsyncIterator[bytes]:
+        self.is_repeatable = False
+        async for part in self._body:
+            yield part
+
+    async def send(
+        self, peer_client: PeerClient, directory: Directory, name: str, key: str | None, *, is_read: bool
+    ) -> PeerResponse:
+        """Send the request to an instance, once. Call `end` with the answer afterwards.
+
+        Args:
+            peer_client: the connections.
+            directory: of the service.
+            name: of the instance.
+            key: that the request writes to. An instance that does not own it passes the request on.
+            is_read: whether it changes nothing.
+
+        Raises:
+            NotSent: the instance has not processed it.
+            Broken: the instance may have processed it.
+        """
+        instance = directory.instances.get(name)
+        if instance is None:
+            raise NotSent(f"{name} has left; nothing was sent")
+        connect_s = self._timeouts.get("connect")
+        headers = self._headers
+        if not self._is_streamed and (key is None or directory.owner_of(key) is not instance):
+            # The instance may find a key that this caller does not see, as below the root path of its application.
+            headers = [*headers, (FORWARD_HEADER, b"yes")]
+
+        def sent(response: PeerResponse) -> None:
+            self.progress.is_sent = True
+            self._stop_monitor()
+            self._monitor = InstanceMonitor(directory, name, lambda: response.give_up("is gone"))
+
+        try:
+            return await peer_client.request(
+                peer_of(instance),
+                self._request.method,
+                self._request.url.raw_path,
+                headers,
+                self._parts() if self._is_streamed else self._body,
+                length=self._length if self._is_streamed else None,
+                is_write=not is_read,
+                connect_s=CONNECT_S if connect_s is None else min(connect_s, CONNECT_S),
+                answer_s=self._timeouts.get("read"),
+                on_sent=sent,
+            )
+        except BaseException:
+            self._stop_monitor()
+            raise
+
+    async def part(self, response: PeerResponse) -> bytes:
+        """Return the next part of the answer's body; nothing at its end.
+
+        Raises:
+            Broken: the connection was lost.
+            TimeoutError: nothing came within the library's read timeout.
+        """
+        read_s = self._timeouts.get("read")
+        return await (response.part() if read_s is None else lazy_timeout(read_s, response.part()))
+
+    async def end(self, response: PeerResponse) -> None:
+        """End the request; whatever is left of its answer is not read."""
+        self._stop_monitor()
+        await response.aclose()
+
+    def leave(self, response: PeerResponse) -> None:
+        """End the request, and do not wait for the end of its upload."""
+        self._stop_monitor()
+        response.give_up("was left")
+
+    def _stop_monitor(self) -> None:
+        if self._monitor is not None:
+            self._monitor.stop()
+            self._monitor = None
+
+
+def _says_unapplied(response: PeerResponse) -> bool:
+    """Whether another attempt may succeed: the instance did nothing, since it does not own the key now."""
+    return response.status in (MISDIRECTED, 503) and UNAPPLIED in response.headers
+
+
+def _response_of(http: Any, response: PeerResponse, outgoing: _OutgoingRequest) -> Any:  # noqa: ANN401 -- of either library
+    return http.Response(
+        response.status,
+        headers=response.headers,
+        stream=_stream_class(http)(response, outgoing),
+        extensions={"http_version": b"HTTP/1.1"},
+    )
+
+
+@cache
+def _stream_class(http: ModuleType) -> Any:  # noqa: ANN401 -- a class made for either library
+    base: Any = http.AsyncByteStream
+
+    class AnswerStream(base):  # type: ignore[misc]  # the base is a value
+        """The body of an answer. Closing it ends the request."""
+
+        def __init__(self, response: PeerResponse, outgoing: _OutgoingRequest) -> None:
+            self._response = response
+            self._outgoing = outgoing
+
+        async def __aiter__(self) -> AsyncIterator[bytes]:
+            try:
+                while part := await self._outgoing.part(self._response):
+                    yield part
+            except BaseException as failure:
+                self._outgoing.leave(self._response)  # as the libraries do: a caller that fails or stops need not close
+                if isinstance(failure, Broken):
+                    raise http.ReadError(str(failure)) from failure
+                if isinstance(failure, TimeoutError):
+                    raise http.ReadTimeout("the answer has stopped before its end") from failure
+                raise
+
+        async def aclose(self) -> None:
+            await self._outgoing.end(self._response)
+
+    return AnswerStream
+
+
+class OwnedServices:
+    """The services whose instances own keys, found by name. Others are left to the router.
+
+    Args:
+        cell: a started client.
+        policy: picks the instances for reads.
+        seed: of the policy's random choices.
+    """
+
+    def __init__(self, cell: Cell, policy: PolicyChoice, *, seed: int | None) -> None:
+        self._cell = cell
+        self._policy = policy
+        self._seed = seed
+        self._known: dict[str, OwnedService | None] = {}
+        self._finding: dict[str, asyncio.Task[OwnedService | None]] = {}
+        self._forgotten: set[str] = set()  # were no such service, before there were new ones
+        self._changes = 0  # of the list of services, as far as they were noticed
+
+    def is_known(self, service: str) -> bool:
+        """Whether `get` can tell."""
+        return service in self._known
+
+    def get(self, service: str) -> OwnedService | None:
+        """Return a service that was found, if it has instances; None for other services."""
+        found = self._known.get(service)
+        return found if found is not None and found.has_instances else None
+
+    def get_empty(self, service: str) -> OwnedService | None:
+        """Return a service that was found, also if it has no instance now."""
+        return self._known.get(service)
+
+    async def find(self, service: str) -> OwnedService | None:
+        """Find out whether a service is one of these; afterwards `get` returns it."""
+        if service in self._known:
+            return self.get(service)
+        return await result_of_lookup(self._begin_to_find(service))
+
+    def finds_again(self, service: str) -> bool:
+        """If this was no such service before, find out in the background whether it still is none, and return True."""
+        if service in self._forgotten:
+            self._begin_to_find(service)
+        return service in self._forgotten
+
+    def _begin_to_find(self, service: str) -> asyncio.Task[OwnedService | None]:
+        finding = self._finding.get(service)
+        if finding is None:
+            finding = self._finding[service] = asyncio.get_running_loop().create_task(self._find(service))
+            finding.add_done_callback(partial(self._found, service))
+        return finding
+
+    def _found(self, service: str, finding: asyncio.Task[OwnedService | None]) -> None:
+        del self._finding[service]
+        if not finding.cancelled() and finding.exception() is None and service in self._known:
+            self._forgotten.discard(service)
+
+    async def _find(self, service: str) -> OwnedService | None:
+        service_path(service)
+        changes = self._changes
+        name = await self._name_of(service)
+        if name is None:
+            if changes == self._changes:
+                self._known[service] = None
+            else:
+                self._forgotten.add(service)  # the watch may be used up, so no later change would be noticed
+            return None
+        owned = OwnedService(self._cell, name, self._policy, seed=self._seed)
+        await owned.start()
+        self._known[service] = owned
+        return owned
+
+    async def _name_of(self, service: str) -> str | None:
+        """Return the service's name as its instances write it: URLs put hosts in lower case."""
+        try:
+            names = await self._cell.children(ROOT, watch=self._look_again)
+        except NoAuth:
+            return None
+        except NoNode:
+            if await self._cell.exists(ROOT, watch=self._look_again) is not None:
+                self._look_again(None)  # it was created between the two reads
+            return None
+        if service in names:
+            return service
+        return next((name for name in names if name.casefold() == service.casefold()), None)
+
+    def _look_again(self, _event: object) -> None:
+        """Forget what was no such service: there are new ones."""
+        self._changes += 1
+        self._forgotten.update(name for name, owned in self._known.items() if owned is None)
+        self._known = {name: owned for name, owned in self._known.items() if owned is not None}
+
+    async def close(self) -> None:
+        """Close every connection."""
+        for finding in self._finding.values():
+            finding.cancel()
+        if self._finding:
+            await asyncio.wait(self._finding.values())
+        self._cell.unwatch(ROOT, self._look_again)
+        known, self._known = self._known, {}
+        for owned in known.values():
+            if owned is not None:
+                await owned.close()

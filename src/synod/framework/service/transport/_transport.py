@@ -1,0 +1,374 @@
+"""An HTTP client transport for httpx2 and httpx that finds instances by the name of their service.
+
+    transport = synod.Transport(cell)
+    async with httpx2.AsyncClient(mounts={"synod://": transport}) as client:
+        answer = await client.get("synod://orders/42")
+
+The two libraries have the same interface but different types, so the transport must know which one it serves.
+Start with `Transport.handle_async_request`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import AsyncIterator, Awaitable, Callable
+from functools import cache
+from types import ModuleType, TracebackType
+from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar
+
+from synod.base import Micros, SynodError, UserError, hook
+from synod.client import Cell, waiting
+from synod.framework.balance import Balancer, Lease, NoEndpoint, Outcome
+from synod.framework.service._fork import Home
+from synod.framework.service.asgi import LOAD_HEADER, SAFE_METHODS, parse_report
+
+from ._balancers import PolicyChoice, ServiceBalancers, key_bytes, now_micros
+from ._outcomes import (
+    ATTEMPTS_MAX,
+    CONNECT_SOON_S,
+    LIBRARIES,
+    RequestProgress,
+    classify_failure,
+    http_module,
+    needs_short_connect_timeout,
+    outcome_of_status,
+)
+from ._owned_service import OwnedServices
+from ._pools import make_transport
+from ._tracing import EXTENSION, failed_attempt, observed
+
+if TYPE_CHECKING:
+    import httpx
+    import httpx2
+
+    class _Base(httpx2.AsyncBaseTransport, httpx.AsyncBaseTransport):  # type: ignore[misc]  # their methods differ in types
+        """For type checkers: a transport of both libraries."""
+else:
+    _Base = object  # both libraries take any object with these methods; for others see `Transport.__new__`
+
+T = TypeVar("T")
+
+LOCATIONS: Final = ("location", "content-location")
+"""Headers of a response that contain a URL [Apache's ProxyPassReverse]."""
+
+ORIGINS_MAX: Final = 1_000  # parsed addresses in the cache, which must not grow for months as instances come and go
+
+
+class Transport(_Base):
+    """Sends each request to an instance that the policy picks, and a write to a `synod.Service` to the owner of its key.
+
+    A request is tried elsewhere only if that is safe: the connection was refused, or the request only reads (a safe method,
+    or `extensions={"synod": {"read": True}}`). It is in flight until the response's stream is closed. The response's
+    `extensions["synod"]` has the `endpoint`, its `address`, the `reason` of the pick, and the number of `attempts`.
+
+    Errors are those of the HTTP library; ConnectError means that nothing was sent. The library's timeouts apply to each
+    attempt. Use `asyncio.timeout` around the call to limit all attempts together.
+
+    The case of a service's name does not matter, because URLs do not preserve it. If an instance's address has a path, it
+    is put before the path of the request. Redirects within the service are rewritten to the service's URL.
+
+    Args:
+        cell: a started client, for discovery.
+        service: the service for all requests; None takes the host of each URL as the service's name.
+        policy: a name of `synod.balance.POLICY_NAMES`, or a function that makes a rule.
+        http: the library to serve, `httpx2` or `httpx`; None takes that of the first request.
+        inner: the transport of that library that sends the requests; it is closed with this one.
+        seed: the seed of the policy's random choices.
+    """
+
+    def __new__(cls, *_args: object, **_options: object) -> Self:
+        """Make an instance of the libraries' own class too, as wrappers such as httpx-retries ask for it."""
+        loaded = [library for name in LIBRARIES if (library := sys.modules.get(name)) is not None]
+        bases = dict.fromkeys(library.AsyncBaseTransport for library in loaded)  # one may be an alias of the other
+        kind: Any = cls
+        made: Self = object.__new__(_kind(kind, *bases))
+        return made
+
+    def __init__(
+        self,
+        cell: Cell,
+        *,
+        service: str | None = None,
+        policy: PolicyChoice = "round_robin",
+        http: ModuleType | None = None,
+        inner: Any = None,  # noqa: ANN401 - of either library
+        seed: int | None = None,
+    ) -> None:
+        self._http: Any = http or http_module()
+        self._is_library_open = http is None  # until the first request
+        self._has_own_inner = inner is None
+        self._service = service
+        self._cell = cell
+        self._router = ServiceBalancers(cell, policy, seed=seed)
+        self._owned = OwnedServices(cell, policy, seed=seed)
+        self._inner = make_transport(self._http) if inner is None else inner
+        self._is_traced = inner is None or isinstance(inner, self._http.AsyncHTTPTransport)
+        self._origins: dict[str, tuple[Any, bytes]] = {}
+        self._home: Home | None = None  # the process of the first request: connections cannot be shared after a fork
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self,
+        exc_type: type[BaseException] | None = None,
+        exc_value: BaseException | None = None,
+        traceback: TracebackType | None = None,
+    ) -> None:
+        await self.aclose()
+
+    def __enter__(self) -> NoReturn:
+        """See `handle_request`; a client for threads calls this first in a `with` block."""
+        self.handle_request(None)
+
+    def handle_request(self, _request: object) -> NoReturn:
+        """Refuse a client for threads.
+
+        Raises:
+            UserError: always; nothing was sent.
+        """
+        raise UserError(
+            "Transport is for an AsyncClient, and this HTTP client is for threads; nothing was sent: use DistributedSystem, "
+            "which is for threads"
+        )
+
+    async def aclose(self) -> None:
+        """Close every connection, and stop following services. Does nothing in a forked child."""
+        if self._home is not None and not self._home.is_here:
+            return
+        await waiting.to_its_end(self._close())
+
+    async def _close(self) -> None:
+        await self._router.close()
+        await self._owned.close()
+        await self._inner.aclose()
+
+    async def balancer(self, service: str) -> Balancer:
+        """The balancer of a service, which has its statistics."""
+        self._check_home()
+        owned = await self._owned.find(service) if self._has_own_inner else None
+        if owned is not None:
+            return owned.balancer
+        return self._router.known(service) or await self._router.balancer(service)
+
+    async def handle_async_request(self, request: Any) -> Any:  # noqa: ANN401 - of either library
+        """Pick an instance and send the request; if that fails and a repeat is safe, pick another one."""
+        self._check_home()
+        self._check_library(request)
+        service = self._service or request.url.host
+        if hook.sink is None:
+            return await self._send(service, request)
+        return await observed(service, request, self._send(service, request))
+
+    async def _send(self, service: str, request: Any) -> Any:  # noqa: ANN401 - of either library
+        options = request.extensions.get(EXTENSION) or {}
+        is_read = options.get("read", request.method in SAFE_METHODS)
+        if self._has_own_inner and not self._owned.is_known(service):
+            has_instances = self._router.known(service) is not None  # which serve while the cell is down
+            if not (has_instances and self._owned.finds_again(service)):
+                await self._look_up(service, request, self._owned.find)
+        owned = self._owned.get(service)
+        balancer = None if owned is not None else self._router.known(service)
+        if owned is None and balancer is None:
+            balancer = await self._look_up(service, request, self._router.balancer)
+            if self._router.known(service) is None:
+                owned = self._owned.get_empty(service)  # which waits for the next instance
+        key = None if options.get("key") is None else key_bytes(options["key"])
+        if owned is not None:
+            began = now_micros()
+            response, lease, attempts = await owned.send(self._http, request, is_read=is_read, affinity=key)
+            return self._finish_response(request, response, lease, began, attempts=attempts, is_chosen=is_read)
+        assert balancer is not None
+        is_repeatable = is_read and isinstance(request.stream, self._http.ByteStream)
+        tried: set[str] = set()
+        reached = 0
+        last: Exception | None = None
+        while True:
+            try:
+                lease = balancer.pick(now_micros(), key, tried)
+            except NoEndpoint as none:
+                if last is not None:
+                    raise last from none
+                raise self._http.ConnectError(f"{service}: {none}", request=request) from none
+            tried.add(lease.endpoint.name)
+            began = now_micros()
+            progress = RequestProgress(
+                is_traced=self._is_traced, is_repeatable=is_repeatable, also=request.extensions.get("trace")
+            )
+            try:
+                response = await self._inner.handle_async_request(
+                    self._addressed(request, lease, progress, has_failed=last is not None)
+                )
+            except BaseException as failure:
+                is_unknown, outcome = classify_failure(failure, progress)
+                # One request may eject only one instance. If the next ones fail as well, the request may be the cause.
+                lease.done(Outcome.UNRELATED if reached and is_unknown else outcome, now_micros())
+                if outcome is Outcome.UNRELATED or not isinstance(failure, Exception):
+                    raise
+                failed_attempt(lease.endpoint.name, failure)
+                reached += is_unknown
+                if is_unknown and (not is_repeatable or reached >= ATTEMPTS_MAX):
+                    raise
+                last = failure
+            else:
+                return self._finish_response(request, response, lease, began, attempts=len(tried))
+
+    def _check_home(self) -> None:
+        if self._home is None:
+            self._home = Home("this transport")
+        self._home.check()
+        self._cell.check_owner()  # the connections belong to the event loop of the client as well
+
+    def _check_library(self, request: Any) -> None:  # noqa: ANN401 - of either library
+        """Serve the library of the first request, unless the constructor was given one.
+
+        Raises:
+            UserError: the request comes from the library that this transport does not serve; nothing was sent.
+        """
+        name = type(request).__module__.partition(".")[0]
+        if name != self._http.__name__ and name in LIBRARIES and self._http.__name__ in LIBRARIES:
+            if not self._is_library_open:
+                raise UserError(
+                    f"this transport serves {self._http.__name__}, and the request comes from {name}; nothing was sent: make "
+                    f"one with http={name}"
+                )
+            self._http = sys.modules[name]
+            if self._has_own_inner:
+                self._inner = make_transport(self._http)
+            self._is_traced = isinstance(self._inner, self._http.AsyncHTTPTransport)
+        self._is_library_open = False
+
+    async def _look_up(self, service: str, request: Any, find: Callable[[str], Awaitable[T]]) -> T:  # noqa: ANN401 - of either library
+        seconds = request.extensions.get("timeout", {}).get("connect")
+        try:
+            async with asyncio.timeout(seconds):  # the lookup itself continues, for the next request
+                return await find(service)
+        except UserError:
+            raise
+        except TimeoutError as late:
+            why = f"{service} could not be looked up within {seconds:g} s; nothing was sent"
+            raise self._http.ConnectTimeout(why, request=request) from late
+        except SynodError as failure:  # the lookup has failed: nothing was sent to any instance
+            raise self._http.ConnectError(f"{service} could not be looked up: {failure}", request=request) from failure
+
+    def _finish_response(
+        self,
+        request: Any,  # noqa: ANN401 - of either library
+        response: Any,  # noqa: ANN401 - of either library
+        lease: Lease,
+        began: Micros,
+        *,
+        attempts: int,
+        is_chosen: bool = True,
+    ) -> Any:  # noqa: ANN401 - of either library
+        now = now_micros()
+        outcome = outcome_of_status(response.status_code, is_chosen=is_chosen)
+        present = {name.lower() for name, _ in response.headers.raw}  # the library's own look-ups take longer
+        report = parse_report(response.headers.get(LOAD_HEADER)) if LOAD_HEADER.encode() in present else None
+        lease.heard(outcome, now, now - began, report)
+        if response.is_closed:  # some inner transports return responses that are already read
+            lease.done(outcome, now)
+        else:
+            response.stream = _stream_class(self._http)(response.stream, lease)
+        for header in LOCATIONS:
+            if header.encode() in present:
+                response.headers[header] = self._seen_from_outside(response.headers[header], request, lease)
+        response.extensions[EXTENSION] = {
+            "endpoint": lease.endpoint.name,
+            "address": lease.endpoint.address,
+            "reason": lease.reason,
+            "attempts": attempts,
+        }
+        return response
+
+    def _addressed(self, request: Any, lease: Lease, progress: RequestProgress, *, has_failed: bool) -> Any:  # noqa: ANN401 - of either library
+        """A copy of the request with the instance's address in its URL. The Host header is unchanged."""
+        origin, prefix = self._origin(lease.endpoint.address)
+        url = request.url.copy_with(scheme=origin.scheme, host=origin.host, port=origin.port)
+        if prefix:
+            url = url.copy_with(raw_path=prefix + url.raw_path)
+        extensions = {**request.extensions, "trace": progress}
+        if needs_short_connect_timeout(lease, has_failed=has_failed):
+            timeouts = request.extensions.get("timeout") or {}
+            given = timeouts.get("connect")
+            seconds = CONNECT_SOON_S if given is None else min(given, CONNECT_SOON_S)
+            extensions["timeout"] = {**timeouts, "connect": seconds}
+        return self._http.Request(
+            request.method, url, headers=request.headers, stream=request.stream, extensions=extensions
+        )
+
+    def _origin(self, address: str) -> tuple[Any, bytes]:
+        """The parsed address of an instance, and its path, which is the prefix of every path there."""
+        known = self._origins.get(address)
+        if known is None:
+            if len(self._origins) >= ORIGINS_MAX:
+                self._origins.clear()
+            url = self._http.URL(address)
+            known = self._origins[address] = (url, url.raw_path.partition(b"?")[0].rstrip(b"/"))
+        return known
+
+    def _seen_from_outside(self, location: str, request: Any, lease: Lease) -> str:  # noqa: ANN401 - of either library
+        """Rewrite the URL of a response so that it points to the service, as a reverse proxy does.
+
+        Applications put the requested host or their own address into it, and a client that knows only the service's name can
+        reach neither. Or they give a path alone, which the libraries can join only to `http` URLs. A URL that points
+        elsewhere is unchanged.
+        """
+        origin, prefix = self._origin(lease.endpoint.address)
+        try:
+            asked = self._http.URL(
+                f"{origin.scheme}://{request.headers['host']}", raw_path=prefix + request.url.raw_path
+            )
+            target = asked.join(location)
+            target_at = (target.host, target.port)  # httpx raises for a host name that cannot be decoded
+        except (self._http.InvalidURL, ValueError, KeyError):
+            return location
+        path = target.raw_path
+        is_below = path.partition(b"?")[0] == prefix or path.startswith(prefix + b"/")
+        is_service = target_at == (asked.host, asked.port)
+        is_instance = target_at == (origin.host, origin.port) and is_below
+        is_upgrade = (target.scheme, origin.scheme) == ("https", "http")
+        if not (is_service or is_instance) or is_upgrade:
+            return location
+        path = b"/" + path.removeprefix(prefix if is_below else b"").removeprefix(b"/")
+        return str(request.url.copy_with(raw_path=path, fragment=target.fragment or None))
+
+
+@cache
+def _kind(transport: Any, *bases: Any) -> Any:  # noqa: ANN401 - classes
+    return type(transport.__name__, (transport, *bases), {"__module__": transport.__module__})
+
+
+_UNDER_WAY: Final = RequestProgress(is_traced=False)
+
+
+@cache
+def _stream_class(http: ModuleType) -> Any:  # noqa: ANN401 - a class made for either library
+    base: Any = http.AsyncByteStream
+
+    class LeasedStream(base):  # type: ignore[misc]  # the base is a value
+        """A response's body. Closing it ends the pick."""
+
+        def __init__(self, inner: Any, lease: Lease) -> None:  # noqa: ANN401 - of either library
+            self._inner = inner
+            self._lease = lease
+
+        async def __aiter__(self) -> AsyncIterator[bytes]:
+            try:
+                async for part in self._inner:
+                    yield part
+            except GeneratorExit:  # the caller reads no more
+                self._lease.done(Outcome.SUCCESS, now_micros())
+                raise
+            except (Exception, asyncio.CancelledError) as failure:
+                self._lease.done(classify_failure(failure, _UNDER_WAY)[1], now_micros())
+                raise
+
+        async def aclose(self) -> None:
+            try:
+                await self._inner.aclose()
+            finally:
+                self._lease.done(Outcome.SUCCESS, now_micros())
+
+    return LeasedStream
