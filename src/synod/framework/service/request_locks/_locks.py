@@ -19,9 +19,8 @@ from types import FrameType
 from typing import TYPE_CHECKING, ClassVar, Final, Self
 
 from synod.base import BadArguments, NotApplied, OutcomeUnknown, SessionExpired, SynodError, UserError
-from synod.client import Block, Cell, Exit, WithBlock, arguments, threads
+from synod.client import Block, Cell, Exit, ForkGuard, WithBlock, arguments, threads
 from synod.client.recipes import Lock
-from synod.framework.service._fork import Home
 from synod.framework.service.transport import key_bytes
 
 from ._lock_paths import lock_path
@@ -102,7 +101,7 @@ class KeyLock(WithBlock):
         self.key = key
         self.fencing_token = lock.fencing_token
         self._lock = lock
-        self._home = Home("this lock")
+        self._home = ForkGuard("this lock")
         self.owner = owner  # the task or `ThreadCaller` that acquired it
         self.generators: tuple[FrameType, ...] = ()  # those in which a thread has acquired it
         self.is_requests = is_requests  # released at the end of a request, whatever the handler does
@@ -126,7 +125,7 @@ class KeyLock(WithBlock):
         try:
             if threads.must_not_wait(kind):
                 self._release_soon(due)
-            elif self._home.is_here and self.leave is not None:
+            elif not self._home.is_forked_child and self.leave is not None:
                 with contextlib.suppress(NotApplied, OutcomeUnknown):  # the system was closed, which released the lock
                     self.leave(self, due)
             self._has_ended(block)
@@ -141,17 +140,17 @@ class KeyLock(WithBlock):
         __exit__ = Exit(_exit)
 
     def _release_soon(self, acquired: object = None) -> None:
-        if self._home.is_here and self._locks is not None:
+        if not self._home.is_forked_child and self._locks is not None:
             self._locks.release_soon(self, acquired if isinstance(acquired, list) else self.dues[-1:])
 
     async def __aenter__(self) -> Self:
-        if self._home.is_here and self._locks is not None:
+        if not self._home.is_forked_child and self._locks is not None:
             self._locks.check_loop()
         self._begin_block(self.dues[-1:])
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        if self._home.is_here and self._locks is not None:
+        if not self._home.is_forked_child and self._locks is not None:
             self._locks.check_loop()
             block = self._own_block()
             due = self._due_of(block)
@@ -187,12 +186,12 @@ class KeyLock(WithBlock):
     @property
     def is_held(self) -> bool:
         """Whether the lock was neither released nor reported as lost."""
-        return self._home.is_here and self._lock.held
+        return not self._home.is_forked_child and self._lock.held
 
     @property
     def is_valid(self) -> bool:
         """Whether, by this machine's clock, no other client can hold the lock at this moment."""
-        return self._home.is_here and self._lock.is_valid
+        return not self._home.is_forked_child and self._lock.is_valid
 
     async def release(self) -> None:
         """Release the lock. Call this on the event loop of the cell's client."""
@@ -384,8 +383,6 @@ class Locks:
         else:
             self._held.pop(key, None)
         await lock.release()
-
-    give_back = force_release  # TEMPORARY
 
     async def close(self) -> None:
         """Release all locks."""

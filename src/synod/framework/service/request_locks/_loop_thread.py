@@ -13,8 +13,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final, TypeVar
 
 from synod.base import NotApplied, OutcomeUnknown, UserError
-from synod.client import threads
-from synod.framework.service._fork import Home
+from synod.client import ForkGuard, threads
 
 T = TypeVar("T")
 
@@ -27,7 +26,7 @@ class SystemLoop:
     """A thread with an event loop, from the construction to `stop`."""
 
     def __init__(self) -> None:
-        self.home = Home("this system")
+        self.home = ForkGuard("this system")
         self._is_stopping = False
         self._runner = threads.LoopThread("synod-system")
 
@@ -67,7 +66,7 @@ class SystemLoop:
 
     def finish(self, function: Callable[[], Coroutine[Any, Any, object]]) -> None:
         """Call a coroutine function on the loop without waiting, to release what an interrupted thread held."""
-        if self.home.is_here:
+        if not self.home.is_forked_child:
             self._runner.finish(function)
 
     def stop(self, last: Coroutine[Any, Any, object]) -> None:
@@ -97,6 +96,3 @@ class SystemLoop:
         finally:
             await threads.end_other_tasks()
             await asyncio.get_running_loop().shutdown_default_executor()
-
-
-LoopThread = SystemLoop  # TEMPORARY

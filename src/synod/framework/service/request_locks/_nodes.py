@@ -11,8 +11,8 @@ from functools import partial
 from typing import Any, TypeVar
 
 from synod.base import BadArguments, UserError, call_locked
+from synod.client import ForkGuard
 from synod.framework.balance import Endpoint, Lease, LoadReport, MemberStatistics, NoEndpoint, Outcome, View
-from synod.framework.service._fork import Home
 from synod.framework.service.transport import PolicyChoice, make_balancer, now_micros
 
 T = TypeVar("T")
@@ -76,7 +76,7 @@ class Nodes:
         self._make_balancer = partial(make_balancer, policy, seed=seed)
         self._balancer = self._make_balancer()
         self._view = View()
-        self._home = Home("this system")
+        self._fork_guard = ForkGuard("this system")
         self._handlers: dict[str, Handler] = {}
         self.service: str | None = None
         if isinstance(nodes, str) and not nodes.startswith(URL_SCHEMES):
@@ -109,8 +109,12 @@ class Nodes:
 
     def start(self) -> None:
         """Seed the policy again in a forked child: otherwise all workers would pick the same nodes in the same order."""
-        if not self._home.is_here:
-            self._home, self._turn, self._balancer = Home("this system"), SignalSafeMutex(), self._make_balancer()
+        if self._fork_guard.is_forked_child:
+            self._fork_guard, self._turn, self._balancer = (
+                ForkGuard("this system"),
+                SignalSafeMutex(),
+                self._make_balancer(),
+            )
             self.take_view(self._view)
 
     def pick(self, key: bytes, tried: set[str]) -> Lease:

@@ -46,9 +46,8 @@ from synod.base import (
     SynodError,
     UserError,
 )
-from synod.client import Cell, Stat, Unavailable, arguments
+from synod.client import Cell, ForkGuard, Stat, Unavailable, arguments
 from synod.framework.balance import WEIGHT_DEFAULT, Endpoint
-from synod.framework.service._fork import Home
 from synod.framework.service.transport import (
     decode_entry,
     encode_entry,
@@ -193,7 +192,7 @@ class Registration:
     async def close(self) -> None:
         """Delete the entry. Does nothing in a forked child."""
         writer = self._writer
-        if writer is not None and writer.home.is_here:
+        if writer is not None and not writer.fork_guard.is_forked_child:
             writer.check_caller()
             writer.drop()
             with contextlib.suppress(SynodError):
@@ -210,7 +209,7 @@ class _EntryWriter:
     """
 
     def __init__(self, cell: Cell, service_path: str, wanted: Endpoint) -> None:
-        self.home = Home("this registration")
+        self.fork_guard = ForkGuard("this registration")
         self.wanted: Endpoint | None = wanted
         self.starts = 0  # the calls of `start` that wait, or have returned
         self.was_ours = False
@@ -242,7 +241,7 @@ class _EntryWriter:
 
     def check_caller(self) -> None:
         """Raise `UserError` for a call from a forked child, or from another event loop while this keeper works."""
-        self.home.check()
+        self.fork_guard.check()
         if not self.is_over:
             self._cell.check_owner()
 

@@ -19,15 +19,14 @@ from types import FrameType, ModuleType, TracebackType
 from typing import Any, Final, Self
 
 from synod.base import NotApplied, OutcomeUnknown, SynodError, UserError
-from synod.client import BlockingCell, Cell, arguments, connect_or_local, is_cell_named, threads, waiting
-from synod.framework.service._fork import Home
+from synod.client import BlockingCell, Cell, ForkGuard, arguments, connect_or_local, is_cell_named, threads, waiting
 from synod.framework.service.transport import Discovery, PolicyChoice, Transport
 from synod.framework.shards import Run, run_if_any
 
 from ._dispatch import Attempt, Dispatcher, RequestDeadline, RequestOutcome
 from ._lock_paths import NAMESPACE_DEFAULT
 from ._locks import KeyLock, Locks
-from ._loop_thread import LoopThread
+from ._loop_thread import SystemLoop
 from ._nodes import NodeChoice, Nodes, check_request
 from ._sender import REQUEST_TIMEOUT_S, HttpSender
 
@@ -90,7 +89,7 @@ class AsyncDistributedSystem:
         self._is_unshared = False  # no cell is named, so the locks are those of this process alone
         self._locks: Locks | None = None
         self._discovery: Discovery | None = None
-        self._home: Home | None = None
+        self._fork_guard: ForkGuard | None = None
         self._started: asyncio.Event | None = None  # while `start` is under way
         self._closed: asyncio.Event | None = None  # while `close` is under way
 
@@ -111,13 +110,13 @@ class AsyncDistributedSystem:
         """
         # Another task may be starting it, and the caller of `close` may have been cancelled.
         while (change := self._started or self._closed) is not None:
-            if self._home is not None:
-                self._home.check()
+            if self._fork_guard is not None:
+                self._fork_guard.check()
             await change.wait()
-        if self._home is not None:
-            self._home.check()
+        if self._fork_guard is not None:
+            self._fork_guard.check()
             return
-        self._home = Home("this system")
+        self._fork_guard = ForkGuard("this system")
         started = self._started = asyncio.Event()
         try:
             await self._start()
@@ -149,9 +148,9 @@ class AsyncDistributedSystem:
 
     async def close(self) -> None:
         """Release every lock, and disconnect from the cell. Does nothing the second time, or in a forked child."""
-        home, self._home = self._home, None
-        if home is None or not home.is_here:
-            self._home = home
+        fork_guard, self._fork_guard = self._fork_guard, None
+        if fork_guard is None or fork_guard.is_forked_child:
+            self._fork_guard = fork_guard
             return
         discovery, self._discovery = self._discovery, None
         locks, self._locks = self._locks, None
@@ -190,8 +189,8 @@ class AsyncDistributedSystem:
                 f"the instances of {self._owned} run the writes to a key one at a time, and a lock here would not exclude them; "
                 "nothing was locked: do what belongs together in one request"
             )
-        if self._home is not None:
-            self._home.check()
+        if self._fork_guard is not None:
+            self._fork_guard.check()
         if self._locks is None:
             raise NotApplied("this system is not started, or closed: use `async with`; nothing was done")
         if self._is_unshared:
@@ -233,8 +232,8 @@ class AsyncDistributedSystem:
         Raises:
             UserError: the caller runs on another event loop.
         """
-        if self._home is not None:
-            self._home.check()
+        if self._fork_guard is not None:
+            self._fork_guard.check()
         if self._cell is not None:
             self._cell.check_owner()
 
@@ -242,8 +241,8 @@ class AsyncDistributedSystem:
         """See `DistributedSystem.process_request`."""
         is_write, key = check_request(request)
         deadline = RequestDeadline(timeout)
-        if self._home is not None:
-            self._home.check()
+        if self._fork_guard is not None:
+            self._fork_guard.check()
         if not is_write or self._owned:
             return await self._run(request, key, None, deadline)
         self._check_loop()
@@ -254,7 +253,7 @@ class AsyncDistributedSystem:
         try:
             return await self._run(request, key, lock, deadline)
         finally:
-            await locks.give_back(lock)
+            await locks.force_release(lock)
 
     async def _run(
         self,
@@ -341,7 +340,7 @@ class DistributedSystem:
         )
         self.lock_timeout = self._twin.lock_timeout
         self._nodes = self._twin._nodes  # noqa: SLF001 - the twin
-        self._loop = LoopThread()
+        self._loop = SystemLoop()
         # If `close` is not called, the system is closed by garbage collection or at the end of the process.
         self._finalizer = weakref.finalize(self, _shut_down, self._loop, self._twin, owner=weakref.ref(self))
         threads.close_at_end(self, self._finalizer)
@@ -492,7 +491,7 @@ _Asked = tuple[Locks, object, tuple[FrameType, ...]]
 
 
 def _release(
-    loop: LoopThread, key: str | bytes | KeyLock, due: list[object] | None = None, *, asked: Callable[[], _Asked]
+    loop: SystemLoop, key: str | bytes | KeyLock, due: list[object] | None = None, *, asked: Callable[[], _Asked]
 ) -> bool:
     """Release a lock for a thread, even if a signal handler raises during the release.
 
@@ -514,7 +513,7 @@ def _release(
         raise
 
 
-def _leave(loop: LoopThread, lock: KeyLock, due: list[object], *, asked: Callable[[], _Asked]) -> None:
+def _leave(loop: SystemLoop, lock: KeyLock, due: list[object], *, asked: Callable[[], _Asked]) -> None:
     """Release a lock at the end of its `with` block; see `_release`."""
     if loop.is_current:  # garbage collection closes a forgotten generator in this thread, which cannot wait for itself
         loop.finish(_Releasing(lock, due, *asked()).release)
@@ -568,7 +567,7 @@ class _Taking:
         """Release the lock, if it is held."""
         got, self._got = self._got, None
         if got is not None:
-            await self._locks.give_back(got)
+            await self._locks.force_release(got)
 
     async def undo(self, _: object) -> None:
         """Release a lock that was acquired at the moment of the interrupt."""
@@ -584,13 +583,13 @@ def _this_task() -> object:
 
 
 def _shut_down(
-    loop: LoopThread,
+    loop: SystemLoop,
     twin: AsyncDistributedSystem,
     *,
     owner: weakref.ref[DistributedSystem],
 ) -> None:
     """Close a system. Also called by garbage collection, in any thread, and at the end of the process."""
-    if not loop.home.is_here:  # the system and its threads belong to the parent process
+    if loop.home.is_forked_child:  # the system and its threads belong to the parent process
         return
     # Garbage collection may run in the thread that must end, or in that of the cell, whose answers `stop` needs.
     if loop.is_current or (owner() is None and threads.runs_event_loop()):

@@ -18,9 +18,8 @@ from types import ModuleType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, NoReturn, Self, TypeVar
 
 from synod.base import Micros, SynodError, UserError, hook
-from synod.client import Cell, waiting
+from synod.client import Cell, ForkGuard, waiting
 from synod.framework.balance import Balancer, Lease, NoEndpoint, Outcome
-from synod.framework.service._fork import Home
 from synod.framework.service.asgi import LOAD_HEADER, SAFE_METHODS, parse_report
 
 from ._balancers import PolicyChoice, ServiceBalancers, key_bytes, now_micros
@@ -105,7 +104,9 @@ class Transport(_Base):
         self._inner = make_transport(self._http) if inner is None else inner
         self._is_traced = inner is None or isinstance(inner, self._http.AsyncHTTPTransport)
         self._origins: dict[str, tuple[Any, bytes]] = {}
-        self._home: Home | None = None  # the process of the first request: connections cannot be shared after a fork
+        self._fork_guard: ForkGuard | None = (
+            None  # the process of the first request: connections cannot be shared after a fork
+        )
 
     async def __aenter__(self) -> Self:
         return self
@@ -135,7 +136,7 @@ class Transport(_Base):
 
     async def aclose(self) -> None:
         """Close every connection, and stop following services. Does nothing in a forked child."""
-        if self._home is not None and not self._home.is_here:
+        if self._fork_guard is not None and self._fork_guard.is_forked_child:
             return
         await waiting.to_its_end(self._close())
 
@@ -146,7 +147,7 @@ class Transport(_Base):
 
     async def balancer(self, service: str) -> Balancer:
         """The balancer of a service, which has its statistics."""
-        self._check_home()
+        self._check_caller()
         owned = await self._owned.find(service) if self._has_own_inner else None
         if owned is not None:
             return owned.balancer
@@ -154,7 +155,7 @@ class Transport(_Base):
 
     async def handle_async_request(self, request: Any) -> Any:  # noqa: ANN401 - of either library
         """Pick an instance and send the request; if that fails and a repeat is safe, pick another one."""
-        self._check_home()
+        self._check_caller()
         self._check_library(request)
         service = self._service or request.url.host
         if hook.sink is None:
@@ -214,10 +215,10 @@ class Transport(_Base):
             else:
                 return self._finish_response(request, response, lease, began, attempts=len(tried))
 
-    def _check_home(self) -> None:
-        if self._home is None:
-            self._home = Home("this transport")
-        self._home.check()
+    def _check_caller(self) -> None:
+        if self._fork_guard is None:
+            self._fork_guard = ForkGuard("this transport")
+        self._fork_guard.check()
         self._cell.check_owner()  # the connections belong to the event loop of the client as well
 
     def _check_library(self, request: Any) -> None:  # noqa: ANN401 - of either library
