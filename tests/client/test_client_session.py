@@ -23,7 +23,7 @@ from synod.base import (
     UserError,
 )
 from synod.client import Address, Unavailable
-from synod.client._alive import PATIENCE_MIN, PING_SHARE
+from synod.client._keepalive import PING_SHARE, SILENCE_MIN
 from synod.client._session import CLOSE_TIME
 
 
@@ -343,7 +343,7 @@ def test_a_silent_connection_is_left_while_the_session_can_still_be_saved():
     """The client waits a little longer than a third of the timeout, because the cell is silent during an election."""
     world = World()
     world.connect()
-    world.pass_time(TIMEOUT // PING_SHARE + PATIENCE_MIN)
+    world.pass_time(TIMEOUT // PING_SHARE + SILENCE_MIN)
     assert world.states() == ["connected", "suspended"]
 
 

@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from synod.client._shares import KEEP_S, Demand, Ledger, Mark, Meter, Portion, Share, divide
+from synod.client._limit_shares import KEEP_S, Demand, Ledger, Mark, Meter, Portion, Share, divide
 
 RATE, BURST = 4.0, 6.0
 COPIES = 3

@@ -8,6 +8,7 @@ out, `_claim` the right to run a job's tick; the other recipes are in `synod.rec
 
 from __future__ import annotations
 
+from synod.base import Address
 from synod.wire import (
     ACL,
     CREATOR_ACL,
@@ -53,7 +54,7 @@ from ._environment import WrongEnvironment, check_environment, current_environme
 from ._errors import Unavailable
 from ._fork import ForkGuard
 from ._hold_reaper import Leftover
-from ._hosts import PORT_DEFAULT, Address, Hosts, is_local, parse_hosts, split_chroot
+from ._hosts import PORT_DEFAULT, Hosts, is_local, parse_hosts, split_chroot
 from ._in_process import hosted_here
 from ._job_path import job_path
 from ._lease import Lease
@@ -61,7 +62,7 @@ from ._limit import BlockingLimit, Limit
 from ._lock import Election, Lock
 from ._open import CellHandle, open_cell
 from ._pending import Answer, Changed, Event, LeaseExpired, Pending, State, WatchFired
-from ._process import close_process_cell, forget_in_process_cell, process_cell
+from ._process_cell import close_process_cell, forget_in_process_cell, process_cell
 from ._record import DEATHS_MAX, JobRecord
 from ._session import Session, SessionOptions
 from ._transaction import Transaction

@@ -1,7 +1,7 @@
 """The asyncio client of a cell: `connect`, and the life of a client, `Cell`.
 
 A client connects, keeps its session, tells listeners and leases what happens to it, and closes. Read `Cell.start`,
-`close`, then `_heard`. Its other methods are in `_operations`, and `_requests` sends what they ask for. The session is
+`close`, then `_on_event`. Its other methods are in `_operations`, and `_requests` sends what they ask for. The session is
 in `_session`, its connections are in `_driver`.
 """
 
@@ -93,8 +93,8 @@ from ._clock import clock_here, is_simulated, rng_here
 from ._credentials import Credentials, find_credentials
 from ._directory import Leavings
 from ._driver import CLOSED, Connect, Context, Driver
+from ._error_messages import name_of, refused
 from ._errors import Unavailable
-from ._explain import name_of, refused
 from ._hosts import LOCAL, is_local, parse_hosts, split_chroot
 from ._lease import Lease
 from ._limit import Limit, WithoutCell, limit_of
@@ -109,7 +109,7 @@ from ._watches import CHILD, DATA, Watcher
 _log = logging.getLogger("synod.client._operations")
 
 
-DELETES_AT_ONCE: Final = 500
+DELETES_IN_FLIGHT_MAX: Final = 500
 """Maximum number of deletes in flight: enough to hide the round trip, few enough not to block other requests."""
 
 
@@ -118,7 +118,7 @@ T = TypeVar("T")
 _TIMEOUT_MAX_S: Final = 1e9
 """Maximum timeout of a request, thirty years. It stands for infinity, which no integer can hold."""
 
-_BEGINNINGS: Final = frozenset({OP_CREATE, OP_CREATE2})
+_CREATE_OPS: Final = frozenset({OP_CREATE, OP_CREATE2})
 """Requests that are refused while `detach` runs: the client may still delete znodes, and not create new ones."""
 
 
@@ -131,7 +131,7 @@ _loop_here: Final = asyncio._get_running_loop  # noqa: SLF001 -- as `get_running
 Listener = Callable[[State], object]
 """Called on the event loop with each new state of the session."""
 
-APACHE_LACKS: Final = "/zookeeper/synod"
+SYNOD_MARKER_PATH: Final = "/zookeeper/synod"
 """A znode of every synod cell, and of no other server."""
 
 _SESSION_TIMEOUT_MS_MAX: Final = (1 << 31) - 1
@@ -294,7 +294,7 @@ class Cell:
             self._join_in_process_cell(loop)
         self._loop = self._callbacks.loop = loop
         self._driver = Driver(
-            self._session, self._clock, self._tls, self._heard, on_dial=self._renew_login, connect=self._connect
+            self._session, self._clock, self._tls, self._on_event, on_dial=self._renew_login, connect=self._connect
         )
         _fork.started(self)
         proofs: list[asyncio.Future[None]] = []
@@ -302,7 +302,7 @@ class Cell:
         try:
             for scheme, credentials in self._auth:
                 proofs.append(loop.create_future())
-                proofs[-1].add_done_callback(_hear)  # nothing waits for it when the connection fails
+                proofs[-1].add_done_callback(_retrieve_error)  # nothing waits for it when the connection fails
                 self._session.add_auth(scheme, credentials, sink=proofs[-1])
             await self._wait_served(proofs)
             await self._ensure_chroot(None)
@@ -312,7 +312,7 @@ class Cell:
             else:
                 await self.close()
             raise
-        self._learn_server()
+        self._detect_server()
 
     def _join_in_process_cell(self, loop: asyncio.AbstractEventLoop) -> None:
         session = self._session
@@ -327,9 +327,11 @@ class Cell:
 
     async def _wait_served(self, proofs: Sequence[asyncio.Future[None]]) -> None:
         until = self._deadline(None)
-        await self.wait_connected(timeout=self._left(until))
+        await self.wait_connected(timeout=self._remaining(until))
         if proofs:
-            done, waiting = await asyncio.wait(proofs, timeout=self._left(until), return_when=asyncio.FIRST_EXCEPTION)
+            done, waiting = await asyncio.wait(
+                proofs, timeout=self._remaining(until), return_when=asyncio.FIRST_EXCEPTION
+            )
             for proof in done:
                 proof.result()
             if waiting:
@@ -356,14 +358,14 @@ class Cell:
                 self._session.renew_auth(scheme, before, now)
             self._auth = renewed
 
-    def _learn_server(self) -> None:
+    def _detect_server(self) -> None:
         """Find out in the background whether the server's answers to pings renew the lease."""
         with contextlib.suppress(SynodError):  # the client was closed
             self.submit(
-                Exists(APACHE_LACKS), APACHE_LACKS, take_stat, forever=True, repeatable=True, in_chroot=False
-            ).add_done_callback(self._server_learnt)
+                Exists(SYNOD_MARKER_PATH), SYNOD_MARKER_PATH, take_stat, forever=True, repeatable=True, in_chroot=False
+            ).add_done_callback(self._on_server_detected)
 
-    def _server_learnt(self, found: asyncio.Future[Stat]) -> None:
+    def _on_server_detected(self, found: asyncio.Future[Stat]) -> None:
         if not found.cancelled() and isinstance(found.exception(), NoNode):
             self._session.answers_for_itself()
 
@@ -792,16 +794,16 @@ class Cell:
         while True:
             try:
                 if not ephemeral:
-                    return await self._call(request, path, take_path_stat, self._left(until))
+                    return await self._call(request, path, take_path_stat, self._remaining(until))
                 made = _path_in if give_back else None
-                return (await self._orphans.create(request, path, take_path_stat, self._left(until), made))[0]
+                return (await self._orphans.create(request, path, take_path_stat, self._remaining(until), made))[0]
             except NodeExists:
-                if not await self._wait_clean(path, self._left(until)):
+                if not await self._wait_clean(path, self._remaining(until)):
                     raise
             except NoNode:
                 if not makepath:
                     raise
-                await self.ensure_path(path.rpartition("/")[0], acl=acl, timeout=self._left(until))
+                await self.ensure_path(path.rpartition("/")[0], acl=acl, timeout=self._remaining(until))
 
     async def ensure_path(self, path: str, *, acl: Sequence[ACL] = OPEN_ACL, timeout: float | None = None) -> None:
         """Create the znode and its parents, where they are missing."""
@@ -813,16 +815,16 @@ class Cell:
         until = self._deadline(timeout)
         acl = tuple(acl)
         try:
-            await self._call(Create(path, b"", acl), path, take_path, self._left(until))
+            await self._call(Create(path, b"", acl), path, take_path, self._remaining(until))
         except NodeExists:
             return
         except NoNode:
-            await self.ensure_path(path.rpartition("/")[0], acl=acl, timeout=self._left(until))
-            await self.ensure_path(path, acl=acl, timeout=self._left(until))
+            await self.ensure_path(path.rpartition("/")[0], acl=acl, timeout=self._remaining(until))
+            await self.ensure_path(path, acl=acl, timeout=self._remaining(until))
         except UserError:
             raise
         except NotApplied:  # this client may not create it, or not now: no matter if it exists
-            if not await self._is_there(path, self._left(until)):
+            if not await self._is_present(path, self._remaining(until)):
                 raise
 
     async def _ensure_chroot(self, timeout: float | None) -> None:
@@ -838,7 +840,9 @@ class Cell:
 
         def send(request: Exists | Create) -> Awaitable[None]:
             # Creating twice does no harm, so it is retried after a lost connection, like a read.
-            return self.submit(request, request.path, None, timeout=self._left(until), repeatable=True, in_chroot=False)
+            return self.submit(
+                request, request.path, None, timeout=self._remaining(until), repeatable=True, in_chroot=False
+            )
 
         missing: list[str] = []
         path = self.chroot
@@ -863,7 +867,7 @@ class Cell:
         if missing:
             _log.info("created the chroot %s", self.chroot)
 
-    async def _is_there(self, path: str, timeout: float | None) -> bool:
+    async def _is_present(self, path: str, timeout: float | None) -> bool:
         try:
             return await self.exists(path, timeout=timeout) is not None
         except NoAuth:
@@ -890,7 +894,7 @@ class Cell:
         until = None if timeout is None else self._deadline(timeout)
         while True:
             try:
-                await self._call(Delete(path, version), path, None, self._left(until))
+                await self._call(Delete(path, version), path, None, self._remaining(until))
             except NotEmpty:
                 if not recursive:
                     raise
@@ -901,12 +905,12 @@ class Cell:
     async def _delete_children(self, path: str, until: Micros | None) -> None:
         """Delete all children, many at once. Only those that have children themselves are handled one by one."""
         try:
-            names = iter(await self.children(path, timeout=self._left(until)))
+            names = iter(await self.children(path, timeout=self._remaining(until)))
         except NoNode:
             return
-        while below := [_join(path, name) for name in itertools.islice(names, DELETES_AT_ONCE)]:
+        while below := [_join(path, name) for name in itertools.islice(names, DELETES_IN_FLIGHT_MAX)]:
             tries: list[Coroutine[Any, Any, None]] = [
-                self._call(Delete(child), child, None, self._left(until)) for child in below
+                self._call(Delete(child), child, None, self._remaining(until)) for child in below
             ]
             for child, outcome in zip(below, await asyncio.gather(*tries, return_exceptions=True), strict=True):
                 if isinstance(outcome, NotEmpty):
@@ -919,7 +923,7 @@ class Cell:
         """Delete a znode and its children. If it gets new ones at the same time, the caller's next round deletes it."""
         await self._delete_children(path, until)
         with contextlib.suppress(NotEmpty):
-            await self._call(Delete(path), path, None, self._left(until))
+            await self._call(Delete(path), path, None, self._remaining(until))
 
     async def sync(self, path: str = "/", *, timeout: float | None = None) -> None:
         """Wait until the replica has applied every change that any client knew of when this was called."""
@@ -959,8 +963,8 @@ class Cell:
             results = await self._call(request, "", take_multi, timeout)
         for index, (change, result) in enumerate(zip(changes, results, strict=False)):
             if result.op == -1 and result.err not in (OK, ERR_RUNTIME_INCONSISTENCY):
-                if result.err == ERR_NODE_EXISTS and await self._wait_clean(change.path, self._left(until)):
-                    return await self._multi(changes, timeout=self._left(until), give_back=give_back)
+                if result.err == ERR_NODE_EXISTS and await self._wait_clean(change.path, self._remaining(until)):
+                    return await self._multi(changes, timeout=self._remaining(until), give_back=give_back)
                 size = len(getattr(change, "data", None) or b"")
                 error = refused(change.op, change.path, result.err, size=size)
                 raise type(error)(f"operation {index + 1} of {len(changes)}, none of which was done: {error}")
@@ -1132,7 +1136,7 @@ class Cell:
         driver, loop = self._driver, self._loop
         if driver is None or loop is None or _loop_here() is not loop:
             driver, loop = self._started()  # raises the error that says why not
-        if self._leaving and (watcher is not None or request.op in _BEGINNINGS):
+        if self._leaving and (watcher is not None or request.op in _CREATE_OPS):
             raise UserError("this client is being detached, and begins nothing new; nothing was sent: connect again")
         future: asyncio.Future[T] = loop.create_future()
         if hook.sink is not None:
@@ -1239,7 +1243,7 @@ class Cell:
         now = self.now() if self._driver is None else self._driver.turn()
         return now + _micros(wait)
 
-    def _left(self, until: Micros | None) -> float | None:
+    def _remaining(self, until: Micros | None) -> float | None:
         return None if until is None else max(0, until - self.now()) / SECOND
 
     # -- background tasks ------------------------------------------------------------------------------
@@ -1297,7 +1301,7 @@ class Cell:
 
     # -- events ---------------------------------------------------------------------------------------
 
-    def _heard(self, event: Event) -> None:
+    def _on_event(self, event: Event) -> None:
         if isinstance(event, WatchFired):
             for watcher in event.watchers:
                 self._callbacks.call(watcher, event.event)
@@ -1306,9 +1310,9 @@ class Cell:
             for lease in tuple(self._leases):
                 lease.heard(event)
             if isinstance(event, Changed):
-                self._changed(event.state)
+                self._on_state(event.state)
 
-    def _changed(self, state: State) -> None:
+    def _on_state(self, state: State) -> None:
         if state == "expired":
             measure("client.sessions.expired")
         for listener in tuple(self._listeners):
@@ -1407,7 +1411,7 @@ def is_hosted_here(cell: Cell) -> bool:
     return cell.is_in_process or all(str(address) in _in_process.hosted_here for address in cell.hosts)
 
 
-def _hear(future: asyncio.Future[None]) -> None:
+def _retrieve_error(future: asyncio.Future[None]) -> None:
     """Retrieve the error of a future, so that asyncio does not log it as never retrieved."""
     if not future.cancelled():
         future.exception()

@@ -25,9 +25,9 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from synod._platform import is_world_readable
-from synod.base import ConfigError, is_loopback, text_of
+from synod.base import Address, ConfigError, is_loopback, text_of
 
-from ._hosts import Address, is_local, parse_hosts, split_chroot
+from ._hosts import is_local, parse_hosts, split_chroot
 
 if TYPE_CHECKING:
     from synod.certs import Pem

@@ -14,11 +14,10 @@ import threading
 from collections.abc import Awaitable, Callable
 from typing import Any, Final, cast
 
-from synod.base import MILLISECOND, SECOND, Clock, Micros
+from synod.base import MILLISECOND, SECOND, Address, Clock, Micros
 
 from . import _fork
 from ._clock import is_simulated
-from ._hosts import Address
 from ._pending import Answer, Event
 from ._session import Session
 

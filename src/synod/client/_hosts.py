@@ -6,9 +6,9 @@ Sans-IO: the random generator is an argument. Read `Hosts`.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Final, NamedTuple
+from typing import Final
 
-from synod.base import MILLISECOND, SECOND, BadArguments, ConfigError, Micros, Rng
+from synod.base import MILLISECOND, SECOND, Address, BadArguments, ConfigError, Micros, Rng
 from synod.wire import validate_path
 
 PORT_DEFAULT: Final = 2181
@@ -20,16 +20,6 @@ _BACK_OFF_MIN: Final = 50 * MILLISECOND
 _BACK_OFF_MAX: Final = 2 * SECOND
 """Minimum and maximum backoff after a round of failed attempts. The maximum is about the time in which a replica
 restarts, and a cell can bear one attempt a second from each client."""
-
-
-class Address(NamedTuple):
-    """Host (a name or an IP address) and TCP port of one replica's client socket."""
-
-    host: str
-    port: int
-
-    def __str__(self) -> str:
-        return f"[{self.host}]:{self.port}" if ":" in self.host else f"{self.host}:{self.port}"
 
 
 def split_chroot(hosts: str) -> tuple[str, str]:

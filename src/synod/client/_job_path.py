@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from urllib.parse import quote
 
+from synod.base import JOBS_PATH
 from synod.wire import path_problem
 
 
@@ -14,7 +15,7 @@ def job_path(app: str, name: str) -> str:
     written in the same way.
     """
     name = "".join(map(_escaped, name))
-    return f"/jobs/{app}/{'%2E' + name[1:] if name.startswith('.') else name}"
+    return f"{JOBS_PATH}/{app}/{'%2E' + name[1:] if name.startswith('.') else name}"
 
 
 def _escaped(character: str) -> str:

@@ -1,6 +1,6 @@
 """A limit over all copies of a program: `Cell.limit`, its queue of calls, and the task that looks after its share.
 
-The copies divide the limit among themselves (`_shares`). A call is served from the share of its copy, without asking the
+The copies divide the limit among themselves (`_limit_shares`). A call is served from the share of its copy, without asking the
 cell. Calls of one process wait in the order in which they came.
 
 A share ties up permits that other copies cannot use, which matters for a small limit such as five logins per hour. For
@@ -39,7 +39,7 @@ from . import _arguments as arguments
 from ._clock import clock_here, rng_here
 from ._errors import Unavailable
 from ._limit_expiry import Expiry
-from ._shares import KEEP_S, Ledger, Mark, Meter, Share
+from ._limit_shares import KEEP_S, Ledger, Mark, Meter, Share
 from ._waiting import FIRST_ANSWER_S, PASSING, RETRY_PAUSE_S
 
 if TYPE_CHECKING:

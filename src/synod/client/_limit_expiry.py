@@ -23,7 +23,7 @@ from synod.wire import Stat
 
 from ._clock import rng_here
 from ._directory import make_directory
-from ._shares import Ledger, Mark
+from ._limit_shares import Ledger, Mark
 
 if TYPE_CHECKING:
     from ._cell import Cell

@@ -8,7 +8,7 @@ from typing import Any, Final, Literal, NamedTuple
 from synod.base import Micros, OutcomeUnknown, SynodError
 from synod.wire import CREATE_EPHEMERAL, CREATE_SEQUENTIAL, Create, Multi, Reader, Request, WatcherEvent
 
-from ._explain import describe
+from ._error_messages import describe
 from ._watches import Watcher
 
 State = Literal["connecting", "connected", "suspended", "expired", "closed"]

@@ -23,14 +23,14 @@ _CLAIM_BYTES_MAX: Final = 1 << 30
 """Maximum length that a reply may announce. No server sends more, so the other side speaks another protocol."""
 
 
-class TooLong(NamedTuple):
+class OversizedReply(NamedTuple):
     """A reply whose body was skipped: its header, and its length in bytes."""
 
     header: bytes
     length: int
 
 
-class Replies:
+class ReplyBuffer:
     """Collects received bytes and returns complete replies, without their length prefixes.
 
     Args:
@@ -51,7 +51,7 @@ class Replies:
         """Accept longer replies from now on, because the handshake has succeeded."""
         self._claim_max = _CLAIM_BYTES_MAX
 
-    def feed(self, data: bytes) -> list[bytes | TooLong]:
+    def feed(self, data: bytes) -> list[bytes | OversizedReply]:
         """Add received bytes, and return the replies that are complete now.
 
         Raises:
@@ -71,8 +71,8 @@ class Replies:
             data = b"".join(self._parts)
         return self._cut(data)
 
-    def _cut(self, data: bytes) -> list[bytes | TooLong]:
-        replies: list[bytes | TooLong] = []
+    def _cut(self, data: bytes) -> list[bytes | OversizedReply]:
+        replies: list[bytes | OversizedReply] = []
         at, size, wanted, bytes_max = 0, len(data), 4, self._bytes_max
         while size - at >= 4:
             length: int = _LENGTH.unpack_from(data, at)[0]
@@ -89,7 +89,7 @@ class Replies:
                 wanted = 4 + _HEADER_BYTES
                 break
             else:
-                replies.append(TooLong(data[at + 4 : at + 4 + _HEADER_BYTES], length))
+                replies.append(OversizedReply(data[at + 4 : at + 4 + _HEADER_BYTES], length))
             at += 4 + length
         self._skip = max(0, at - size)
         self._parts = [data[at:]] if at < size else []

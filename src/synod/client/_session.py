@@ -3,7 +3,7 @@
 The host (`_cell` here, a test, the simulator) connects when `dial()` returns an address, passes received bytes to
 `received()`, sends the bytes of `data_to_send()`, calls `tick()` at `next_deadline()`, and handles the `events()`.
 There is no I/O, clock or randomness inside. Read `Session.submit`, then `received`, then `_drop` (what a lost
-connection means for the requests in flight) and `_answered_ping` (how the lease is renewed).
+connection means for the requests in flight) and `_on_ping_response` (how the lease is renewed).
 
     CONNECTING --greeted--> CONNECTED --lost--> SUSPENDED --greeted--> CONNECTED
                                 |                   |
@@ -13,7 +13,7 @@ connection means for the requests in flight) and `_answered_ping` (how the lease
 SUSPENDED is Chubby's jeopardy: the session may still exist at the cell, but this client has no connection to it. The
 client's *lease* counts from the send time of the last answered ping. The cell counts the session timeout from the
 arrival of that ping, which is later. So the session's locks and ephemerals are safe until the lease ends, whatever the
-network does (`_alive`).
+network does (`_keepalive`).
 Ref: Burrows 2006 s2.8 (KeepAlives, jeopardy, grace period); Hunt 2010 s2.2 (FIFO client order).
 Differs: Chubby's master grants each lease; here the lease is the negotiated timeout less a margin for clock drift.
 """
@@ -28,6 +28,7 @@ from typing import Any, Final, NoReturn
 from synod.base import (
     MILLISECOND,
     SECOND,
+    Address,
     BadArguments,
     ConnectionLoss,
     Micros,
@@ -85,15 +86,15 @@ from synod.wire import (
     take_event,
 )
 
-from ._alive import PING_SHARE, Alive
 from ._chroot import Chroot
+from ._error_messages import describe, refused, too_large, too_old
 from ._errors import Unavailable
 from ._event_zxids import EventZxids
-from ._explain import describe, refused, too_large, too_old
-from ._hosts import Address, Hosts
+from ._hosts import Hosts
+from ._keepalive import PING_SHARE, Keepalive
 from ._pending import Answer, Changed, Event, LeaseExpired, Pending, State, WatchFired, makes_ephemerals
-from ._replies import Replies, TooLong
-from ._watches import DATA, EXIST, SET_AGAIN_BYTES, SummedUp, Watcher, Watches, type_of
+from ._replies import OversizedReply, ReplyBuffer
+from ._watches import DATA, EXIST, RESTORE_BYTES, CoalescedEvent, Watcher, WatchTable, type_of
 
 DEFAULT_TIMEOUT_S: Final = 10.0
 """Seconds that a request waits for its answer, unless the client or the call gives another timeout."""
@@ -102,8 +103,8 @@ DEFAULT_SESSION_TIMEOUT_MS: Final = 10_000
 """Session timeout in milliseconds that a client requests, unless it is given another one."""
 
 _IDLE: Final = 0
-_DIALLING: Final = 1
-_GREETING: Final = 2
+_DIALING: Final = 1
+_HANDSHAKE: Final = 2
 _OPEN: Final = 3
 
 RECORD_BYTES_MAX: Final = FRAME_BYTES_MAX - 8
@@ -120,7 +121,7 @@ ABANDONED_WATCHES_MAX: Final = 1_024
 """Maximum number of watches on the server that no caller here waits for; beyond it half of them are removed. That takes
 few requests, and stays far below the 65,536 watches that a replica accepts from one connection."""
 
-LOOK: Final = 10 * MILLISECOND
+DEADLINE_SCAN_INTERVAL: Final = 10 * MILLISECOND
 """Minimum time between two looks for requests whose deadline is over. Each look goes through all that wait: ten thousand
 take a millisecond."""
 
@@ -183,7 +184,7 @@ class Session:
         self.state: State = "connecting"
         self.session_id = session_id
         self.password = password
-        self._alive = Alive(options.session_timeout_ms * MILLISECOND, now)
+        self._alive = Keepalive(options.session_timeout_ms * MILLISECOND, now)
         self.last_zxid = options.last_zxid_seen
         self._event_zxids = EventZxids()
         # While watches are being set again after a reconnect: the last zxid seen while they were known to be set, and
@@ -193,7 +194,7 @@ class Session:
         self.address: Address | None = None
         self.in_flight: deque[Pending] = deque()
         self.waiting: deque[Pending] = deque()
-        self.watches = Watches()
+        self.watches = WatchTable()
         self.hang_up = False
         self.can_write = True
         self.is_gone: Callable[[Any], bool] = _never_gone  # whether a sink's owner has stopped waiting; set by the host
@@ -206,7 +207,7 @@ class Session:
         self._dialled = self.hosts.addresses[0]  # the address of the current or last connection
         self.target = ""  # the same address, for messages
         self._attempt_deadline: Micros = 0
-        self._replies = Replies(REPLY_BYTES_MAX)
+        self._replies = ReplyBuffer(REPLY_BYTES_MAX)
         self._out: list[bytes] = []
         self._events: list[Event] = []
         self._xid = 0
@@ -254,7 +255,7 @@ class Session:
         if now < due:
             return None
         self._dial = None
-        self._phase = _DIALLING
+        self._phase = _DIALING
         self.hang_up = False
         self._aim(address)
         return address
@@ -361,7 +362,7 @@ class Session:
             bound = (TAG_MAX_AGE, pack_long(max(0, max_age) // MILLISECOND))
             record = Envelope(op, record, (bound,)).encode()
         # The request that sets the watch again on the next connection must fit into a frame as well.
-        if len(record) + (SET_AGAIN_BYTES if watcher is not None else 0) > RECORD_BYTES_MAX:
+        if len(record) + (RESTORE_BYTES if watcher is not None else 0) > RECORD_BYTES_MAX:
             raise BadArguments(too_large(op, path, len(record)))
         pending = Pending(op, path, record, take, sink, deadline, watcher, kind, repeatable=repeatable)
         pending.max_age = max_age
@@ -432,8 +433,8 @@ class Session:
         """Remove abandoned watches from the server, without waiting for the answers."""
         if self._phase != _OPEN:
             return  # on the next connection they are not set again
-        set_again = {(type_of(p.kind), p.path) for p in self.in_flight if p.sets_watch}
-        for request in self.watches.take_abandoned(count, set_again):
+        restore = {(type_of(p.kind), p.path) for p in self.in_flight if p.sets_watch}
+        for request in self.watches.take_abandoned(count, restore):
             record = self._in_cell(request).encode()
             removal = Pending(OP_REMOVE_WATCHES, request.path, record, None, None, None, None, DATA, repeatable=True)
             removal.done = True
@@ -461,7 +462,7 @@ class Session:
         closing = Pending(OP_CLOSE_SESSION, "", b"", None, sink, now + CLOSE_TIME, None, DATA, repeatable=False)
         self._closing = closing
         over = not self.session_id or now >= self.lease_deadline  # never opened, or about to expire at the cell
-        self._lapse_now()  # the cell may grant a lock to the next client before its answer arrives here
+        self._expire_lease()  # the cell may grant a lock to the next client before its answer arrives here
         if self._phase == _OPEN:
             self._send(closing)
         elif over:
@@ -513,12 +514,12 @@ class Session:
 
     def dialled(self, now: Micros) -> None:
         """Begin the handshake on the connection that `dial` asked for."""
-        if self._phase != _DIALLING:
+        if self._phase != _DIALING:
             return
         self._now = now
-        self._phase = _GREETING
+        self._phase = _HANDSHAKE
         self._greeted_at = now
-        self._replies = Replies(REPLY_BYTES_MAX)
+        self._replies = ReplyBuffer(REPLY_BYTES_MAX)
         asked = ConnectRequest(
             self.last_zxid,
             self.options.session_timeout_ms,
@@ -535,19 +536,19 @@ class Session:
 
     def received(self, data: bytes, now: Micros) -> None:
         """Process bytes of the connection, in any pieces."""
-        if self._phase not in (_GREETING, _OPEN):
+        if self._phase not in (_HANDSHAKE, _OPEN):
             return
         self._alive.heard_at = self._now = now
         try:
             for body in self._replies.feed(data):
                 if self._phase == _OPEN:
                     if type(body) is bytes:
-                        self._frame(body, now)
-                    elif isinstance(body, TooLong):
+                        self._on_frame(body, now)
+                    elif isinstance(body, OversizedReply):
                         self._too_long(body, now)
-                elif self._phase == _GREETING:
+                elif self._phase == _HANDSHAKE:
                     self._replies.greeted()
-                    self._greeted(body if isinstance(body, bytes) else body.header, now)
+                    self._on_handshake(body if isinstance(body, bytes) else body.header, now)
         except RemoteProtocolError as broken:
             self._drop(f"{self.target} broke the protocol: {broken}")
         if self._phase == _OPEN:
@@ -568,7 +569,7 @@ class Session:
         elif self._phase != _IDLE and now >= self._attempt_deadline:
             self._drop(f"{self.target} did not answer in time")
         if self._overdue_at is not None and now >= self._overdue_at:
-            self._give_up_overdue(now)
+            self._fail_overdue(now)
 
     # -- sending --------------------------------------------------------------------------------------
 
@@ -614,7 +615,7 @@ class Session:
 
     # -- receiving ------------------------------------------------------------------------------------
 
-    def _greeted(self, body: bytes, now: Micros) -> None:
+    def _on_handshake(self, body: bytes, now: Micros) -> None:
         response = decode_connect_response(body)
         if response.timeout_ms <= 0 or response.session_id == 0:
             if self._closing is not None:
@@ -646,14 +647,14 @@ class Session:
         if self._watching_since is None:
             self._watching_since = self.last_zxid
         self._watches_unanswered = 0
-        for watches in self.watches.set_again(self._watching_since, len(self.options.chroot)):
+        for watches in self.watches.restore(self._watching_since, len(self.options.chroot)):
             self._out.append(encode_request(XID_SET_WATCHES, self._in_cell(watches)))
             self._watches_unanswered += 1
         if not self._watches_unanswered:
             self._watching_since = None
-        self._become("connected", f"{self.target} serves session {self.session_id:#x}")
+        self._set_state("connected", f"{self.target} serves session {self.session_id:#x}")
 
-    def _frame(self, body: bytes, now: Micros) -> None:
+    def _on_frame(self, body: bytes, now: Micros) -> None:
         header, reader = decode_reply(body)
         if (header.zxid > self.last_zxid or self._is_new) and header.zxid > 0 and header.xid != XID_NOTIFICATION:
             # Events do not count: the connection may break before the next event of the same transaction. The first
@@ -661,12 +662,12 @@ class Session:
             self.last_zxid = header.zxid
             self._is_new = False
         if header.xid > 0:
-            self._answered(header.xid, header.err, reader, now)
+            self._on_response(header.xid, header.err, reader, now)
         elif header.xid == XID_NOTIFICATION:
             event = take_event(reader) if self._chroot is None else self._chroot.event(take_event(reader))
             event = self._event_zxids.stamp(event, header.zxid)
             if self._watching_since is not None:
-                event = SummedUp(*event)
+                event = CoalescedEvent(*event)
             watchers = self.watches.fire(event)
             if watchers:
                 self._events.append(WatchFired(watchers, event))
@@ -674,9 +675,9 @@ class Session:
             if self._is_local and self._alive.pings and reader.left:
                 age_ms = reader.take_long()
                 self._current_at = self._alive.pings[0] - age_ms * MILLISECOND if age_ms >= 0 else None
-            self._answered_ping(now)
+            self._on_ping_response(now)
         elif header.xid == XID_AUTH:
-            self._answered_auth(header.err)
+            self._on_auth_response(header.err)
         elif header.xid == XID_SET_WATCHES:
             self._watches_unanswered -= 1
             if self._watches_unanswered == 0:
@@ -686,7 +687,7 @@ class Session:
         else:
             raise RemoteProtocolError(f"a reply with xid {header.xid}, which no request has")
 
-    def _answered(self, xid: int, err: int, reader: Reader, now: Micros) -> None:
+    def _on_response(self, xid: int, err: int, reader: Reader, now: Micros) -> None:
         if not self.in_flight or self.in_flight[0].xid != xid:
             raise RemoteProtocolError(f"a reply to request {xid}, which is not the next one")
         pending = self.in_flight.popleft()
@@ -746,7 +747,7 @@ class Session:
         else:
             self.watches.add(kind, pending.path, pending.watcher)
 
-    def _too_long(self, reply: TooLong, now: Micros) -> None:
+    def _too_long(self, reply: OversizedReply, now: Micros) -> None:
         """Fail the request whose answer is too long, and go on with the connection."""
         header, reader = decode_reply(reply.header)
         if self.in_flight and self.in_flight[0].xid == header.xid:
@@ -756,9 +757,9 @@ class Session:
             if isinstance(failure, QuotaExceeded):
                 failure.passes = False
             self._fail(pending, failure)
-        self._answered(header.xid, header.err, reader, now)
+        self._on_response(header.xid, header.err, reader, now)
 
-    def _answered_ping(self, now: Micros) -> None:
+    def _on_ping_response(self, now: Micros) -> None:
         """Renew the lease, counted from when the ping was sent: the cell cannot have received it earlier."""
         sent_at = self._alive.answered()
         self._short_lives = 0
@@ -766,7 +767,7 @@ class Session:
             self._alive.prolong(sent_at)
             self._check_lease(now)
 
-    def _answered_auth(self, err: int) -> None:
+    def _on_auth_response(self, err: int) -> None:
         if not self._auths:
             raise RemoteProtocolError("an answer to an authentication that was never sent")
         pending = self._auths.popleft()
@@ -835,7 +836,7 @@ class Session:
             if self.hosts.round_is_over:
                 self._finish(f"no replica confirmed the end of the session ({reason}): it ends by its timeout")
         elif self.state == "connected":
-            self._become("suspended", reason)
+            self._set_state("suspended", reason)
 
     def _expire(self, reason: str) -> None:
         """End the session and all that depends on it, then open a new one."""
@@ -843,7 +844,7 @@ class Session:
             self._finish("the session was closed")
             return
         ended = self.session_id
-        self._lapse_now()
+        self._expire_lease()
         self.session_id, self.password = 0, b""
         self._alive.timeout = self.options.session_timeout_ms * MILLISECOND
         self._has_ephemerals = False
@@ -862,9 +863,9 @@ class Session:
                     ),
                 )
         self.waiting.extend(kept)
-        self._become("expired", reason)
+        self._set_state("expired", reason)
         self._end_watches(STATE_EXPIRED)
-        self._become("connecting", "a new session is opened")
+        self._set_state("connecting", "a new session is opened")
 
     def _finish(self, reason: str) -> None:
         """Close the session for good, without opening a new one."""
@@ -872,9 +873,9 @@ class Session:
             return
         self._phase = _IDLE
         self.hang_up = True
-        self._lapse_now()
+        self._expire_lease()
         self._overdue_at = None
-        self._become("closed", reason)
+        self._set_state("closed", reason)
         for pending in self.in_flight:
             if pending is not self._closing:
                 self._fail(pending, ConnectionLoss(f"{pending.name}: {reason}; it may or may not have happened"))
@@ -892,16 +893,16 @@ class Session:
         for path, watcher in self.watches.clear():
             self._events.append(WatchFired([watcher], WatcherEvent(EVENT_NONE, state, path)))
 
-    def _lapse_now(self) -> None:
+    def _expire_lease(self) -> None:
         if self._alive.holds:
             self._alive.holds = False
             self._events.append(LeaseExpired(self.session_id))
 
     def _check_lease(self, now: Micros) -> None:
         if now >= self._alive.lease_deadline:
-            self._lapse_now()
+            self._expire_lease()
 
-    def _give_up_overdue(self, now: Micros) -> None:
+    def _fail_overdue(self, now: Micros) -> None:
         soonest: Micros | None = None
         if self._closing is not None and self._closing.deadline is not None and now >= self._closing.deadline:
             self._finish("the cell did not confirm the end of the session in time: it ends by its timeout")
@@ -933,7 +934,7 @@ class Session:
         self._credentials = [c for c in self._credentials if c[1] not in given_up]
         # Without a connection nothing else removes them, and each holds the value that it would have sent.
         self.waiting = deque(p for p in self.waiting if not p.done and not self.is_gone(p.sink))
-        self._overdue_at = None if soonest is None else max(soonest, now + LOOK)
+        self._overdue_at = None if soonest is None else max(soonest, now + DEADLINE_SCAN_INTERVAL)
 
     def _fail(self, pending: Pending, error: SynodError) -> None:
         if not pending.done:
@@ -946,7 +947,7 @@ class Session:
         self.waiting.clear()
         return waiting
 
-    def _become(self, state: State, reason: str) -> None:
+    def _set_state(self, state: State, reason: str) -> None:
         if state != self.state:
             self.state = state
             self._events.append(Changed(state, reason))

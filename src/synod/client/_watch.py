@@ -29,7 +29,7 @@ from synod.wire import (
 )
 
 from ._event_zxids import zxid_of
-from ._watches import CHILD, SummedUp
+from ._watches import CHILD, CoalescedEvent
 
 if TYPE_CHECKING:
     from ._cell import Cell
@@ -69,7 +69,7 @@ class Changes:
         self._last: Change | None = None
         self._cause: WatcherEvent | None = None
         self._loop: asyncio.AbstractEventLoop | None = None
-        self._bell: _Bell | None = None  # the watcher of the last read
+        self._bell: _FirstEvent | None = None  # the watcher of the last read
         self._step = asyncio.Lock()
         self._is_over = False
 
@@ -94,15 +94,15 @@ class Changes:
             if self._cause.type == EVENT_NONE and self._cause.state == STATE_CLOSED:
                 self._is_over = True
                 return None
-        last, cause, bell = self._last, self._cause, _Bell()
+        last, cause, first_event = self._last, self._cause, _FirstEvent()
         self._loop = asyncio.get_running_loop()
         try:
-            present = await _read(self._cell, self._path, bell, children=self._children)
+            present = await _read(self._cell, self._path, first_event, children=self._children)
             has_gap = last is not None and (
                 _has_gap(last, present, cause) or await _was_recreated(self._cell, last, present, zxid_of(cause))
             )
         except BaseException as error:
-            self._cell.unwatch(self._path, bell.ring)
+            self._cell.unwatch(self._path, first_event.put)
             if not isinstance(error, SynodError):
                 raise
             self._cell.check_owner()
@@ -113,7 +113,7 @@ class Changes:
             else:
                 raise
             return None
-        self._last, self._bell = present, bell
+        self._last, self._bell = present, first_event
         if self._is_over:
             self._unwatch()
             return None
@@ -125,22 +125,22 @@ class Changes:
         """Stop watching; a step that waits ends the iteration."""
         self._is_over = True
         if self._bell is not None:
-            self._bell.ring(WatcherEvent(EVENT_NONE, STATE_CLOSED, self._path))
+            self._bell.put(WatcherEvent(EVENT_NONE, STATE_CLOSED, self._path))
             self._unwatch()
 
     def __del__(self) -> None:
         """Remove the watcher if a `for` loop was left early. The garbage collector may run in any thread."""
         if self._bell is not None and self._loop is not None:
             with contextlib.suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(self._cell.unwatch, self._path, self._bell.ring)
+                self._loop.call_soon_threadsafe(self._cell.unwatch, self._path, self._bell.put)
 
     def _unwatch(self) -> None:
         if self._bell is not None:
-            self._cell.unwatch(self._path, self._bell.ring)
+            self._cell.unwatch(self._path, self._bell.put)
             self._bell = None
 
 
-class _Bell:
+class _FirstEvent:
     """A watcher that keeps the first event."""
 
     __slots__ = ("_event", "_heard")
@@ -149,7 +149,7 @@ class _Bell:
         self._event = asyncio.Event()
         self._heard: WatcherEvent | None = None
 
-    def ring(self, event: WatcherEvent) -> None:
+    def put(self, event: WatcherEvent) -> None:
         if self._heard is None:
             self._heard = event
             self._event.set()
@@ -160,29 +160,29 @@ class _Bell:
         return self._heard
 
 
-async def _read(cell: Cell, path: str, bell: _Bell, *, children: bool) -> Change:
+async def _read(cell: Cell, path: str, first_event: _FirstEvent, *, children: bool) -> Change:
     """Return the present state, and set a watch with the same request."""
     while True:
         try:
             if children:
                 names, stat = await cell.submit(
                     GetChildren(path, watch=True, with_stat=True), path, take_children_stat,
-                    forever=True, watcher=bell.ring, kind=CHILD, repeatable=True,
+                    forever=True, watcher=first_event.put, kind=CHILD, repeatable=True,
                 )  # fmt: skip
                 return Change(path, None, stat, tuple(sorted(names)))
             data, stat = await cell.submit(
-                GetData(path, watch=True), path, take_data, forever=True, watcher=bell.ring, repeatable=True
+                GetData(path, watch=True), path, take_data, forever=True, watcher=first_event.put, repeatable=True
             )
             return Change(path, data, stat)
         except NoNode:
             pass
         try:
             await cell.submit(
-                Exists(path, watch=True), path, take_stat, forever=True, watcher=bell.ring, repeatable=True
+                Exists(path, watch=True), path, take_stat, forever=True, watcher=first_event.put, repeatable=True
             )
         except NoNode:
             return Change(path, None, None)
-        cell.unwatch(path, bell.ring)  # it was created between the two requests: read again
+        cell.unwatch(path, first_event.put)  # it was created between the two requests: read again
 
 
 def _differs(last: Change, present: Change, cause: WatcherEvent | None) -> bool:
@@ -197,7 +197,7 @@ def _differs(last: Change, present: Change, cause: WatcherEvent | None) -> bool:
 
 def _has_gap(last: Change, present: Change, cause: WatcherEvent | None) -> bool:
     """Whether a state between the two was missed."""
-    kind = EVENT_NONE if cause is None or isinstance(cause, SummedUp) else cause.type
+    kind = EVENT_NONE if cause is None or isinstance(cause, CoalescedEvent) else cause.type
     if last.stat is None:
         return present.stat is None or kind != EVENT_CREATED or _count(present) != 0
     if present.stat is None:

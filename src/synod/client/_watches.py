@@ -1,6 +1,6 @@
 """The watches of this client, and which of them an event ends.
 
-The server's watches fire once and belong to a connection. After a reconnect the client sets them again (`set_again`)
+The server's watches fire once and belong to a connection. After a reconnect the client sets them again (`restore`)
 and sends the last zxid that it has seen. For changes after that zxid, the server fires the watch at once.
 
 A watch that has no watcher here any more stays on the server until it fires. Such *abandoned* watches are counted,
@@ -31,7 +31,7 @@ Watcher = Callable[[WatcherEvent], object]
 session has ended (`state` says how), or a replica refused to set the watch again (`state` is 0)."""
 
 
-class SummedUp(WatcherEvent):
+class CoalescedEvent(WatcherEvent):
     """An event that a client gets after a reconnect, for all that has happened to the znode while it was away."""
 
     __slots__ = ()
@@ -57,7 +57,7 @@ _FRAME_BYTES: Final = 128 * 1024
 """Maximum length of the paths in one SetWatches frame, so that the frame stays below the server's limit. ZooKeeper's
 own client uses the same value. A longer path gets a frame of its own."""
 
-SET_AGAIN_BYTES: Final = 19
+RESTORE_BYTES: Final = 19
 """How many bytes longer the SetWatches request for one watch is than the read that has set the watch."""
 
 
@@ -66,7 +66,7 @@ def type_of(kind: int) -> int:
     return _TYPES[kind]
 
 
-class Watches:
+class WatchTable:
     """Watchers by kind and path.
 
     Invariant: a path that is a key has at least one watcher.
@@ -145,7 +145,7 @@ class Watches:
         self._abandoned.clear()
         return everything
 
-    def set_again(self, zxid: int, chroot_length: int = 0) -> Iterator[SetWatches]:
+    def restore(self, zxid: int, chroot_length: int = 0) -> Iterator[SetWatches]:
         """Return the requests that set all watches again on a new connection; each leaves space for a chroot."""
         self._abandoned.clear()
         kinds: tuple[list[str], ...] = ([], [], [])

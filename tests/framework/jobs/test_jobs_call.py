@@ -12,8 +12,8 @@ import pytest
 
 import synod
 from client.client_systems import wait_until
-from synod.framework.jobs._marks import jobs_of
-from synod.framework.jobs._run import Caller, JobRun, _wait
+from synod.framework.jobs._decorators import jobs_of
+from synod.framework.jobs._run import JobExecutor, JobRun, _wait
 
 
 class Claimed:
@@ -25,7 +25,7 @@ class Claimed:
 @pytest.fixture
 def call():
     """Call a function as a job."""
-    caller = Caller()
+    caller = JobExecutor()
 
     async def call(function, **mark):
         job = jobs_of([synod.every(1, name="job", **mark)(function)])[0]

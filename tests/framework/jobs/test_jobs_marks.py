@@ -12,7 +12,7 @@ import pytest
 
 import synod
 from synod.base import BadArguments, UserError
-from synod.framework.jobs._marks import jobs_of
+from synod.framework.jobs._decorators import jobs_of
 
 ROOT = Path(__file__).parents[3]
 

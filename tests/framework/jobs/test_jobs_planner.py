@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from synod.client import JobRecord, claims
 from synod.framework.jobs import _planner
-from synod.framework.jobs._planner import Claim, Look, Planner, Rules, Wait, first_of
+from synod.framework.jobs._planner import ClaimTick, Planner, ReadRecord, Rules, WaitForRun, first_of
 from synod.framework.jobs._schedule import Every
 
 MINUTELY = Every(60_000)
@@ -112,42 +112,42 @@ def test_the_second_member_looks_after_its_patience():
     members = ["a", "b", "c"]
     first, second = first_of("job", members)
     third = ({*members} - {first, second}).pop()
-    planners = {me: Planner({"job": Rules(MINUTELY)}, since=0, patience=10) for me in members}
+    planners = {me: Planner({"job": Rules(MINUTELY)}, since=0, backup_delay=10) for me in members}
     known = claims.Known(record(600.0), 7)
     for me, planner in planners.items():
         planner.place(members, me, 610)
-        assert planner.step(610) == ([] if me == third else [Look("job")])
+        assert planner.step(610) == ([] if me == third else [ReadRecord("job")])
         if me != third:
-            planner.learnt("job", known, 610)
+            planner.observe("job", known, 610)
         assert planner.step(610) == []
     assert planners[first].wakes_at == 660
-    assert planners[first].step(660) == [Claim("job", 660.0, known)]
+    assert planners[first].step(660) == [ClaimTick("job", 660.0, known)]
     assert planners[second].wakes_at == 670
-    assert planners[second].step(670) == [Look("job")]
-    planners[second].learnt("job", known, 670)
-    assert planners[second].step(670) == [Claim("job", 660.0, known)], "the first one hangs"
+    assert planners[second].step(670) == [ReadRecord("job")]
+    planners[second].observe("job", known, 670)
+    assert planners[second].step(670) == [ClaimTick("job", 660.0, known)], "the first one hangs"
     assert planners[third].wakes_at == math.inf
     for me in (second, third):
         planners[me].place([second, third], me, 671)
-    assert planners[third].step(671) == [Look("job")], "it is the second one now"
+    assert planners[third].step(671) == [ReadRecord("job")], "it is the second one now"
 
 
 def test_the_second_member_also_looks_after_frequent_jobs():
     """Each second a newer tick is the latest one, and it must not wait for the patience of each of them."""
     secondly = Every(1_000)
     second = first_of("job", ["a", "b"])[1]
-    planner = Planner({"job": Rules(secondly)}, since=0, patience=10)
+    planner = Planner({"job": Rules(secondly)}, since=0, backup_delay=10)
     planner.place(["a", "b"], second, 700)
     known = claims.Known(JobRecord(due=600.0, state="done", began=600.0, schedule=str(secondly)), 7)
-    assert planner.step(700) == [Look("job")]
-    planner.learnt("job", known, 700)
-    assert planner.step(700) == [Claim("job", 700.0, known)]
+    assert planner.step(700) == [ReadRecord("job")]
+    planner.observe("job", known, 700)
+    assert planner.step(700) == [ClaimTick("job", 700.0, known)]
 
 
 def test_all_members_compute_the_same_order_whatever_they_have_seen():
     """Also one that has seen an empty list, or a member that came and went."""
     jobs = {f"job-{n}": Rules(MINUTELY) for n in range(20)}
-    planners = {me: Planner(jobs, since=0, patience=10) for me in "abc"}
+    planners = {me: Planner(jobs, since=0, backup_delay=10) for me in "abc"}
     planners["a"].place(["a", "d"], "a", 0)
     planners["a"].place([], "a", 0)
     planners["b"].place(["b", "c", "d", "e"], "b", 0)
@@ -160,14 +160,14 @@ def test_all_members_compute_the_same_order_whatever_they_have_seen():
 
 def test_a_run_is_waited_for_before_the_next_tick_is_claimed():
     """Else its tick would be dropped, if it was interrupted and must begin again."""
-    planner = Planner({"job": Rules(MINUTELY, again=True)}, since=0, patience=10)
+    planner = Planner({"job": Rules(MINUTELY, again=True)}, since=0, backup_delay=10)
     planner.place(["a"], "a", 700)
     planner.step(700)
     known = claims.Known(record(600.0, "running"), 7)
-    planner.learnt("job", known, 700)
-    assert planner.step(700) == [Wait("job", known)]
-    planner.learnt("job", known, 720, has_ended=True)
-    assert planner.step(720) == [Claim("job", 600.0, known)]
+    planner.observe("job", known, 700)
+    assert planner.step(700) == [WaitForRun("job", known)]
+    planner.observe("job", known, 720, has_ended=True)
+    assert planner.step(720) == [ClaimTick("job", 600.0, known)]
 
 
 def test_members_share_the_jobs_evenly_and_keep_them():
@@ -184,9 +184,9 @@ def test_members_share_the_jobs_evenly_and_keep_them():
 class Copy:
     """A process in the model: a planner, and an action that takes some time."""
 
-    def __init__(self, name: str, rules: Rules, patience: float) -> None:
+    def __init__(self, name: str, rules: Rules, backup_delay: float) -> None:
         self.name = name
-        self.start = partial(Planner, {"job": rules}, since=0, patience=patience)
+        self.start = partial(Planner, {"job": rules}, since=0, backup_delay=backup_delay)
         self.planner = self.start()
         self.offset = 0.0
         self.is_up = True
@@ -230,18 +230,18 @@ def test_every_tick_runs_once_whatever_the_clocks_show(data):
                 stored = claims.Known(stored.record.end("done", took=1.0), stored.version + 1)
                 done.append(stored.record.due)
                 runner = copy.run = None
-                copy.planner.learnt("job", stored, now + copy.offset)
+                copy.planner.observe("job", stored, now + copy.offset)
             for action in copy.planner.step(now + copy.offset):
-                if isinstance(action, Look):
-                    copy.planner.learnt("job", stored, now + copy.offset)
-                elif isinstance(action, Wait):  # asked again each second
-                    copy.planner.learnt(
+                if isinstance(action, ReadRecord):
+                    copy.planner.observe("job", stored, now + copy.offset)
+                elif isinstance(action, WaitForRun):  # asked again each second
+                    copy.planner.observe(
                         "job", None if runner else stored, now + copy.offset, has_ended=runner is None, pause=1
                     )
                 else:
                     new = stored.record.begin(action.due, again=True)
                     if runner is not None or new is None:
-                        copy.planner.learnt("job", None, now + copy.offset, pause=1)
+                        copy.planner.observe("job", None, now + copy.offset, pause=1)
                         continue
                     stored, runner = claims.Known(new, stored.version + 1), copy
                     begun[new.due] += 1

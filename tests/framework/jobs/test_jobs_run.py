@@ -19,8 +19,8 @@ from client.client_systems import PATIENCE_S, expire, left_in, wait_until
 from synod.base import LocalProtocolError, LockLost
 from synod.client import JobRecord, advance_wall
 from synod.framework.jobs import JobRun, _scheduler, wait_done
-from synod.framework.jobs._marks import jobs_of
-from synod.framework.jobs._run import Caller
+from synod.framework.jobs._decorators import jobs_of
+from synod.framework.jobs._run import JobExecutor
 
 _numbers = itertools.count(1)
 
@@ -246,7 +246,7 @@ async def test_a_run_that_no_thread_has_begun_is_left_to_others(hosts, client, a
 
 async def test_a_run_that_ends_when_its_process_stops_is_done(client, app):
     """Else another process would begin it again."""
-    path, caller = f"/jobs/{app}/quick", Caller()
+    path, caller = f"/jobs/{app}/quick", JobExecutor()
 
     async def quick():
         asyncio.get_running_loop().call_soon(working.cancel)

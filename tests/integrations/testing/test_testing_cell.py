@@ -241,7 +241,7 @@ import sys
 loaded = {name for name in sys.modules if name.startswith("synod")}
 
 def test_that_uses_no_cell():
-    assert loaded == {"synod", "synod.testing", "synod.integrations.testing._as_written"}
+    assert loaded == {"synod", "synod.testing", "synod.integrations.testing._no_rewrite"}
 
 def test_that_uses_one(synod_cell):
     import synod

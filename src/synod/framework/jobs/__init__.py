@@ -9,15 +9,15 @@ Read `_jobs` for the object that runs them, `_planner` for what each process run
 from __future__ import annotations
 
 from ._alembic import migrate_once
-from ._compare import CheckedClock
+from ._clock_check import CheckedClock
+from ._decorators import cron, every, is_job, leader, once
 from ._jobs import COMMON_APP_NAMES, Jobs
-from ._marks import cron, every, is_job, leader, once
 from ._members import DIRECTORY as MEMBERS
 from ._once import JobFailed, wait_done
 from ._overdue import overdue
 from ._run import JobRun
 from ._schedule import NeverDue, Schedule, cron_schedule, parse_schedule
-from ._zone import is_utc
+from ._timezone import is_utc
 
 __all__ = [
     "COMMON_APP_NAMES",

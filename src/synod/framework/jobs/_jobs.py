@@ -16,24 +16,21 @@ from types import ModuleType, TracebackType
 from typing import TYPE_CHECKING, Any, Final, Self
 
 from synod._platform import add_signal_handler, remove_signal_handler
-from synod.base import LocalProtocolError, UserError
+from synod.base import JOBS_PATH, LocalProtocolError, UserError
 from synod.client import Cell, ForkGuard, arguments, claims, current_environment, open_cell, threads
 
+from ._decorators import Job, jobs_of
+from ._environment import check_owners
 from ._leader import lead
-from ._marks import Job, jobs_of
 from ._once import do_once
-from ._owners import check_owners
-from ._run import STOP_S, Caller
+from ._run import STOP_S, JobExecutor
 from ._scheduler import Scheduler
-from ._zone import is_utc
+from ._timezone import is_utc
 
 if TYPE_CHECKING:
     from synod.server.embedded import LocalCell
 
 _log = logging.getLogger("synod.jobs._jobs")
-
-PATH: Final = "/jobs"
-"""The znode below which each application has its own."""
 
 COMMON_APP_NAMES: Final = frozenset({"app", "conf", "config", "core", "django", "project", "settings"})
 """Package names that do not tell one project from another, and are therefore poor defaults for an application's name."""
@@ -80,10 +77,10 @@ class Jobs:
         self._jobs = jobs_of(jobs)
         if not self._jobs:
             raise UserError("Jobs needs functions or modules; nothing was started: write Jobs('shop', nightly_report)")
-        self._path = f"{PATH}/{app}"
+        self._path = f"{JOBS_PATH}/{app}"
         self._hosts = cell
         self._variables = {} if environment is None else {"SYNOD_ENV": arguments.text(environment, "an environment")}
-        self._started: _Started | None = None
+        self._started: _Runtime | None = None
         self._runner: threads.LoopThread | None = None
 
     def _of(self, kind: str) -> Sequence[Job]:
@@ -118,7 +115,7 @@ class Jobs:
         """
         if self._started is not None and not self._started.guard.is_forked_child:
             raise LocalProtocolError("these jobs run already in this process; nothing was started: use one block")
-        started = self._started = _Started(self._hosts)
+        started = self._started = _Runtime(self._hosts)
         environment = current_environment({**os.environ, **self._variables})
         self._jobs = [replace(job, environment=environment) for job in self._jobs]
         self._warn_of_assumed_zone()
@@ -199,7 +196,7 @@ class Jobs:
             unhandle()
 
 
-class _Started:
+class _Runtime:
     """What runs between the begin and the end of a block.
 
     Attributes:
@@ -210,7 +207,7 @@ class _Started:
     def __init__(self, cell: str | Cell | LocalCell | None) -> None:
         self.guard = ForkGuard()
         self.by = claims.process_name()
-        self.caller = Caller()
+        self.caller = JobExecutor()
         self.scheduler: Scheduler | None = None
         self.cell = open_cell(cell)
         self._leaders: set[asyncio.Task[None]] = set()

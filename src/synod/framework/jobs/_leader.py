@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Final
 from synod.base import LockLost, SynodError
 from synod.client import Election, JobRecord, claims, clock_here
 
-from ._marks import Job
-from ._patience import pause_after
-from ._run import Caller, JobRun
+from ._backoff import pause_after
+from ._decorators import Job
+from ._run import JobExecutor, JobRun
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -40,7 +40,7 @@ ELECTION: Final = "leader"
 """Name of the election's directory below the record."""
 
 
-async def lead(cell: Cell, path: str, job: Job, caller: Caller, by: str) -> None:
+async def lead(cell: Cell, path: str, job: Job, caller: JobExecutor, by: str) -> None:
     """Stand for election, and call the function while elected, until this is cancelled."""
     path = f"{path}/{job.name}"
     while True:
@@ -57,7 +57,7 @@ async def lead(cell: Cell, path: str, job: Job, caller: Caller, by: str) -> None
             await pause_after(cell, error, f"the job {job.name}")
 
 
-async def _work(cell: Cell, path: str, job: Job, caller: Caller, by: str, leadership: Election) -> None:
+async def _work(cell: Cell, path: str, job: Job, caller: JobExecutor, by: str, leadership: Election) -> None:
     """Call the function again and again; return after too many errors in a row."""
     now = asyncio.get_running_loop().time
     errors = start = 0

@@ -4,7 +4,7 @@ A member's name tells what the others need to know, so that one listing is enoug
 A *build* is a hash of the jobs and their schedules. Members of one build share the jobs among themselves, so that during
 a rollout new jobs run at once and old ones go on.
 
-Read `Members.reconcile`, then `Members.follow`.
+Read `Membership.reconcile`, then `Membership.follow`.
 """
 
 from __future__ import annotations
@@ -19,8 +19,8 @@ from synod.base import SynodError
 from synod.client import Contender, waiting
 from synod.framework._ephemeral_node import EphemeralNode
 
+from ._backoff import pause_after
 from ._clock import MOVED_S, WallClock, is_near
-from ._patience import pause_after
 
 if TYPE_CHECKING:
     from synod.client import Cell, Lease
@@ -31,7 +31,7 @@ DIRECTORY: Final = ".members"
 _NAME: Final = re.compile(r"[0-9a-f]{32}\.(?P<build>[0-9a-f]+)\.(?P<offset>-?\d+)\.")
 
 
-class Member(NamedTuple):
+class JobMember(NamedTuple):
     """What a member's name tells."""
 
     name: str
@@ -40,13 +40,13 @@ class Member(NamedTuple):
     """Seconds by which its wall clock is ahead of the cell's."""
 
 
-def member_of(name: str) -> Member | None:
+def member_of(name: str) -> JobMember | None:
     """Read the name of a member's znode; None if it is something else."""
     found = _NAME.match(name)
-    return None if found is None else Member(name, found["build"], float(found["offset"]))
+    return None if found is None else JobMember(name, found["build"], float(found["offset"]))
 
 
-class Members(EphemeralNode):
+class Membership(EphemeralNode):
     """The members of one application, and this process among them.
 
     Args:
@@ -69,7 +69,7 @@ class Members(EphemeralNode):
         self._by = by
         self._clock = clock
         self._changed = changed
-        self._all: list[Member] = []
+        self._all: list[JobMember] = []
         self._contender: Contender | None = None
         self._watching: tuple[asyncio.Task[None], Lease] | None = None
         self._offset = 0.0

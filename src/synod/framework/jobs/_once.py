@@ -16,9 +16,9 @@ from typing import TYPE_CHECKING, Final
 from synod.base import LockLost, NotApplied
 from synod.client import JobRecord, claims, clock_here, waiting
 
-from ._marks import Job
+from ._decorators import Job
 from ._overdue import overdue
-from ._run import STOP_S, Caller, JobRun
+from ._run import STOP_S, JobExecutor, JobRun
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -33,7 +33,7 @@ class JobFailed(NotApplied):
     """The work for this revision failed in another process, for which this one has waited; this one did not begin it."""
 
 
-async def do_once(cell: Cell, path: str, job: Job, caller: Caller, by: str) -> None:
+async def do_once(cell: Cell, path: str, job: Job, caller: JobExecutor, by: str) -> None:
     """Return when the work is done, by this process or another one.
 
     Raises:

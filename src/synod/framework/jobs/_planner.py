@@ -6,9 +6,9 @@ is slow, delays a tick and loses none. Only the cell decides who runs a tick: if
 
 Nothing is queued. What a job owes follows from its record, which has the last tick that was claimed.
 
-    step(now) -> Look    read the job's record, then call `learnt`
-                 Wait    the record says that the job runs: wait until it does not, then `learnt`
-                 Claim   claim this tick and run it, then `learnt`
+    step(now) -> Look    read the job's record, then call `observe`
+                 Wait    the record says that the job runs: wait until it does not, then `observe`
+                 Claim   claim this tick and run it, then `observe`
 
 Read `next_tick`, then `Planner.step`. Times are seconds since 1970, by this process's clock.
 """
@@ -26,7 +26,7 @@ import xxhash
 
 from synod.client import JobRecord, claims
 
-from ._marks import MISSED_AFTER_S, Missed
+from ._decorators import MISSED_AFTER_S, Missed
 from ._schedule import Schedule, latest
 
 TRY: Final = 2
@@ -49,20 +49,20 @@ class Rules:
     again: bool = False
 
 
-class Look(NamedTuple):
+class ReadRecord(NamedTuple):
     """Read the record of this job."""
 
     job: str
 
 
-class Wait(NamedTuple):
+class WaitForRun(NamedTuple):
     """Wait until the znode `run` of this job is gone."""
 
     job: str
     known: claims.Known
 
 
-class Claim(NamedTuple):
+class ClaimTick(NamedTuple):
     """Claim this tick and run it."""
 
     job: str
@@ -70,10 +70,10 @@ class Claim(NamedTuple):
     known: claims.Known
 
 
-Action = Look | Wait | Claim
+Action = ReadRecord | WaitForRun | ClaimTick
 
 
-class Next(NamedTuple):
+class NextTick(NamedTuple):
     """The tick that a job runs next."""
 
     due: float
@@ -82,7 +82,7 @@ class Next(NamedTuple):
     """The first tick that was not claimed: the same one, or an earlier one that is dropped."""
 
 
-def next_tick(rules: Rules, record: JobRecord, *, now: float, since: float) -> Next:
+def next_tick(rules: Rules, record: JobRecord, *, now: float, since: float) -> NextTick:
     """Return the tick that the job runs next.
 
     Args:
@@ -97,10 +97,10 @@ def next_tick(rules: Rules, record: JobRecord, *, now: float, since: float) -> N
     if record.is_interrupted:
         if record.starts:  # `late` does not apply to a tick that was begun
             if rules.again and not record.is_given_up:
-                return Next(record.due, record.due)
+                return NextTick(record.due, record.due)
         elif too_old <= record.due:  # one that was claimed and never begun counts as not claimed
             newer = None if rules.missed == "all" else latest(rules.schedule, unclaimed, now)
-            return Next(record.due if newer is None else newer, record.due)
+            return NextTick(record.due if newer is None else newer, record.due)
     if rules.missed != "all" and (ended := record.began + record.took) <= now + MISSED_AFTER_S:
         after = max(after, ended)  # ticks that passed during a run are dropped
     oldest = rules.schedule.after(after)
@@ -108,9 +108,9 @@ def next_tick(rules: Rules, record: JobRecord, *, now: float, since: float) -> N
         # This run began again, maybe long after its tick. The latest tick that was missed before it is still owed.
         missed = latest(rules.schedule, unclaimed, min(record.began, now))
         if missed is not None:
-            return Next(missed, missed)
+            return NextTick(missed, missed)
     owed = None if rules.missed == "all" or oldest > now else latest(rules.schedule, after, now)
-    return Next(oldest if owed is None else owed, oldest)
+    return NextTick(oldest if owed is None else owed, oldest)
 
 
 class _State:
@@ -145,13 +145,13 @@ class Planner:
     Args:
         jobs: the rules of each job by its name.
         since: the first value of the attribute.
-        patience: seconds after which the second member looks whether a tick was claimed.
+        backup_delay: seconds after which the second member looks whether a tick was claimed.
     """
 
-    def __init__(self, jobs: Mapping[str, Rules], *, since: float, patience: float) -> None:
+    def __init__(self, jobs: Mapping[str, Rules], *, since: float, backup_delay: float) -> None:
         self._jobs = {name: _State(rules) for name, rules in jobs.items()}
         self.since = since
-        self._patience = patience
+        self._backup_delay = backup_delay
         self._agenda: list[tuple[float, int, str]] = []
         self._numbers = itertools.count(1)
         self._members: frozenset[str] = frozenset()
@@ -179,15 +179,15 @@ class Planner:
                 state.place = place
                 if not state.is_busy:
                     state.known = None
-                    self._look_at(name, state, now)
+                    self._check_at(name, state, now)
 
-    def _look_at(self, name: str, state: _State, when: float) -> None:
+    def _check_at(self, name: str, state: _State, when: float) -> None:
         state.number = next(self._numbers)
         if state.place is not None and when < math.inf:
             heapq.heappush(self._agenda, (when, state.number, name))
 
     def step(self, now: float) -> list[Action]:
-        """Return what to do now. Each action must be answered by `learnt`. There is more to do if `wakes_at` has passed."""
+        """Return what to do now. Each action must be answered by `observe`. There is more to do if `wakes_at` has passed."""
         actions: list[Action] = []
         for _ in range(STEP_MAX):
             if not self._agenda or self._agenda[0][0] > now:
@@ -204,20 +204,20 @@ class Planner:
 
     def _decide(self, name: str, state: _State, place: int, now: float) -> Action | None:
         if state.known is None:
-            return Look(name)
+            return ReadRecord(name)
         record = state.known.record
         if record.state == "running" and not state.was_seen_ending:
-            return Wait(name, state.known)
+            return WaitForRun(name, state.known)
         due, oldest = next_tick(state.rules, record, now=now, since=self.since)
-        when = oldest + place * self._patience  # not of `due`, which may move on with the time
+        when = oldest + place * self._backup_delay  # not of `due`, which may move on with the time
         if when <= now:
-            return Claim(name, due, state.known)
+            return ClaimTick(name, due, state.known)
         if place:
             state.known = None  # by then the first member has written it
-        self._look_at(name, state, when)
+        self._check_at(name, state, when)
         return None
 
-    def learnt(
+    def observe(
         self, job: str, known: claims.Known | None, now: float, *, has_ended: bool = False, pause: float = 0.0
     ) -> None:
         """Note the result of an action.
@@ -233,7 +233,7 @@ class Planner:
         state.is_busy = False
         state.known = known
         state.was_seen_ending = has_ended
-        self._look_at(job, state, now + pause)
+        self._check_at(job, state, now + pause)
 
 
 def first_of(job: str, members: Iterable[str]) -> tuple[str, ...]:

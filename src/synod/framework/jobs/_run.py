@@ -3,7 +3,7 @@
 A coroutine is cancelled when it must stop. A plain function runs in a thread, which cannot be stopped: it must call
 `JobRun.check`. The claim stays as long as the thread works, so that no other process begins.
 
-Read `Caller.call`.
+Read `JobExecutor.call`.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from typing import Final, Protocol
 from synod.base import LockLost, SynodError
 from synod.client import Claim, ForkGuard, claims
 
-from ._marks import Job
+from ._decorators import Job
 
 _log = logging.getLogger("synod.jobs._run")
 
@@ -38,7 +38,7 @@ STOP_S: Final = 5.0
 keeps the process alive, is waited for."""
 
 
-class Held(Protocol):
+class RunPermit(Protocol):
     """The claim, or the leadership, that a run depends on."""
 
     @property
@@ -57,7 +57,9 @@ class JobRun:
         fencing_token: the rising number that a store compares to refuse an earlier run that goes on by mistake.
     """
 
-    def __init__(self, name: str, held: Held, *, due: datetime | None = None, start: int, fencing_token: int) -> None:
+    def __init__(
+        self, name: str, held: RunPermit, *, due: datetime | None = None, start: int, fencing_token: int
+    ) -> None:
         self.name = name
         self.due = due
         self.start = start
@@ -101,7 +103,7 @@ class JobRun:
         return was_lost
 
 
-class Caller:
+class JobExecutor:
     """Calls the functions of jobs."""
 
     def __init__(self) -> None:
@@ -219,7 +221,7 @@ async def _in_task(run: JobRun, result: Awaitable[object]) -> None:
         raise asyncio.CancelledError from error
 
 
-class _Function:
+class _ExitIfForked:
     """The part of the program that a job's function runs in.
 
     If the function forks, its child is a copy of the whole application, with its server. Nothing else would end it, so it
@@ -248,7 +250,7 @@ class _Function:
 async def _wait(result: Awaitable[object]) -> None:
     """Wait for the function's coroutine."""
     try:
-        with _Function():
+        with _ExitIfForked():
             await result
     except (Exception, asyncio.CancelledError, GeneratorExit, KeyboardInterrupt):
         raise  # Ctrl-C interrupts whatever the main thread does, and is not the function's error
@@ -259,7 +261,7 @@ async def _wait(result: Awaitable[object]) -> None:
 def _in_thread(function: Callable[[], object]) -> object:
     """Call the function. A future cannot hold a StopIteration, and would never be done."""
     try:
-        with _Function():
+        with _ExitIfForked():
             return function()
     except StopIteration as error:
         raise RuntimeError("the function has raised StopIteration") from error

@@ -25,7 +25,7 @@ import xxhash
 from synod.base import BadArguments
 from synod.client import arguments
 
-from ._dialects import advice, standard_fields
+from ._cron_dialects import advice, standard_fields
 
 NAMED: Final = {
     "@hourly": "0 * * * *",

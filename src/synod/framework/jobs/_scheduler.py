@@ -22,16 +22,16 @@ import xxhash
 from synod.base import BadVersion, LockLost, NoNode, SynodError, measure
 from synod.client import DEATHS_MAX, JobRecord, claims, clock_here, set_when_clock_moves, waiting
 
+from ._backoff import pause_after
 from ._clock import APART_MAX_S, MOVED_S, TOLD_S, WallClock
-from ._compare import compare
-from ._marks import Job
-from ._measured import count, measured
-from ._members import Members
+from ._clock_check import compare
+from ._decorators import Job
+from ._environment import ignoring_cell_errors
+from ._members import Membership
 from ._overdue import overdue
-from ._owners import ignoring_cell_errors
-from ._patience import pause_after
-from ._planner import Action, Claim, Look, Planner, Rules, Wait
-from ._run import STOP_S, Caller, JobRun
+from ._planner import Action, ClaimTick, Planner, ReadRecord, Rules, WaitForRun
+from ._run import STOP_S, JobExecutor, JobRun
+from ._telemetry import count, measured
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -41,7 +41,7 @@ _log = logging.getLogger("synod.jobs._scheduler")
 SLEEP_MAX_S: Final = 10.0
 """Maximum time between two looks at the wall clock, which may have been set."""
 
-AT_ONCE: Final = 200
+CONCURRENCY_MAX: Final = 200
 """Maximum number of records that are read or claimed at a time. Thousands of jobs may be due in one second, and the
 client must still answer its session's pings."""
 
@@ -63,7 +63,7 @@ class Scheduler:
         by: names this process for others.
     """
 
-    def __init__(self, cell: Cell, path: str, jobs: Sequence[Job], caller: Caller, by: str) -> None:
+    def __init__(self, cell: Cell, path: str, jobs: Sequence[Job], caller: JobExecutor, by: str) -> None:
         self._cell = cell
         self._path = path
         self._jobs = {job.name: job for job in jobs}
@@ -73,13 +73,13 @@ class Scheduler:
         self._planner = Planner(
             {job.name: _rules(job) for job in jobs},
             since=self._clock.now(),
-            patience=cell.session_timeout_ms / 1_000,
+            backup_delay=cell.session_timeout_ms / 1_000,
         )
         self._woken = asyncio.Event()
-        self._members = Members(cell, path, _build(jobs), by, self._clock, self._members_changed)
+        self._members = Membership(cell, path, _build(jobs), by, self._clock, self._members_changed)
         self._is_trusted = True
         self._stopping = asyncio.Event()
-        self._places = asyncio.Semaphore(AT_ONCE)
+        self._places = asyncio.Semaphore(CONCURRENCY_MAX)
         self._tasks: set[asyncio.Task[None]] = set()
         self._runs: set[asyncio.Task[None]] = set()
 
@@ -159,7 +159,7 @@ class Scheduler:
             if self._may_claim():
                 now = self._clock.now()
                 for action in self._planner.step(now):
-                    among = self._runs if isinstance(action, Claim) else self._tasks
+                    among = self._runs if isinstance(action, ClaimTick) else self._tasks
                     self._spawn(among, self._act(action))
             sleep = min(max(self._planner.wakes_at - self._clock.now(), 0.001), SLEEP_MAX_S)
             with contextlib.suppress(TimeoutError):
@@ -208,15 +208,15 @@ class Scheduler:
         known: claims.Known | None = None
         has_ended, pause = False, 0.0
         try:
-            if isinstance(action, Look):
+            if isinstance(action, ReadRecord):
                 async with self._places:
                     known = await self._look(job)
-            elif isinstance(action, Wait):
+            elif isinstance(action, WaitForRun):
                 await waiting.wait_gone(self._cell, f"{self._path}/{job.name}/{claims.RUN}")
                 known = await self._look(job)
                 has_ended = known.version == action.known.version
                 if has_ended:
-                    self._tell_interrupted(job, known.record)
+                    self._log_interrupted(job, known.record)
             else:
                 known = await self._claim(job, action)
                 pause = 0.0 if known else REFUSED_S
@@ -224,15 +224,15 @@ class Scheduler:
             if not self._stopping.is_set():
                 self._spawn(self._tasks, self._look_after(error, job))  # `stop` waits for runs, but not for the cell
             return
-        self._learnt(job, known, has_ended=has_ended, pause=pause)
+        self._observe(job, known, has_ended=has_ended, pause=pause)
 
     async def _look_after(self, error: SynodError, job: Job) -> None:
         """Let the planner look at a job again when the cell serves it."""
         await pause_after(self._cell, error, f"the job {job.name}")
-        self._learnt(job, None)
+        self._observe(job, None)
 
-    def _learnt(self, job: Job, known: claims.Known | None, *, has_ended: bool = False, pause: float = 0.0) -> None:
-        self._planner.learnt(job.name, known, self._clock.now(), has_ended=has_ended, pause=pause)
+    def _observe(self, job: Job, known: claims.Known | None, *, has_ended: bool = False, pause: float = 0.0) -> None:
+        self._planner.observe(job.name, known, self._clock.now(), has_ended=has_ended, pause=pause)
         self._woken.set()
 
     async def _look(self, job: Job) -> claims.Known:
@@ -270,7 +270,7 @@ class Scheduler:
                     continue
             return claims.Known(record, stat.version)
 
-    async def _claim(self, job: Job, action: Claim) -> claims.Known | None:
+    async def _claim(self, job: Job, action: ClaimTick) -> claims.Known | None:
         """Claim a tick and run it; return the record after that, or None if it must be read."""
         tick = claims.Tick(action.due, again=job.mark.interrupted == "again", by=self._by, schedule=job.text)
         tick = tick._replace(environment=job.environment, forget_after=self._forget_after(job))
@@ -284,7 +284,7 @@ class Scheduler:
         if self._stopping.is_set():
             await run.release()
             return None
-        self._tell_dropped(job, action.known.record, action.due)
+        self._log_dropped(job, action.known.record, action.due)
         _log.info("job %s: the run of %s begins", job.name, run.due)
         is_done = False
         try:
@@ -339,7 +339,7 @@ class Scheduler:
 
         return overdue(min(limit, blocks_after + 1.0), report)
 
-    def _tell_interrupted(self, job: Job, record: JobRecord) -> None:
+    def _log_interrupted(self, job: Job, record: JobRecord) -> None:
         if record.is_interrupted and record.starts:
             _log.error(
                 "job %s: the run of %s by %s was interrupted: its process has died or lost its session",
@@ -350,7 +350,7 @@ class Scheduler:
             if record.is_given_up and job.mark.interrupted == "again":
                 _log.error("job %s: this run is given up, as %d processes have died in it", job.name, DEATHS_MAX)
 
-    def _tell_dropped(self, job: Job, before: JobRecord, due: float) -> None:
+    def _log_dropped(self, job: Job, before: JobRecord, due: float) -> None:
         """Log that ticks between two runs were dropped."""
         if job.schedule is None or before.schedule != job.text or due <= before.due:
             return

@@ -11,7 +11,7 @@ from ._document import Version
 from ._errors import Invalid
 from ._files import parse_file
 from ._input import Typed
-from ._known import running_environments
+from ._known_fields import running_environments
 from ._publish import Editor, SettingsChanged
 from ._settings import Settings
 from ._trials import Refused, Tried, try_elsewhere

@@ -7,11 +7,11 @@ from collections.abc import Iterator, Mapping
 from typing import Any
 
 from ._errors import Invalid
-from ._members import Member, alternatives, members
+from ._fields import ClassField, alternatives, class_fields
 from ._paths import Parts
 
 
-class Generated:
+class GeneratedDefaults:
     """The first result of each `default_factory`, such as a random signing key, by its path in the settings."""
 
     def __init__(self) -> None:
@@ -33,7 +33,7 @@ class Generated:
                 found[parts] = first
         return found
 
-    def default(self, parts: Parts, member: Member) -> Any:  # noqa: ANN401 -- the value of any field
+    def default(self, parts: Parts, member: ClassField) -> Any:  # noqa: ANN401 -- the value of any field
         """Return the default of a field."""
         if not member.has_factory:
             return member.default()
@@ -62,14 +62,14 @@ class Generated:
             changed = list(current)
             changed[int(key)] = self.assign(current[int(key)], inner, parts[1:], value, here)
             return changed
-        if members(type(current)):
+        if class_fields(type(current)):
             options = (type(current), *options)
             current = _as_input(current)
         if not isinstance(current, Mapping | None):
             raise Invalid(f"{'.'.join(here)} cannot be set, because {'.'.join(done)} has no such entry")
         group = dict(current or {})
         stored = next((one for one in group if str(getattr(one, "value", one)) == key), key)
-        member = next((one for option in options for one in members(option) if key in one.keys), None)
+        member = next((one for option in options for one in class_fields(option) if key in one.keys), None)
         if member is not None:
             inner = member.annotation
             if stored not in group and len(parts) > 1:
@@ -85,7 +85,7 @@ def restore(made: object, given: Mapping[str, Any], firsts: Mapping[Parts, Any])
             object.__setattr__(owner, member.name, firsts[parts])  # the class may be frozen
 
 
-def _generated(made: object, given: object, outer: Parts) -> Iterator[tuple[Parts, object, Member]]:
+def _generated(made: object, given: object, outer: Parts) -> Iterator[tuple[Parts, object, ClassField]]:
     """Yield the path, the owner and the field of each value that a `default_factory` has produced."""
     if isinstance(made, list | tuple | dict) and isinstance(given, list | dict) and len(made) == len(given):
         inputs = given.items() if isinstance(given, dict) else enumerate(given)
@@ -94,7 +94,7 @@ def _generated(made: object, given: object, outer: Parts) -> Iterator[tuple[Part
                 yield from _generated(value, one, (*outer, str(place)))
     if not isinstance(given, Mapping):
         return
-    for member in members(type(made)):
+    for member in class_fields(type(made)):
         parts, value = (*outer, member.keys[0]), getattr(made, member.name, None)
         key = next((key for key in (*member.keys, member.name) if key in given), None)
         if key is not None:
@@ -102,7 +102,7 @@ def _generated(made: object, given: object, outer: Parts) -> Iterator[tuple[Part
             continue
         if member.has_factory:
             yield parts, made, member
-        if members(type(value)):
+        if class_fields(type(value)):
             yield from _generated(value, dict.fromkeys(getattr(value, "model_fields_set", ())), parts)
 
 
@@ -122,7 +122,7 @@ def _as_input(group: object) -> Any:  # noqa: ANN401 -- a dictionary, or the con
     explicit = getattr(group, "model_fields_set", None)
     given = {
         member.keys[0]: getattr(group, member.name)
-        for member in members(type(group))
+        for member in class_fields(type(group))
         if explicit is None or member.name in explicit or typing.get_origin(member.annotation) is typing.Literal
     }
     return {**(getattr(group, "model_extra", None) or {}), **given}

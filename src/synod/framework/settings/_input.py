@@ -78,7 +78,7 @@ def parse_json(text: str) -> object:
         raise ValueError("it is nested too deeply") from None
 
 
-class Reader:
+class InputReader:
     """Reads names and values for one class, and collects the names that the class does not know.
 
     Args:

@@ -19,10 +19,10 @@ from typing import Any, Final, Generic, TypeVar
 from synod.base import UserError, read_json
 
 from . import _paths as paths
-from ._defaults import Generated, restore
+from ._defaults import GeneratedDefaults, restore
 from ._errors import Invalid
-from ._input import Reader, parse_json
-from ._members import members
+from ._fields import class_fields
+from ._input import InputReader, parse_json
 from ._shape import shape_of
 
 T = TypeVar("T")
@@ -78,8 +78,8 @@ class Model(Generic[T]):
         self.secret = frozenset(name for name, kind in self._types.items() if _has_secret(kind))
         self.shape = shape_of(model, self.secret)
         self.reads_nested_variables = bool(getattr(model, "model_config", {}).get("env_nested_delimiter"))
-        self._members = {member.name: member for member in members(model)}
-        self._generated = Generated()
+        self._members = {member.name: member for member in class_fields(model)}
+        self._generated = GeneratedDefaults()
 
     def make(self, values: Mapping[str, Any]) -> T:
         """Return an object with these values, and the defaults for the rest. A generated default never changes.
@@ -198,7 +198,7 @@ class Model(Generic[T]):
             return text  # pydantic converts more, such as durations; a dataclass refuses it
         is_misread = _is_only_text(self._types[name]) and not isinstance(value, str | None)  # such as a code of digits
         with contextlib.suppress(ValueError, Invalid):  # read it again, to keep the digits of a Decimal
-            value = Reader(self.shape, force=True).read({name: parse_json(text)})[name]
+            value = InputReader(self.shape, force=True).read({name: parse_json(text)})[name]
         return text if is_misread else value
 
 

@@ -14,11 +14,11 @@ from synod.base import BadVersion, NoAuth, NodeExists, NoNode, NotApplied, Synod
 from synod.client import ACL, PERM_CREATE, PERM_DELETE, PERM_WRITE, Cell, arguments, claims, validate_path
 
 from . import _paths as paths
-from ._access import access_below
+from ._acl import child_acl
 from ._document import Version
 from ._errors import Invalid
-from ._input import FORCE, Reader
-from ._known import Known, known_fields
+from ._input import FORCE, InputReader
+from ._known_fields import KnownFields, known_fields
 from ._shape import kinds
 
 HISTORY_MAX: Final = 100
@@ -200,7 +200,7 @@ class Editor:
         if after.version == 1:
             for below in ("instances", "trials"):  # programs that may only read the settings write there
                 await cell.ensure_path(f"{self._path}/{below}")
-        acl = await access_below(cell, self._path, PERM_WRITE, PERM_CREATE | PERM_DELETE)
+        acl = await child_acl(cell, self._path, PERM_WRITE, PERM_CREATE | PERM_DELETE)
         await cell.ensure_path(history, acl=acl)
         with contextlib.suppress(NotApplied):  # this needs the right to change access lists
             await self._protect(history, acl)
@@ -222,19 +222,19 @@ class Editor:
 
 
 def _read(
-    known: Known, values: Mapping[str, Any], reset: Iterable[str], stored: Mapping[str, Any], *, force: bool
+    known: KnownFields, values: Mapping[str, Any], reset: Iterable[str], stored: Mapping[str, Any], *, force: bool
 ) -> tuple[dict[str, Any], tuple[str, ...], tuple[str, ...]]:
     """Return the changes and the resets by stored name, and the unknown names. A stored value can always be reset."""
-    reader = Reader(known.shape, force=force)
+    reader = InputReader(known.shape, force=force)
     changes = reader.read(values)
     for field in map(paths.field_of, changes):
-        if kinds(Reader(known.shape).name(field)[1]) == {"secret"} and not force:
+        if kinds(InputReader(known.shape).name(field)[1]) == {"secret"} and not force:
             raise Invalid(
                 f"{field} is a secret, which the cell does not store; nothing was published. Set it in the environment of each process"
             )
     resets = []
     for given in reset:
-        name = given if given in stored else Reader(known.shape).name(given)[0]
+        name = given if given in stored else InputReader(known.shape).name(given)[0]
         remaining = dict(stored)
         paths.remove(remaining, name)
         resets.append(name if remaining != stored else reader.name(given)[0])

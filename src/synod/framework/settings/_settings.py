@@ -18,14 +18,14 @@ from synod.base import AuthFailed, LocalProtocolError, NoAuth, SynodError, UserE
 from synod.client import Cell, CellHandle, ForkGuard, Unavailable, arguments, open_cell, threads, validate_path, waiting
 
 from . import _paths as paths
+from ._disk_cache import DiskCache
 from ._document import Version
 from ._errors import Invalid
-from ._input import Reader
-from ._kept import Kept
+from ._input import InputReader
 from ._layers import Merged, Override, ignored_variables, merge, try_everywhere, variable
 from ._model import Model
 from ._publish import Editor
-from ._trials import Instance
+from ._trials import SettingsInstance
 
 if TYPE_CHECKING:
     from synod.server.embedded import LocalCell
@@ -90,7 +90,7 @@ class Settings(Generic[T]):
         self._cell_argument = cell
         self._environment = environment
         self._keep = keep
-        self._kept = Kept(keep)
+        self._disk_cache = DiskCache(keep)
         self._timeout = arguments.seconds(timeout)
         self._on_change = on_change
         self._merged: Merged[T] | None = None
@@ -146,7 +146,7 @@ class Settings(Generic[T]):
         Raises:
             UserError: a field does not exist, or the class rejects a value.
         """
-        reader = Reader(self._model.shape)
+        reader = InputReader(self._model.shape)
         changes = reader.read({**(values or {}), **fields})
         reader.check(self._model.name, outcome="nothing was overridden")
         outer = self._override
@@ -183,7 +183,7 @@ class Settings(Generic[T]):
 
     def _unknown(self, version: Version, names: frozenset[str]) -> Iterator[str]:
         """Yield the dotted names that the class does not know, among and inside the values with these stored names."""
-        reader = Reader(self._model.shape)
+        reader = InputReader(self._model.shape)
         for place in ("", *version.environments):
             values = version.published(place)
             for name in names & values.keys():
@@ -217,7 +217,7 @@ class Settings(Generic[T]):
         Raises:
             UserError: a field does not exist or is a secret, or the class refuses a value. Nothing was published.
         """
-        reader = Reader(self._model.shape)
+        reader = InputReader(self._model.shape)
         plain = reader.read({name: self._model.plain(name, value) for name, value in reader.read(values).items()})
         resets = tuple(given if given in self._latest.values else reader.name(given)[0] for given in reset)
         if not force:
@@ -265,7 +265,7 @@ class Settings(Generic[T]):
         self._first = asyncio.Event()
         # This may be another cell, as in the next test, so nothing from an earlier start applies.
         self._previous, self._merged = self._merged or self._previous, None
-        self._latest, self._kept = Version(), Kept(self._keep)
+        self._latest, self._disk_cache = Version(), DiskCache(self._keep)
         following = asyncio.get_running_loop().create_task(self._follow())
         self._tasks = [following]
         first = asyncio.ensure_future(self._first.wait())
@@ -283,7 +283,7 @@ class Settings(Generic[T]):
         return self
 
     def _start_without_cell(self) -> None:
-        kept = self._kept.load()
+        kept = self._disk_cache.load()
         if kept is None:
             raise Unavailable(
                 f"the settings of {self._path} were not read within {self._timeout:g} s; with keep=FILE a program starts with the "
@@ -317,14 +317,14 @@ class Settings(Generic[T]):
             try:
                 await self._follow_with(await client.start())
             except Exception as failure:
-                if self._merged is None and not (isinstance(failure, SynodError) and _may_pass(failure)):
+                if self._merged is None and not (isinstance(failure, SynodError) and _is_transient(failure)):
                     raise  # at the start: no cell is named, or no version can be used
                 _log.warning("settings: %s is followed again in %g s: %s", self._path, RETRY_S, failure)
                 await client.close()
                 await asyncio.sleep(RETRY_S)  # the cell is away
 
     async def _follow_with(self, cell: Cell) -> None:
-        instance = Instance(cell, self._path, self._model.shape, self._try)
+        instance = SettingsInstance(cell, self._path, self._model.shape, self._try)
         serving: asyncio.Task[None] | None = None
         try:
             async for change in cell.watch(self._path):
@@ -365,7 +365,7 @@ class Settings(Generic[T]):
         if is_new and self._first.is_set():
             _log.info("settings: %s is at version %d, by %s: %s", self._path, version.version, version.by, version.why)
             self._tell(merged.now)
-        await self._kept.save(version)
+        await self._disk_cache.save(version)
 
     async def _last_good(self, cell: Cell, refusal: Exception) -> Merged[T]:
         """Return the latest version in the history that this program can use."""
@@ -398,6 +398,6 @@ class Settings(Generic[T]):
             threads.leave_block(runner, self, STOP_S)
 
 
-def _may_pass(failure: SynodError) -> bool:
+def _is_transient(failure: SynodError) -> bool:
     """Whether the same attempt may succeed later."""
     return not isinstance(failure, UserError | AuthFailed | NoAuth)

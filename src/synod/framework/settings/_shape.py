@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from ._members import alternatives, members
+from ._fields import alternatives, class_fields
 
 _SCALARS: Final = (
     (type(None), "null"),
@@ -27,7 +27,7 @@ _SCALARS: Final = (
 
 
 @dataclass(eq=False)
-class Node:
+class ShapeNode:
     """One type that a value may have.
 
     Attributes:
@@ -43,10 +43,10 @@ class Node:
     rest: Shape = ()
 
 
-Shape = tuple[Node, ...]
+Shape = tuple[ShapeNode, ...]
 """The types that a value may have: those of a union, or those of several builds."""
 
-ANY: Final[Shape] = (Node("any"),)
+ANY: Final[Shape] = (ShapeNode("any"),)
 
 
 def kinds(shape: Shape) -> set[str]:
@@ -71,29 +71,29 @@ def items(shape: Shape) -> Shape:
 
 def shape_of(model: type, secret: Iterable[str]) -> Shape:
     """Describe a settings class. Its own fields are stored by name, and those of nested models by the key that they read."""
-    root, seen = Node("object"), dict[int, Node]()
-    for member in members(model):
+    root, seen = ShapeNode("object"), dict[int, ShapeNode]()
+    for member in class_fields(model):
         root.fields[member.name] = _describe(member.annotation, seen)
         root.aliases.update(dict.fromkeys(member.keys, member.name))
-    root.fields.update(dict.fromkeys(secret, (Node("secret"),)))
+    root.fields.update(dict.fromkeys(secret, (ShapeNode("secret"),)))
     return (root,)
 
 
-def _describe(annotation: object, seen: dict[int, Node]) -> Shape:
+def _describe(annotation: object, seen: dict[int, ShapeNode]) -> Shape:
     return tuple(node for kind in alternatives(annotation) for node in _describe_plain(kind, seen))
 
 
-def _describe_plain(kind: Any, seen: dict[int, Node]) -> Shape:  # noqa: ANN401 -- any annotation
+def _describe_plain(kind: Any, seen: dict[int, ShapeNode]) -> Shape:  # noqa: ANN401 -- any annotation
     origin, inner = typing.get_origin(kind) or kind, typing.get_args(kind)
     if origin is typing.Literal or isinstance(origin, enum.EnumMeta):
         choices = [getattr(one, "value", one) for one in inner or kind]
-        return tuple(Node(name) for name in dict.fromkeys(_scalar(type(one)) for one in choices))
+        return tuple(ShapeNode(name) for name in dict.fromkeys(_scalar(type(one)) for one in choices))
     if origin in (Any, object) or not isinstance(origin, type):
         return ANY
     if id(kind) in seen:  # annotations need not be hashable
         return (seen[id(kind)],)
-    if fields := members(origin):
-        node = seen[id(kind)] = Node("object", rest=ANY if _reads_other_keys(origin) else ())
+    if fields := class_fields(origin):
+        node = seen[id(kind)] = ShapeNode("object", rest=ANY if _reads_other_keys(origin) else ())
         if getattr(origin, "__pydantic_root_model__", False):
             node.kind = "any"  # for references from inside the model itself
             shape = _describe(fields[0].annotation, seen)
@@ -105,14 +105,14 @@ def _describe_plain(kind: Any, seen: dict[int, Node]) -> Shape:  # noqa: ANN401 
             node.aliases.update(dict.fromkeys((member.name, *member.keys), member.keys[0]))
         return (node,)
     if issubclass(origin, collections.abc.Mapping):
-        node = seen[id(kind)] = Node("object")
+        node = seen[id(kind)] = ShapeNode("object")
         node.rest = _describe(inner[-1], seen) if len(inner) == 2 else ANY
         return (node,)
     if issubclass(origin, collections.abc.Sequence | collections.abc.Set) and not issubclass(origin, str | bytes):
-        node = seen[id(kind)] = Node("list")
+        node = seen[id(kind)] = ShapeNode("list")
         node.rest = tuple(item for one in inner if one is not ... for item in _describe(one, seen)) or ANY
         return (node,)
-    return (Node(_scalar(origin)),)
+    return (ShapeNode(_scalar(origin)),)
 
 
 def _scalar(kind: type) -> str:
@@ -157,7 +157,7 @@ def encode(shape: Shape) -> list[dict[str, Any]]:
 def decode(table: Any) -> Shape:  # noqa: ANN401 -- JSON from the cell
     """Read a table; the result is empty if the table is malformed."""
     try:
-        nodes = [Node(str(row["kind"])) for row in table]
+        nodes = [ShapeNode(str(row["kind"])) for row in table]
         for node, row in zip(nodes, table, strict=True):
             node.fields = {key: tuple(nodes[one] for one in inner) for key, inner in row.get("fields", {}).items()}
             node.aliases = {alias: str(key) for alias, key in row.get("aliases", {}).items()}

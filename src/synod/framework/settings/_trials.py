@@ -20,9 +20,9 @@ from synod.base import NoAuth, NodeExists, NoNode, NotApplied, SynodError, UserE
 from synod.client import PERM_DELETE, PERM_READ, PERM_WRITE, Cell, claims
 
 from . import _paths as paths
-from ._access import access_below
+from ._acl import child_acl
 from ._document import Version
-from ._known import as_object, entries, fields_of, store_fields
+from ._known_fields import as_object, entries, fields_of, store_fields
 from ._shape import Shape, encode
 
 _log = logging.getLogger("synod.settings._trials")
@@ -68,7 +68,7 @@ class Refused(UserError):
     """A running instance refuses a proposal. Nothing was published."""
 
 
-class Instance:
+class SettingsInstance:
     """This process, as others see it.
 
     Args:
@@ -145,7 +145,7 @@ class Instance:
         await store_fields(self._cell, self._path, self._table)
         while True:
             told = self._state
-            acl = await access_below(self._cell, self._path, PERM_READ, PERM_WRITE | PERM_DELETE)
+            acl = await child_acl(self._cell, self._path, PERM_READ, PERM_WRITE | PERM_DELETE)
             self._own = await self._cell.create(f"{directory}/i-", told, ephemeral=True, sequential=True, acl=acl)
             if self._state != told:
                 await self._cell.set(self._own, self._state)
@@ -174,7 +174,7 @@ class Instance:
                 if await self._is_answered(proposal, turns * TURN_S):
                     return
             if stat.version == 0:
-                await self._cell.set(proposal, json.dumps(self._judge(data)).encode(), version=0)
+                await self._cell.set(proposal, json.dumps(self._validate(data)).encode(), version=0)
         except SynodError:
             pass  # the proposer has gone, or another instance was faster
 
@@ -187,7 +187,7 @@ class Instance:
                         return True
         return False
 
-    def _judge(self, data: bytes) -> dict[str, Any]:
+    def _validate(self, data: bytes) -> dict[str, Any]:
         by = claims.process_name()
         try:
             unknown = self._try(Version.decode(data))
@@ -255,9 +255,7 @@ def _asked(data: bytes) -> str:
 async def _try_with(cell: Cell, path: str, version: Version, instance: str) -> Tried | None:
     """Ask one instance, or another one if it does not answer; None if there is none any more."""
     try:
-        acl = await access_below(
-            cell, path, PERM_READ, PERM_WRITE
-        )  # all programs that may read the settings may answer
+        acl = await child_acl(cell, path, PERM_READ, PERM_WRITE)  # all programs that may read the settings may answer
         data = json.dumps({**json.loads(version.encode()), "asked": instance}, ensure_ascii=False).encode()
         proposal = await cell.create(f"{path}/trials/t-", data, ephemeral=True, sequential=True, acl=acl)
     except NoNode:

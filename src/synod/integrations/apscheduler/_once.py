@@ -40,7 +40,7 @@ from synod.client import (
 from synod.framework.jobs import CheckedClock
 
 from ._client import SharedClient
-from ._requested import Requests
+from ._manual_runs import ManualRuns
 
 _DRAWN: Final = re.compile("[0-9a-f]{12}4[0-9a-f]{3}[89ab][0-9a-f]{15}")
 """The form of `uuid4().hex`, which APScheduler draws for a job without an id. It differs in each copy of a program.
@@ -111,7 +111,7 @@ class Once(BaseExecutor):
         self._app = app
         self._users: dict[str, str | None] = {}  # for each function the id of its only job; None if there are several
         self._dated: set[str] = set()  # those of them whose job was due at a single date
-        self._requests = Requests()
+        self._requests = ManualRuns()
         self._client = SharedClient()
         self._clock = CheckedClock()
         self._directory = f"/jobs/{app}"
@@ -140,7 +140,7 @@ class Once(BaseExecutor):
         Raises:
             UserError: the copies cannot know that they mean the same job. APScheduler logs it.
         """
-        times = _Times(run_times)
+        times = _RunTimes(run_times)
         path, apart = self._path_of(job), _distance(job.trigger)
         cause = self._requests.cause_of(job, times.all) if apart else "trigger"
         tick = claims.Tick(
@@ -165,7 +165,7 @@ class Once(BaseExecutor):
             return claimed
 
         run = self._coroutine(job.func, claim) if _is_async(job) else self._function(job.func, claim)
-        self._executor.submit_job(_Guarded(job, run), times)
+        self._executor.submit_job(_GuardedJob(job, run), times)
 
     def _do_submit_job(self, job: Any, run_times: Any) -> None:  # noqa: ANN401 -- as above
         raise NotImplementedError  # abstract in APScheduler; only its own `submit_job` calls it
@@ -304,7 +304,7 @@ def _calendar_distance(trigger: Any) -> float:  # noqa: ANN401 -- as above
     return float(max(0.0, length * _DAY_S - _CHANGE_S))
 
 
-class _Times:
+class _RunTimes:
     """The times at which a job is due. `present` is the one that the executor runs now.
 
     An executor leaves out times that are too long ago, and does not tell the job's function which one it runs.
@@ -320,7 +320,7 @@ class _Times:
             yield time
 
 
-class _Guarded:
+class _GuardedJob:
     """A job of APScheduler with another function."""
 
     def __init__(self, job: Any, function: Callable[..., Any]) -> None:  # noqa: ANN401 -- as above

@@ -10,7 +10,7 @@ twice, or that beat has sent it twice because the broker did not answer.
 A beat leads only while it reaches the broker: another host may reach it when this one does not. Nor does it lead while its
 clock is far ahead: after a message of the future, no beat would send that entry until then.
 
-Read `Scheduler.tick`, then `apply_entry`. `_sent` has the records.
+Read `Scheduler.tick`, then `apply_entry`. `_sent_times` has the records.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from synod.base import NotApplied, SessionExpired, SynodError, UserError
 from synod.client import BlockingCell, BlockingElection, check_environment, waiting
 from synod.framework.jobs import COMMON_APP_NAMES, CheckedClock
 
-from ._sent import SentTimes
+from ._sent_times import SentTimes
 
 _log = get_logger(__name__)
 

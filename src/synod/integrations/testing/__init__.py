@@ -5,7 +5,7 @@
             ...
 
 pytest loads this module in every project in which synod is installed. So it imports nothing of synod until a test uses
-a fixture. `_cell` has what the fixture returns, and `_as_written` keeps pytest's hands off the other modules.
+a fixture. `_cell` has what the fixture returns, and `_no_rewrite` keeps pytest's hands off the other modules.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING
 
 import pytest
 
-from . import _as_written  # noqa: F401 -- first, as it changes how the others are imported
+from . import _no_rewrite  # noqa: F401 -- first, as it changes how the others are imported
 
 if TYPE_CHECKING:
     from ._cell import CellClock, CellFixture

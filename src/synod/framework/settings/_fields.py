@@ -9,7 +9,7 @@ from collections.abc import Callable
 from typing import Any, NamedTuple
 
 
-class Member(NamedTuple):
+class ClassField(NamedTuple):
     """A field of a class.
 
     Attributes:
@@ -27,7 +27,7 @@ class Member(NamedTuple):
     has_factory: bool = False
 
 
-def members(kind: object) -> tuple[Member, ...]:
+def class_fields(kind: object) -> tuple[ClassField, ...]:
     """Return the fields of a class, or nothing if it is not a model, a dataclass or a typed dictionary."""
     if not isinstance(kind, type):
         return ()
@@ -39,7 +39,7 @@ def members(kind: object) -> tuple[Member, ...]:
         return tuple(_of_dataclass(one, hints.get(one.name, Any)) for one in dataclasses.fields(kind) if one.init)
     if issubclass(kind, dict) and hasattr(kind, "__total__"):
         hints = _hints(kind)
-        return tuple(Member(name, (name,), hints.get(name, Any)) for name in kind.__annotations__)
+        return tuple(ClassField(name, (name,), hints.get(name, Any)) for name in kind.__annotations__)
     return ()
 
 
@@ -63,10 +63,10 @@ def _hints(kind: type) -> dict[str, Any]:
         return {}
 
 
-def _of_pydantic(name: str, field: Any) -> Member:  # noqa: ANN401 -- pydantic's FieldInfo
+def _of_pydantic(name: str, field: Any) -> ClassField:  # noqa: ANN401 -- pydantic's FieldInfo
     alias = field.validation_alias or field.alias
     keys = tuple(one for one in (alias, *getattr(alias, "choices", ())) if isinstance(one, str))
-    member = Member(name, keys or (name,), field.annotation)
+    member = ClassField(name, keys or (name,), field.annotation)
     if field.is_required() or getattr(field, "default_factory_takes_validated_data", False):
         return member
     return member._replace(
@@ -74,8 +74,8 @@ def _of_pydantic(name: str, field: Any) -> Member:  # noqa: ANN401 -- pydantic's
     )
 
 
-def _of_dataclass(field: dataclasses.Field[Any], annotation: object) -> Member:
-    member = Member(field.name, (field.name,), annotation)
+def _of_dataclass(field: dataclasses.Field[Any], annotation: object) -> ClassField:
+    member = ClassField(field.name, (field.name,), annotation)
     if field.default_factory is not dataclasses.MISSING:
         return member._replace(default=field.default_factory, has_factory=True)
     return member if field.default is dataclasses.MISSING else member._replace(default=lambda: field.default)

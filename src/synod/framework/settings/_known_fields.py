@@ -14,14 +14,14 @@ from typing import Any, Final, NamedTuple
 from synod.base import NoAuth, NoNode, SynodError, read_json
 from synod.client import PERM_READ, PERM_WRITE, Cell
 
-from ._access import access_below
-from ._shape import ANY, Node, Shape, decode
+from ._acl import child_acl
+from ._shape import ANY, Shape, ShapeNode, decode
 
 READ_MAX: Final = 50
 """How many of the oldest instances, and how many of the newest ones, are read."""
 
 
-class Known(NamedTuple):
+class KnownFields(NamedTuple):
     """The fields of a settings class.
 
     Attributes:
@@ -58,23 +58,23 @@ async def entries(cell: Cell, path: str) -> dict[str, dict[str, Any]]:
     return {name: entry for name, entry in zip(some, found, strict=True) if entry is not None}
 
 
-async def known_fields(cell: Cell, path: str) -> Known:
+async def known_fields(cell: Cell, path: str) -> KnownFields:
     """Return the fields of the running instances or, if none runs, those of the instance that started last."""
     try:
         running = list((await entries(cell, path)).values())
         if not running:
             stored = decode(as_object((await cell.get(f"{path}/fields"))[0]).get("shape"))
-            return Known(stored or ANY, f"the application that last used {path}")
+            return KnownFields(stored or ANY, f"the application that last used {path}")
     except (NoNode, NoAuth):
-        return Known(ANY, "")
+        return KnownFields(ANY, "")
     if not all(running):
-        return Known(ANY, "")
+        return KnownFields(ANY, "")
     tables = {json.dumps(entry["shape"]): entry["shape"] for entry in running if "shape" in entry}
     shape = tuple(node for table in tables.values() for node in decode(table) or ANY)
     old = [entry for entry in running if "shape" not in entry]
     names = {name for entry in old for name in fields_of(entry)}.difference(*(node.fields for node in shape))
-    shape = (*shape, Node("object", dict.fromkeys(names, ANY)))
-    return Known(shape, f"the application that uses {path}", has_old_instances=bool(old))
+    shape = (*shape, ShapeNode("object", dict.fromkeys(names, ANY)))
+    return KnownFields(shape, f"the application that uses {path}", has_old_instances=bool(old))
 
 
 async def running_environments(cell: Cell, path: str) -> set[str]:
@@ -94,7 +94,7 @@ async def store_fields(cell: Cell, path: str, table: object) -> None:
         try:
             stored, _ = await cell.get(znode)
         except NoNode:
-            await cell.create(znode, data, acl=await access_below(cell, path, PERM_READ, PERM_WRITE))
+            await cell.create(znode, data, acl=await child_acl(cell, path, PERM_READ, PERM_WRITE))
         else:
             if stored != data and "shape" in as_object(stored):  # otherwise the znode belongs to the user
                 await cell.set(znode, data)

@@ -3,7 +3,7 @@
 A mark changes nothing: the function stays a function, and a test calls it. There is no registry, so importing a module
 starts no job. `Jobs` runs the functions that it is given, and reads their marks.
 
-Read `Mark`, then `cron`.
+Read `JobSpec`, then `cron`.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ _UTC: Final = _Default("UTC")
 
 
 @dataclass(frozen=True, kw_only=True)
-class Mark:
+class JobSpec:
     """What a decorator has noted about a function; see `cron` for the fields.
 
     Attributes:
@@ -75,7 +75,7 @@ class Job:
 
     name: str
     function: Callable[..., Any]
-    mark: Mark
+    mark: JobSpec
     schedule: Schedule | None
     takes_run: bool
     is_coroutine: bool
@@ -158,7 +158,7 @@ def once(*, revision: str, name: str | None = None, timeout: float | None = None
             f"revision is a text of 1 to {claims.REVISION_CHARS_MAX} characters that changes with each release, such as a commit; "
             "nothing was done"
         )
-    return _marked(Mark(kind="once", name=_name(name), revision=revision, timeout=_positive(timeout, "timeout")))
+    return _marked(JobSpec(kind="once", name=_name(name), revision=revision, timeout=_positive(timeout, "timeout")))
 
 
 def leader(function: Function | None = None, /, *, name: str | None = None) -> Any:  # noqa: ANN401 -- with or without arguments
@@ -167,7 +167,7 @@ def leader(function: Function | None = None, /, *, name: str | None = None) -> A
     When that process stops or dies, another one begins. If the function returns, it begins again after a second. If it
     raises, the pause doubles each time, up to a minute.
     """
-    mark = _marked(Mark(kind="leader", name=_name(name)))
+    mark = _marked(JobSpec(kind="leader", name=_name(name)))
     return mark if function is None else mark(function)
 
 
@@ -178,7 +178,7 @@ def _scheduled(
     late: float | None,
     interrupted: Interrupted,
     timeout: float | None,
-) -> Mark:
+) -> JobSpec:
     for what, value, kinds in (("missed", missed, Missed), ("interrupted", interrupted, Interrupted)):
         if value not in get_args(kinds):
             raise BadArguments(f"{what} is one of {', '.join(get_args(kinds))}, not {value!r}; nothing was done")
@@ -187,7 +187,7 @@ def _scheduled(
         limit = math.inf if missed == "all" else LATE_S
     if missed == "skip":
         limit = min(limit, MISSED_AFTER_S)
-    return Mark(
+    return JobSpec(
         kind="schedule",
         name=_name(name),
         schedule=schedule,
@@ -211,7 +211,7 @@ def _name(name: str | None) -> str | None:
     return name
 
 
-def _marked(mark: Mark) -> Callable[[Function], Function]:
+def _marked(mark: JobSpec) -> Callable[[Function], Function]:
     def set_mark(function: Function) -> Function:
         if not callable(function):
             raise BadArguments(f"a job is a function, not {function!r}: write `@synod.cron(...)` above its `def`")
@@ -261,12 +261,12 @@ def is_job(value: object) -> bool:
     Other objects are not asked for attributes: a module may have proxies, which raise outside of a request.
     """
     return (inspect.isroutine(value) and hasattr(value, _MARK)) or isinstance(
-        inspect.getattr_static(value, _MARK, None), Mark
+        inspect.getattr_static(value, _MARK, None), JobSpec
     )
 
 
 def _job(function: Callable[..., Any]) -> Job:
-    mark: Mark = getattr(function, _MARK)
+    mark: JobSpec = getattr(function, _MARK)
     if mark.name is None and not hasattr(inspect.unwrap(function), "__qualname__"):
         raise UserError(
             f"{function!r} is a job without a name; nothing was started: give it one, as in @synod.cron(..., name='report')"

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Final
 from synod.base import SynodError
 from synod.client import JobRecord, WrongEnvironment, claims
 
-from ._marks import Job
+from ._decorators import Job
 
 if TYPE_CHECKING:
     from synod.client import Cell

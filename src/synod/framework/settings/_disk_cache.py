@@ -13,7 +13,7 @@ from ._document import Version
 _log = logging.getLogger("synod.settings._kept")
 
 
-class Kept:
+class DiskCache:
     """A file with one version.
 
     Args:

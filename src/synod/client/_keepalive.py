@@ -1,7 +1,7 @@
 """When a session's pings are due, when silence means a broken connection, and until when its lease holds.
 
 The cell counts the session timeout from the arrival of a ping. A client cannot know that moment, so its lease counts from
-when the ping was sent. Read `Alive.prolong`.
+when the ping was sent. Read `Keepalive.prolong`.
 
 Apache ZooKeeper's servers answer pings without asking their leader, also for some time after a partition from it. There
 only an answered write shows that the ensemble keeps the session, and the lease is half as long.
@@ -25,12 +25,12 @@ SLOW_LINE: Final = 100_000
 """The slowest link that is assumed, in bytes a second. A ping is overdue only after the requests before it had the
 time to arrive over such a link."""
 
-PATIENCE_MIN: Final = 3 * SECOND // 2
+SILENCE_MIN: Final = 3 * SECOND // 2
 """Minimum time to wait for the answer to a ping. A cell answers no pings during an election, so another replica would
 not help."""
 
 
-class Alive:
+class Keepalive:
     """The pings and the lease of one session.
 
     Args:
@@ -107,4 +107,4 @@ class Alive:
             return latest
         # The ping may still wait behind a large value that is being sent.
         sent = self.before * SECOND // SLOW_LINE
-        return min(latest, ping + max(self.timeout // PING_SHARE, PATIENCE_MIN, sent))
+        return min(latest, ping + max(self.timeout // PING_SHARE, SILENCE_MIN, sent))

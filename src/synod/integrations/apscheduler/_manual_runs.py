@@ -24,7 +24,7 @@ class _Plan(NamedTuple):
     startup_until: float
 
 
-class Requests:
+class ManualRuns:
     """The next run of each job of one scheduler. The methods may be called from several threads."""
 
     def __init__(self) -> None:

@@ -8,7 +8,7 @@ MASK = ":x"
 """The end of a name and token in an access list that is shown to a client without the right to change it."""
 
 
-async def access_below(cell: Cell, path: str, permission: int, more: int) -> list[ACL]:
+async def child_acl(cell: Cell, path: str, permission: int, more: int) -> list[ACL]:
     """Return the access list of the settings, for a znode below them.
 
     Args:

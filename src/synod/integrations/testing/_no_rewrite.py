@@ -15,7 +15,7 @@ from importlib.machinery import ModuleSpec, PathFinder
 from types import ModuleType
 
 
-class AsWritten:
+class NoRewriteFinder:
     """A finder for `sys.meta_path` that loads synod's modules in Python's usual way, and ignores all others."""
 
     def find_spec(
@@ -25,4 +25,4 @@ class AsWritten:
         return PathFinder.find_spec(name, path, target) if name.startswith("synod.") else None
 
 
-sys.meta_path.insert(0, AsWritten())
+sys.meta_path.insert(0, NoRewriteFinder())
