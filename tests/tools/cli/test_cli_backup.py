@@ -53,7 +53,7 @@ from synod.sim import Plan
 from synod.sim import run as run_in_simulation
 from synod.tools.cli._backup import make_backup
 from synod.tools.cli._backup_file import Damaged, open_backup
-from synod.tools.cli._restore_online import Entry, OnlineRestore, persistent_znodes
+from synod.tools.cli._restore_online import OnlineRestore, RestorableZnode, persistent_znodes
 from synod.tools.cli._restore_replica import begin_replica
 from synod.wire import ACL, OPEN_ACL, PERM_ALL, PERM_READ, Create
 
@@ -473,10 +473,10 @@ def test_a_restore_shows_no_data_that_an_access_list_forbids(login):
     """
     ann = (ACL(PERM_ALL, "digest", "ann:daNAg2SRdNdIcsIbxB9c3X+vhAQ="),)
     wanted = {
-        "/new": Entry(b"secret", ann),
-        "/new/er": Entry(b"secret", ann),
-        "/open": Entry(b"public", OPEN_ACL),
-        "/private": Entry(b"secret", ann),
+        "/new": RestorableZnode(b"secret", ann),
+        "/new/er": RestorableZnode(b"secret", ann),
+        "/open": RestorableZnode(b"public", OPEN_ACL),
+        "/private": RestorableZnode(b"secret", ann),
     }
     seen = set()
 
@@ -528,9 +528,9 @@ async def test_sequential_znodes_go_on_after_a_restore(capsys, present):
 
     With a counter below the restored numbers, each new one would fail.
     """
-    wanted = {"/orders": Entry(b"", OPEN_ACL), "/times": Entry(b"", OPEN_ACL)}
-    wanted |= {f"/orders/order-{number:010}": Entry(b"", OPEN_ACL) for number in (5, 6, 700)}
-    wanted["/times/1734567890"] = Entry(b"", OPEN_ACL)
+    wanted = {"/orders": RestorableZnode(b"", OPEN_ACL), "/times": RestorableZnode(b"", OPEN_ACL)}
+    wanted |= {f"/orders/order-{number:010}": RestorableZnode(b"", OPEN_ACL) for number in (5, 6, 700)}
+    wanted["/times/1734567890"] = RestorableZnode(b"", OPEN_ACL)
     with local() as started_here:
         async with synod_connect(started_here.hosts) as cell:
             for path in present:
@@ -550,7 +550,9 @@ async def test_sequential_znodes_go_on_after_a_restore(capsys, present):
 )
 async def test_znodes_with_large_access_lists_are_restored(others):
     """With their lists, 500 small znodes have more bytes, or more entries, than one transaction may have."""
-    wanted = {f"/n{k}": Entry(b"v", (*OPEN_ACL, *others, ACL(PERM_READ, "digest", f"n{k}:x"))) for k in range(500)}
+    wanted = {
+        f"/n{k}": RestorableZnode(b"v", (*OPEN_ACL, *others, ACL(PERM_READ, "digest", f"n{k}:x"))) for k in range(500)
+    }
     with local() as started_here:
         async with synod_connect(started_here.hosts) as cell:
             outcome = await OnlineRestore(cell, wanted, "/", force=True).run()
@@ -565,8 +567,12 @@ async def test_a_full_access_list_is_restored_and_a_longer_one_refused():
         async with synod_connect(started_here.hosts) as cell:
             await cell.create("/changed", b"old", acl=OPEN_ACL)
             with pytest.raises(UserError, match="/long has 257 entries"):
-                await OnlineRestore(cell, {"/long": Entry(b"", (*OPEN_ACL, *others))}, "/", force=True).run()
-            wanted = {"/changed": Entry(b"new", full), "/full": Entry(b"", full), "/full/a": Entry(b"", OPEN_ACL)}
+                await OnlineRestore(cell, {"/long": RestorableZnode(b"", (*OPEN_ACL, *others))}, "/", force=True).run()
+            wanted = {
+                "/changed": RestorableZnode(b"new", full),
+                "/full": RestorableZnode(b"", full),
+                "/full/a": RestorableZnode(b"", OPEN_ACL),
+            }
             outcome = await OnlineRestore(cell, wanted, "/", force=True).run()
     assert (outcome.created, outcome.changed, outcome.deleted) == (2, 1, 0)
 

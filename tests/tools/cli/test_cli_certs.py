@@ -51,8 +51,8 @@ from synod.server import _renewal, load_config
 from synod.server._config import joining_config
 from synod.tools.cli import _certs, _certs_check, _data_dir, _install, _member, _restore, _user, main
 from synod.tools.cli._install import install, unit_text
-from synod.tools.cli._operator import Found
-from synod.tools.cli._user import ROOM
+from synod.tools.cli._operator import ReplicaEndpoint
+from synod.tools.cli._user import USERS_PATH
 
 Run = Callable[..., tuple[int, str, str]]
 
@@ -74,7 +74,7 @@ def made(made_once: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
 @pytest.fixture
 def no_cell(monkeypatch: pytest.MonkeyPatch) -> None:
     """Let commands give up soon when they ask a cell that does not run."""
-    monkeypatch.setattr(_certs, "ASK_S", 0.05)
+    monkeypatch.setattr(_certs, "QUERY_S", 0.05)
 
 
 @pytest.fixture
@@ -513,7 +513,9 @@ def test_a_cell_with_configs_of_its_own_gets_no_second_replica(run: Run, tmp_pat
 def answered(made: Path, monkeypatch: pytest.MonkeyPatch) -> Callable[[int, str], dict[str, object]]:
     """Simulate the cell's answer to a change of its members."""
     bundle = Bundle.open(made)
-    monkeypatch.setattr(_member, "find_member", lambda *_: Found(1, "127.0.0.1:1", leads=True, cell_id=bundle.cell_id))
+    monkeypatch.setattr(
+        _member, "find_member", lambda *_: ReplicaEndpoint(1, "127.0.0.1:1", leads=True, cell_id=bundle.cell_id)
+    )
 
     def answer(id_: int, host: str) -> dict[str, object]:
         text = bundle.config_of(Machine(id_, host)).replace(f"id = {id_}\n", f"id = {id_}\nincarnation = 2\n", 1)
@@ -1564,7 +1566,11 @@ def with_users(cell_id: str, **users: bytes) -> Tree:
     """Return a state with one znode of a client and with these users."""
     tree = Tree(zxid=10**6, configuration=Configuration(cell_id, (Member(1, "127.0.0.1:1"),)).encode())
     tree.slot = 3
-    for path, data in (("/a", b"1"), (ROOM, b""), *((f"{ROOM}/{name}", record) for name, record in users.items())):
+    for path, data in (
+        ("/a", b"1"),
+        (USERS_PATH, b""),
+        *((f"{USERS_PATH}/{name}", record) for name, record in users.items()),
+    ):
         parent = tree.nodes[path.rpartition("/")[0].encode() or b"/"]
         tree.touch(parent)
         tree.attach(tree.new_znode(path.encode(), data, tree.nodes[b"/"].acl, 10**6, 0, 0), parent)

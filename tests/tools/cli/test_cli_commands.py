@@ -44,7 +44,7 @@ from synod.core.storage import RealFileSystem, format_directory, load_identity
 from synod.server import Config, Limits, apply_override, parse_config
 from synod.tools.cli import main
 from synod.tools.cli._app import SUBCOMMANDS, app
-from synod.tools.cli._up import Up
+from synod.tools.cli._up import LocalCell
 from synod.tools.processes import ChildProcess, stop_all
 
 VALUE_BYTES_MAX = 1_047_552
@@ -731,7 +731,7 @@ def test_up_chooses_no_port_that_a_replica_needs_for_clients(tmp_path, monkeypat
 
 def test_up_reports_dead_replicas_before_it_gives_up(tmp_path, monkeypatch, capsys):
     """That includes replicas that end during other work. Without a majority, `synod up` ends."""
-    up = Up(replicas=3, client_port=1, data_dir=tmp_path, restart=False, settings=[], as_json=True)
+    up = LocalCell(replicas=3, client_port=1, data_dir=tmp_path, restart=False, settings=[], as_json=True)
     for i in (1, 2, 3):
         (tmp_path / f"replica-{i}").mkdir()
         up._processes[i] = ChildProcess(["sleep", "600"], tmp_path / f"replica-{i}" / "log")
@@ -753,7 +753,9 @@ def test_up_reports_dead_replicas_before_it_gives_up(tmp_path, monkeypatch, caps
 
 def test_up_does_not_restart_a_replica_whose_identity_file_has_grown(tmp_path, monkeypatch):
     """A replica notes in it that it has a log. It is the same disk, and neither a new member nor back after a removal."""
-    up = Up(replicas=1, client_port=free_ports(1)[0], data_dir=tmp_path, restart=False, settings=[], as_json=True)
+    up = LocalCell(
+        replicas=1, client_port=free_ports(1)[0], data_dir=tmp_path, restart=False, settings=[], as_json=True
+    )
     up._prepare()
     started = []
     monkeypatch.setattr(up, "_start", started.append)

@@ -18,7 +18,7 @@ from synod.base import OutcomeUnknown
 from synod.certs import Bundle, Machine
 from synod.client import ACL, PERM_ALL, Unavailable, connect
 from synod.tools.cli import _member
-from synod.tools.cli._operator import Found, connected
+from synod.tools.cli._operator import ReplicaEndpoint, connected
 
 OPERATORS = {"auth": {"operators": ["CN=admin,O=prod"]}}
 
@@ -123,7 +123,7 @@ def test_a_new_member_whose_answer_was_lost_can_still_get_its_config(tmp_path, m
     def lost(*_: object) -> None:
         raise OutcomeUnknown("the replica did not answer")
 
-    monkeypatch.setattr(_member, "find_member", lambda *_: Found(1, "", leads=True, cell_id=bundle.cell_id))
+    monkeypatch.setattr(_member, "find_member", lambda *_: ReplicaEndpoint(1, "", leads=True, cell_id=bundle.cell_id))
     monkeypatch.setattr(_member, "change", lost)
     asked = {"id": 2, "address": "127.0.0.2:7101"}
     for action, again in (("member-add", "member replace 2 --bundle"), ("member-move", "member move 2 127.0.0.2:7101")):

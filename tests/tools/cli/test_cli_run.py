@@ -33,7 +33,7 @@ from synod.service import SUPERVISOR_PIPE, with_true_end
 from synod.service import supervisor as instances_supervisor
 from synod.tools.cli._application import load, other_services
 from synod.tools.cli._instance import Instance, with_lifespan
-from synod.tools.cli._instance_process import Process
+from synod.tools.cli._instance_process import InstanceProcess
 
 PR_SET_CHILD_SUBREAPER = 36
 
@@ -731,7 +731,7 @@ async def test_every_session_of_a_killed_instance_is_ended():
     """An application may hold several services. The keys of all of them are free, and not only those of the last one."""
     with socket.socket() as public:
         async with synod.local() as cell:
-            process = Process([sys.executable, "-c", TWO_CLIENTS, cell.hosts], public)
+            process = InstanceProcess([sys.executable, "-c", TWO_CLIENTS, cell.hosts], public)
             await process.start()
             await process.settled.wait()
             assert {"0", "1"} <= set(await cell.children("/"))

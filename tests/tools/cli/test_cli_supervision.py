@@ -20,8 +20,8 @@ import synod
 from _cells import SYNOD, clean_environment, free_ports, wait_for
 from _forks import started
 from synod.tools.cli import _watchdog
-from synod.tools.cli._heartbeat import ALIVE, ATTACHED, BLOCKED, PAUSED, Pulse
-from synod.tools.cli._instance_process import Process
+from synod.tools.cli._heartbeat import ALIVE, ATTACHED, BLOCKED, PAUSED, HeartbeatReceiver
+from synod.tools.cli._instance_process import InstanceProcess
 
 HANGS = """
 async def deadlocked(request):
@@ -50,7 +50,7 @@ class Scripted:
 
     def __init__(self, beats: list[bytes], *, is_ready: bool = True, is_stopping: bool = False) -> None:
         reading, self._writing = os.pipe()
-        self.pulse, self._beats = Pulse(reading), beats
+        self.pulse, self._beats = HeartbeatReceiver(reading), beats
         self.is_ready, self.is_stopping = is_ready, is_stopping
         self.signals: list[int] = []
         self.signal = self.signals.append
@@ -216,7 +216,7 @@ async def test_the_sessions_of_a_killed_instance_are_ended_below_a_chroot():
     """Its keys would otherwise wait for the session timeout."""
     with socket.socket() as public:
         async with synod.local() as cell:
-            process = Process([sys.executable, "-c", TWO_CLIENTS, f"{cell.hosts}/team"], public)
+            process = InstanceProcess([sys.executable, "-c", TWO_CLIENTS, f"{cell.hosts}/team"], public)
             await process.start()
             await process.settled.wait()
             assert {"0", "1"} <= set(await cell.children("/team"))

@@ -27,7 +27,7 @@ from synod.tools.cli import _member, _operator
 from synod.tools.cli._interrupts import raise_on_signals
 from synod.tools.cli._member import choose_addresses
 from synod.tools.cli._operator import Deadline, find_leader, find_member, find_replicas
-from synod.tools.cli._survey import Login, ask, first_cell, survey
+from synod.tools.cli._survey import StatusCredentials, ask, first_cell, survey
 
 TIMEOUT_S = 30.0
 
@@ -74,7 +74,7 @@ def test_a_question_that_is_cancelled_leaves_no_connection(tmp_path):
     read: list[bytes] = []
 
     async def ask_in_vain(port: int) -> None:
-        asking = asyncio.create_task(ask("127.0.0.1", port, b"synd", TIMEOUT_S, Login(context)))
+        asking = asyncio.create_task(ask("127.0.0.1", port, b"synd", TIMEOUT_S, StatusCredentials(context)))
 
         class Cancelling(ssl.SSLObject):
             def do_handshake(self) -> None:
@@ -182,7 +182,7 @@ async def test_a_silent_member_does_not_delay_the_search_for_the_leader():
 
 async def test_a_silent_replica_is_asked_again_until_the_timeout(monkeypatch):
     """This is done if no other replica answers. If all connections are refused, the error comes at once."""
-    monkeypatch.setattr("synod.tools.cli._operator.ANSWER_S", 0.05)
+    monkeypatch.setattr("synod.tools.cli._operator.RESPONSE_S", 0.05)
     ports = free_ports(1)
     asked = 0
 
@@ -356,7 +356,7 @@ def test_http_on_loopback_of_another_machine_is_not_used(monkeypatch):
 def test_a_token_is_sent_only_over_tls_or_loopback() -> None:
     """A replica that was found through another one may be on any machine, and without TLS the token could be read."""
     here, elsewhere = Address("127.0.0.1", 2181), Address("10.0.0.2", 2181)
-    plain, tls = Login(None, "app:f00d"), Login(ssl.create_default_context(), "app:f00d")
+    plain, tls = StatusCredentials(None, "app:f00d"), StatusCredentials(ssl.create_default_context(), "app:f00d")
     assert [plain.with_token(b"synd", at) for at in (here, elsewhere)] == [b"synd app:f00d\n", b"synd"]
     assert tls.with_token(b"synd", elsewhere) == b"synd app:f00d\n"
-    assert Login().with_token(b"synd", here) == b"synd"
+    assert StatusCredentials().with_token(b"synd", here) == b"synd"

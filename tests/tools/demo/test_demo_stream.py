@@ -10,7 +10,7 @@ import pytest
 
 from synod.base import UserError
 from synod.tools.demo import run
-from synod.tools.demo._stream import Wanted, generate, parse_stream
+from synod.tools.demo._stream import LedgerRequest, generate, parse_stream
 
 WRITE = b'{"id": "r-1", "type": "write", "key": "sku-17", "op": "reserve", "quantity": 2}'
 READ = b'{"id": "r-2", "type": "read", "key": "sku-17"}'
@@ -19,8 +19,8 @@ READ = b'{"id": "r-2", "type": "read", "key": "sku-17"}'
 def test_a_stream_of_json_lines_is_taken_in_order() -> None:
     """Writes contain a change, reads do not, and empty lines are skipped."""
     assert parse_stream([WRITE, b"", READ], "x") == [
-        Wanted("r-1", "write", "sku-17", "reserve", 2),
-        Wanted("r-2", "read", "sku-17"),
+        LedgerRequest("r-1", "write", "sku-17", "reserve", 2),
+        LedgerRequest("r-2", "read", "sku-17"),
     ]
 
 

@@ -12,7 +12,7 @@ from hypothesis import strategies as st
 from synod.base import UserError
 from synod.core.paxos import PaxosOptions
 from synod.core.tree._limits import SESSIONS_MAX
-from synod.tools.plan import Lock, Needs, as_text, availability, make_plan
+from synod.tools.plan import ContendedLock, Requirements, as_text, availability, make_plan
 
 DAY = 86_400.0
 THREE = {("A", "B"): 10.0, ("A", "C"): 40.0, ("B", "C"): 36.0}
@@ -44,7 +44,7 @@ def test_two_more_voters_never_lower_the_availability(ratio, repair, survive):
 def test_the_voters_stand_where_writes_are_fast():
     """With four sites for three voters, the far one gets an observer, and the leader is in the middle."""
     trips = {**THREE, ("A", "D"): 200.0, ("B", "D"): 190.0, ("C", "D"): 180.0}
-    plan = make_plan(Needs(sites=tuple("ABCD"), round_trips_ms=trips))
+    plan = make_plan(Requirements(sites=tuple("ABCD"), round_trips_ms=trips))
     assert {site.name: (site.voters, site.observers) for site in plan.sites} == {
         "A": (1, 0),
         "B": (1, 0),
@@ -58,27 +58,27 @@ def test_the_voters_stand_where_writes_are_fast():
 
 def test_five_voters_at_three_sites_survive_the_loss_of_one():
     """No site gets three of the five."""
-    plan = make_plan(Needs(sites=tuple("ABC"), round_trips_ms=THREE, survive=2))
+    plan = make_plan(Requirements(sites=tuple("ABC"), round_trips_ms=THREE, survive=2))
     assert sorted(site.voters for site in plan.sites) == [1, 2, 2]
     assert plan.warnings == ()
 
 
 def test_a_majority_at_one_site_is_warned_of():
     """Two sites cannot survive the loss of either."""
-    plan = make_plan(Needs(sites=("A", "B"), round_trips_ms={("A", "B"): 5.0}))
+    plan = make_plan(Requirements(sites=("A", "B"), round_trips_ms={("A", "B"): 5.0}))
     assert any("one site holds a majority" in warning for warning in plan.warnings)
 
 
 def test_more_writes_than_requests_allow_are_warned_of():
     """One request at a time cannot bring 2,000 writes a second, however idle the processor is."""
     for requests, warned in ((1, True), (64, False)):
-        plan = make_plan(Needs(writes_per_s=2_000.0, open_requests=requests))
+        plan = make_plan(Requirements(writes_per_s=2_000.0, open_requests=requests))
         assert any("need more requests at a time" in warning for warning in plan.warnings) == warned
 
 
 def test_large_values_cost_more():
     """A thousand writes of a megabyte in a second are no light load."""
-    small, large = (make_plan(Needs(writes_per_s=1_000.0, value_bytes=size)) for size in (100, 1_000_000))
+    small, large = (make_plan(Requirements(writes_per_s=1_000.0, value_bytes=size)) for size in (100, 1_000_000))
     assert small.warnings == ()
     assert large.load.writes_per_s_max < 1_000
     assert any("more than a cell can do" in warning for warning in large.warnings)
@@ -86,17 +86,17 @@ def test_large_values_cost_more():
 
 def test_the_memory_includes_the_end_of_the_log():
     """Each replica keeps the latest writes, so that even a small tree takes more than an empty replica does."""
-    assert make_plan(Needs(znodes=0, sessions=0)).memory_bytes > (39 << 20) + PaxosOptions().cache_bytes_max
+    assert make_plan(Requirements(znodes=0, sessions=0)).memory_bytes > (39 << 20) + PaxosOptions().cache_bytes_max
 
 
 def test_a_lone_request_waits_for_no_other():
     """One client at a time writes as often as a write fits into a second."""
-    assert make_plan(Needs(open_requests=1, own_ms=2.0)).load.writes_per_s_max == pytest.approx(500)
+    assert make_plan(Requirements(open_requests=1, own_ms=2.0)).load.writes_per_s_max == pytest.approx(500)
 
 
 def test_observers_share_the_reads():
     """The plan has as many as keep each replica below 60 % of a core, and spreads them over the sites."""
-    few, many = (make_plan(Needs(sites=tuple("ABC"), round_trips_ms=THREE, reads_per_s=n)) for n in (1e5, 4e5))
+    few, many = (make_plan(Requirements(sites=tuple("ABC"), round_trips_ms=THREE, reads_per_s=n)) for n in (1e5, 4e5))
     assert [site.observers for site in few.sites] == [0, 0, 0]
     assert sorted(site.observers for site in many.sites) == [1, 2, 2]
     assert many.load.core_share <= 0.6
@@ -107,7 +107,7 @@ def test_observers_share_the_reads():
 
 def test_sessions_are_long_enough_for_the_farthest_site():
     """A ping over a satellite link takes longer than a third of the usual session."""
-    plan = make_plan(Needs(sites=("port",), readers=("ship",), round_trips_ms={("port", "ship"): 600.0}))
+    plan = make_plan(Requirements(sites=("port",), readers=("ship",), round_trips_ms={("port", "ship"): 600.0}))
     assert (plan.election_timeout_ms, plan.session_timeout_ms) == (500, 9_600)
 
 
@@ -115,28 +115,28 @@ def test_sessions_are_long_enough_for_the_farthest_site():
 def test_a_lock_is_wanted_at_a_rate_that_is_a_number(per_s):
     """Else the plan would hold a wait that is none, and its JSON could not be read."""
     with pytest.raises(UserError, match="from 0 on"):
-        Lock(hold_s=1.0, per_s=per_s)
+        ContendedLock(hold_s=1.0, per_s=per_s)
 
 
 def test_waiting_for_a_lock_follows_the_queue():
     """Half used, a lock with constant holds is waited for as long as half of a hold; used up, without end."""
-    plan = make_plan(Needs(lock=Lock(hold_s=0.997, per_s=0.5), own_ms=1.0))
+    plan = make_plan(Requirements(lock=ContendedLock(hold_s=0.997, per_s=0.5), own_ms=1.0))
     assert plan.lock_wait_s == pytest.approx(0.5, rel=0.01)
-    full = make_plan(Needs(lock=Lock(hold_s=1.0, per_s=2.0)))
+    full = make_plan(Requirements(lock=ContendedLock(hold_s=1.0, per_s=2.0)))
     assert full.lock_wait_s == math.inf
     assert any("the lock is wanted more often" in warning for warning in full.warnings)
 
 
 def test_the_wait_for_a_lock_is_not_given_as_the_time_to_take_it():
     """Over distance a lock that is free takes a write and a read, and the figure of the queue is 0."""
-    far = Needs(sites=tuple("ABC"), round_trips_ms=THREE, lock=Lock(hold_s=0.1, per_s=0.0))
+    far = Requirements(sites=tuple("ABC"), round_trips_ms=THREE, lock=ContendedLock(hold_s=0.1, per_s=0.0))
     assert "waits 0 ms for other clients on average, besides a write and a read" in as_text(make_plan(far))
 
 
 def test_distance_costs_throughput_only_with_few_open_requests():
     """Over distance several slots are in flight, and the same requests come through less often."""
-    near = make_plan(Needs(sites=("A",)))
-    far = make_plan(Needs(sites=tuple("ABC"), round_trips_ms=dict.fromkeys(THREE, 40.0)))
+    near = make_plan(Requirements(sites=("A",)))
+    far = make_plan(Requirements(sites=tuple("ABC"), round_trips_ms=dict.fromkeys(THREE, 40.0)))
     assert near.load.slots_in_flight == 1
     assert far.load.slots_in_flight == 8
     assert far.load.writes_per_s_max < near.load.writes_per_s_max / 10
@@ -159,13 +159,13 @@ def test_distance_costs_throughput_only_with_few_open_requests():
 def test_needs_that_make_no_sense_are_refused_with_the_reason(needs, sentence):
     """Each mistake gets its own sentence."""
     with pytest.raises(UserError, match=sentence):
-        Needs(**needs)
+        Requirements(**needs)
 
 
 def test_a_plan_reads_well():
     """Every line says something that is true of this plan."""
     text = as_text(
-        make_plan(Needs(sites=tuple("ABC"), round_trips_ms=THREE, fails_every_s=30 * DAY, repaired_in_s=1_800.0))
+        make_plan(Requirements(sites=tuple("ABC"), round_trips_ms=THREE, fails_every_s=30 * DAY, repaired_in_s=1_800.0))
     )
     assert "3 voters: the cell survives 1 failed machine." in text
     assert "Without a quorum for 46 seconds a year" in text

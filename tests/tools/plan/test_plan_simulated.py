@@ -15,7 +15,7 @@ import synod
 from synod.base import MILLISECOND, SECOND
 from synod.sim import Plan as Faults
 from synod.sim import Simulation, World
-from synod.tools.plan import Needs, Plan, make_plan
+from synod.tools.plan import Plan, Requirements, make_plan
 
 WITHIN_MS = 3.0
 """How far a simulated time may be from the formula. Messages take 0.25 to 1 ms on the simulated local network."""
@@ -88,7 +88,7 @@ async def timed(simulation: Simulation, operation: object) -> float:
 
 
 def planned(sites: str, trips: Mapping[tuple[str, str], float], survive: int) -> Plan:
-    return make_plan(Needs(sites=tuple(sites), round_trips_ms=trips, survive=survive))
+    return make_plan(Requirements(sites=tuple(sites), round_trips_ms=trips, survive=survive))
 
 
 @cache

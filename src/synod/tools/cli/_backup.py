@@ -19,7 +19,7 @@ from synod.tools.processes import REQUEST_ERRORS, AdminClient
 
 from ._backup_file import open_backup
 from ._interrupts import raise_on_signals
-from ._operator import REFUSALS, Deadline, Found, RefusedByCell, connected, find_replicas
+from ._operator import REFUSALS, Deadline, RefusedByCell, ReplicaEndpoint, connected, find_replicas
 from ._options import Command, argument, cell_options, flag
 from ._output import print_json
 from ._verify import verify  # noqa: F401 # TEMPORARY
@@ -91,7 +91,7 @@ def make_backup(hosts: str, target: str, *, force: bool, timeout: float, as_json
         )
 
 
-def _fetch(replica: Found, fd: int, timeout: float) -> int:
+def _fetch(replica: ReplicaEndpoint, fd: int, timeout: float) -> int:
     """Request the backup and write each part as it arrives; return the size in bytes."""
     address = replica.http
     connection: AdminClient | None = None

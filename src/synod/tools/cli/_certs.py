@@ -20,13 +20,13 @@ from ._options import Group, argument, days_option, flag, json_option, option
 from ._text import format_list
 from ._user import marks, marks_in, records
 
-BESIDE: Final = "replace ca.pem, replica.pem and replica.key beside its config by those of the .tar"
+MANUAL_INSTALL_HINT: Final = "replace ca.pem, replica.pem and replica.key beside its config by those of the .tar"
 """How a replica that `synod install` has not set up gets a new certificate."""
 
 STEPS: Final = 3
 """Runs of `synod certs new-ca` that replace a CA."""
 
-ASK_S: Final = 3.0
+QUERY_S: Final = 3.0
 """Longest wait for the cell's list of users, or of members."""
 
 CONFIGURATIONS: Final = ("/zookeeper/synod", "/zookeeper/config")
@@ -178,7 +178,7 @@ def make_replica(given: str | None, id_: int, host: str, names: Sequence[str], *
             f"the certificate no longer has {format_list(lost)}: if clients use that, run this again with --name for every name\n"
         )
     if not bundle.is_installed(machine):
-        sys.stderr.write(f"copy it to {host}, and {BESIDE}; no restart is needed\n")
+        sys.stderr.write(f"copy it to {host}, and {MANUAL_INSTALL_HINT}; no restart is needed\n")
     elif machine.is_first:
         sys.stderr.write(f"copy it to {host} and run `sudo synod install FILE` there; no restart is needed\n")
         if runs:
@@ -264,7 +264,7 @@ def _install_all(bundle: Bundle) -> str:
     others = " On the others run `sudo synod install FILE`." if len(own) < len(bundle.machines) else ""
     return (
         f"copy each .tar to its machine, and each client.toml to its user. `synod install` has not set up {format_list(own)}: "
-        f"there, {BESIDE}.{others} No restart is needed"
+        f"there, {MANUAL_INSTALL_HINT}.{others} No restart is needed"
     )
 
 
@@ -283,7 +283,7 @@ def context_of(bundle: Bundle) -> ssl.SSLContext | None:
 async def _token_users(bundle: Bundle) -> dict[str, frozenset[str]] | None:
     """Return the CAs that each user's last login knows, as `marks`; None if the cell does not answer."""
     try:
-        async with connect(bundle.clients, tls=context_of(bundle), timeout=ASK_S) as cell:
+        async with connect(bundle.clients, tls=context_of(bundle), timeout=QUERY_S) as cell:
             return {name: marks_in(record) for name, record in (await records(cell)).items()}
     except SynodError:
         return None
@@ -332,7 +332,7 @@ def drop(bundle: Bundle, removed: Sequence[Machine]) -> Bundle:
 async def _configuration(bundle: Bundle) -> Configuration | None:
     """Return the cell's configuration; None if the cell does not answer."""
     try:
-        async with connect(bundle.clients, tls=context_of(bundle), timeout=ASK_S) as cell:
+        async with connect(bundle.clients, tls=context_of(bundle), timeout=QUERY_S) as cell:
             await cell.sync()
             values = [(await cell.get(path))[0] for path in CONFIGURATIONS]
             known = Configuration.decode(next((value for value in values if b'"members"' in value), b""))

@@ -11,7 +11,7 @@ from synod.client import Cell, Unavailable, connect, parse_hosts
 
 from ._interrupts import run
 from ._output import print_error
-from ._survey import NAME_OTHERS, Login, is_read_only, why_waiting
+from ._survey import CELL_OPTION_HINT, StatusCredentials, is_read_only, why_waiting
 
 T = TypeVar("T")
 
@@ -63,7 +63,7 @@ async def explain_delay(hosts: str, timeout: float | None) -> AsyncIterator[None
     try:
         yield
     except Unavailable as failure:
-        raise Unavailable(f"{failure} {NAME_OTHERS}") from failure
+        raise Unavailable(f"{failure} {CELL_OPTION_HINT}") from failure
     finally:
         task.cancel()
         await asyncio.wait({task})
@@ -73,7 +73,7 @@ async def _explain_delay(hosts: str, timeout: float | None) -> None:  # noqa: AS
     if timeout is not None and timeout <= NOTICE_S + PROBE_S:
         return  # the error itself appears as early
     await asyncio.sleep(NOTICE_S)
-    login = Login.find(hosts)
+    login = StatusCredentials.find(hosts)
     reasons = await asyncio.gather(*(why_waiting(address, PROBE_S, login) for address in parse_hosts(hosts)))
     for_how_long = "" if timeout is None else f" for {timeout:g} s"
     print_error(f"no replica of {hosts} serves yet ({', '.join(dict.fromkeys(reasons))}); trying again{for_how_long}")

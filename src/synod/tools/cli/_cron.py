@@ -29,7 +29,7 @@ from ._crontab import Entry, load_crontab, zone_warning
 from ._guarded_command import ExitCode, outcome_of, run_command
 from ._job_log import printed
 from ._job_names import name_of, shown, znode_of
-from ._lock import LEAVE_S
+from ._lock import RELEASE_S
 from ._options import (
     OptionsAround,
     app_option,
@@ -181,7 +181,7 @@ async def run_cron(
             await asyncio.wait({serving})
             await schedules.stop()  # those that a cancelled reload had already started
             with contextlib.suppress(SynodError, TimeoutError):
-                async with asyncio.timeout(LEAVE_S):
+                async with asyncio.timeout(RELEASE_S):
                     await cell.close()
 
 

@@ -20,15 +20,15 @@ from ._text import format_table
 WATCH_S: Final = 1.0
 """Pause between two looks with `--watch`."""
 
-TICKING: Final = frozenset({"now_ms", "looked_ms", "silent_ms", "passes_in_ms"})
+TIME_FIELDS: Final = frozenset({"now_ms", "looked_ms", "silent_ms", "passes_in_ms"})
 """Fields of the answers that change all the time."""
 
 CLEAR: Final = "\x1b[H\x1b[2J"
 
-CUT_OFF: Final = "the replica hears no majority of the cell: this is what it last knew\n"
+NO_QUORUM_NOTICE: Final = "the replica hears no majority of the cell: this is what it last knew\n"
 
 
-def look(hosts: str, page: str, timeout: float) -> dict[str, Any]:
+def fetch_page(hosts: str, page: str, timeout: float) -> dict[str, Any]:
     """Return the data of one page from a replica that answers, for the chroot in `hosts` if there is one.
 
     Raises:
@@ -62,20 +62,20 @@ def look(hosts: str, page: str, timeout: float) -> dict[str, Any]:
 
 
 def show(
-    look_once: Callable[[], dict[str, Any]], text: Callable[[dict[str, Any]], str], *, as_json: bool, watch: bool
+    fetch: Callable[[], dict[str, Any]], text: Callable[[dict[str, Any]], str], *, as_json: bool, watch: bool
 ) -> None:
     """Print what a look finds, once or again and again; without a terminal only when more than the times has changed."""
     before: object = None
     while True:
         try:
-            found = look_once()
+            found = fetch()
         except Unavailable as away:
             if before is None:
                 raise
             print_error(str(away))  # a replica restarts, or the cell elects a leader: that is what many watch
             time.sleep(WATCH_S)  # until the next look
             continue
-        notice = "" if found.get("readable", True) else CUT_OFF
+        notice = "" if found.get("readable", True) else NO_QUORUM_NOTICE
         if watch and not as_json and sys.stdout.isatty():
             print(f"{CLEAR}{notice}{text(found)}", flush=True)
         elif _timeless(found) != before:
@@ -92,7 +92,7 @@ def show(
 def _timeless(found: Any) -> Any:  # noqa: ANN401 -- any value of JSON
     """Return what was found without what changes as time passes."""
     if isinstance(found, dict):
-        return {key: _timeless(value) for key, value in found.items() if key not in TICKING}
+        return {key: _timeless(value) for key, value in found.items() if key not in TIME_FIELDS}
     return [_timeless(one) for one in found] if isinstance(found, list) else found
 
 

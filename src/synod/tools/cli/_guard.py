@@ -29,7 +29,7 @@ _BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 """The same clock as that of `synod._platform.boot_time_ns`, which this script cannot import."""
 
 
-class Started:
+class ProcessTree:
     """The processes that a command has started.
 
     `timeout`, shells with job control and daemons move into process groups or sessions of their own. So a process counts
@@ -148,10 +148,10 @@ def guard(pipe: int, run: str) -> None:
         if lines:
             group, until = map(int, lines[-1].split())
     if group:
-        _kill(Started(group, run))
+        _kill(ProcessTree(group, run))
 
 
-def _kill(started: Started) -> None:
+def _kill(started: ProcessTree) -> None:
     """Kill the processes, and any that they start while they are being killed."""
     until = time.monotonic() + KILL_S
     started.signal(signal.SIGKILL)

@@ -5,8 +5,8 @@ left, the command gets TERM, and shortly before its end KILL. This does not depe
 this process: a guard process kills the command when this one has ended, or was stopped for too long.
 
 The command has a process group of its own, and an id in its environment that its children inherit: so all that it has
-started can be stopped with it (`_guard.Started`). It gets the terminal when it reads from it. Read `run_command`, then
-`_Command.watch`.
+started can be stopped with it (`_guard.ProcessTree`). It gets the terminal when it reads from it. Read `run_command`, then
+`_GuardedCommand.watch`.
 Ref: HashiCorp Consul issue 9788 (a child that outlived its lock by 20 s).
 """
 
@@ -38,7 +38,7 @@ TERM_SHARE: Final = 3
 KILL_BEFORE_MS: Final = 300
 """... and KILL when this much is left, because a busy machine may deliver it late."""
 
-LOOK_S: Final = 0.05
+POLL_S: Final = 0.05
 
 SETTLE_S: Final = 1.0
 """Longest wait until killed processes are gone. Without /proc, killed processes that no parent collects seem to run on."""
@@ -50,7 +50,7 @@ FOLLOW_S: Final = 1.0
 """Time in which processes in other groups may end by themselves after their command, before they get TERM as well."""
 
 
-class Held(Protocol):
+class LockOrClaim(Protocol):
     """What a command depends on: a lock, or the claim of a job's run."""
 
     @property
@@ -63,7 +63,7 @@ class Held(Protocol):
         ...
 
 
-class Ended(NamedTuple):
+class CommandResult(NamedTuple):
     """How a command ended.
 
     Attributes:
@@ -81,7 +81,7 @@ class ExitCode(Exception):
     """A command has failed with this exit code."""
 
 
-def outcome_of(ended: Ended, signals: Signals) -> tuple[Literal["done", "failed", "interrupted"], str]:
+def outcome_of(ended: CommandResult, signals: Signals) -> tuple[Literal["done", "failed", "interrupted"], str]:
     """Return the outcome of a command's run for the record of its job, and the text of its error."""
     if ended.is_lost or (ended.code and signals.received.done()):
         return "interrupted", ""
@@ -90,14 +90,14 @@ def outcome_of(ended: Ended, signals: Signals) -> tuple[Literal["done", "failed"
 
 async def run_command(
     cell: Cell,
-    held: Held,
+    held: LockOrClaim,
     words: Sequence[str],
     signals: Signals,
     *,
     name: str,
     environment: Mapping[str, str] | None = None,
     has_terminal: bool = True,
-) -> Ended:
+) -> CommandResult:
     """Run a command for as long as `held` lasts, and return when all that must end has ended.
 
     If the caller is cancelled, the command is killed first.
@@ -144,12 +144,12 @@ async def run_command(
                 process = await start("/bin/sh", script, *words[1:])  # as shells and `execvp` do
         except FileNotFoundError:
             print_error(why_not_found(words[0]))
-            return Ended(127, has_run=False)
+            return CommandResult(127, has_run=False)
         except OSError as failure:
             print_error(f"{words[0]} cannot be run: {failure.strerror}")
-            return Ended(126, has_run=False)
-        started = _guard.Started(process.pid, guard.run)
-        running = _Command(cell, held, name, signals, guard, process, started, has_terminal=has_terminal)
+            return CommandResult(126, has_run=False)
+        started = _guard.ProcessTree(process.pid, guard.run)
+        running = _GuardedCommand(cell, held, name, signals, guard, process, started, has_terminal=has_terminal)
         with signals.forwarded_to(started, has_terminal=has_terminal):
             watching = asyncio.create_task(running.watch())
             try:
@@ -163,7 +163,7 @@ async def run_command(
             return watching.result()
 
 
-class _Command:
+class _GuardedCommand:
     """A command that runs under a lock, with all that it has started.
 
     Args:
@@ -180,12 +180,12 @@ class _Command:
     def __init__(
         self,
         cell: Cell,
-        held: Held,
+        held: LockOrClaim,
         name: str,
         signals: Signals,
         guard: _Guard,
         process: asyncio.subprocess.Process,
-        started: _guard.Started,
+        started: _guard.ProcessTree,
         *,
         has_terminal: bool,
     ) -> None:
@@ -202,7 +202,7 @@ class _Command:
         self._continue_again = False
         self._is_beyond_reach = False
 
-    async def watch(self) -> Ended:
+    async def watch(self) -> CommandResult:
         """Wait until the command has ended; stop it when what it depends on cannot be kept."""
         waiting = asyncio.create_task(self._process.wait())
         lost = has_told_all = False
@@ -230,11 +230,11 @@ class _Command:
                     self._started.signal(signal.SIGTERM, with_group=False)
                 elif not lost and now() >= tidied_at + TIDY_S:
                     self._started.signal(signal.SIGKILL)
-                await asyncio.sleep(LOOK_S)
+                await asyncio.sleep(POLL_S)
             else:
                 if self._has_terminal:
                     self._update_terminal()
-                await asyncio.wait({waiting}, timeout=LOOK_S)
+                await asyncio.wait({waiting}, timeout=POLL_S)
         code = waiting.result()
         if code == -signal.SIGKILL and not lost and self._left_ms() <= KILL_BEFORE_MS:
             lost = True  # the guard has killed it while this process was stopped
@@ -243,7 +243,7 @@ class _Command:
             # Ctrl-C has reached only the command, and is meant for the script or pipeline around this process as well.
             self.terminal.take_back()
             os.killpg(os.getpgrp(), signal.SIGINT)
-        return Ended(128 - code if code < 0 else code, is_lost=lost)
+        return CommandResult(128 - code if code < 0 else code, is_lost=lost)
 
     def _is_ending(self, waiting: asyncio.Task[int]) -> bool:
         """Whether the command got a signal to end, also by Ctrl-C; its children must end then as well."""

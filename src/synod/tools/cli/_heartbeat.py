@@ -47,7 +47,7 @@ BLOCKED: Final = b"b"
 PAUSED: Final = b"p"
 
 
-class Heartbeat:
+class HeartbeatSender:
     """The instance's side."""
 
     def __init__(self) -> None:
@@ -107,7 +107,7 @@ def _is_at_debugger_prompt() -> bool:
     )
 
 
-class Pulse:
+class HeartbeatReceiver:
     """The supervisor's side.
 
     Silence is counted in calls of `take`, not read from a clock. Time for which the supervisor or the whole machine was

@@ -28,7 +28,7 @@ import click
 from synod.base import UserError, is_loopback, text_of
 from synod.certs import MOVES, CertError, Files, backup_in, certificates_in, load, replica_uri, unpacked, write_file
 
-from ._certs import BESIDE
+from ._certs import MANUAL_INSTALL_HINT
 from ._data_dir import CONFIG, ETC, USER, format_replica, give_away
 from ._interrupts import raise_on_signals
 from ._options import Command, argument, flag, option
@@ -151,7 +151,7 @@ def install(file: Path, root: Path, *, service: bool) -> None:
         raise UserError(
             f"{file} has no config, and {etc / CONFIG} is missing; nothing was changed: if this replica has run before and its "
             f"data is lost, it needs the file of `synod member replace ID --bundle DIR`, from where `synod init` was run; if it "
-            f"runs here with a config elsewhere, {BESIDE}; for one that joins a cell, write what `synod member add` prints "
+            f"runs here with a config elsewhere, {MANUAL_INSTALL_HINT}; for one that joins a cell, write what `synod member add` prints "
             f"there first; for a cell that has never run, `synod certs replica ID HOST` writes a file with the config"
         )
     backup = backup_in(file)
@@ -252,7 +252,7 @@ def _check_unused(config: Config) -> None:
                 raise UserError(f"{taken}; nothing was changed: install each machine's own file") from taken
             raise UserError(
                 f"{taken}. Nothing was changed: if that process is replica {config.id}, with a config and data of its own, "
-                f"{BESIDE}"
+                f"{MANUAL_INSTALL_HINT}"
             ) from taken
 
 
@@ -268,7 +268,9 @@ def _check_installed(config: Config, unit: Path, data: Path, *, service: bool, i
     elif is_system and data.exists() and (uid := data.stat().st_uid) not in {0, _service_uid()}:
         reason = f"{data} belongs to the user {uid}, not to {USER}"
     if reason:
-        raise UserError(f"replica {config.id} was set up by hand here: {reason}. Nothing was changed: {BESIDE}")
+        raise UserError(
+            f"replica {config.id} was set up by hand here: {reason}. Nothing was changed: {MANUAL_INSTALL_HINT}"
+        )
     if service and is_system and not unit.exists():
         _check_unused(config)
 
@@ -437,7 +439,9 @@ def _has_own_data(config: Config, data: Path, stop: str, *, had_data: bool) -> b
             f"`{stop}{_empty_command(data)}`, and then this again"
         )
     if had_data:
-        elsewhere = "" if stop else f"if it runs with its data elsewhere, as in a container, {BESIDE}. Else "
+        elsewhere = (
+            "" if stop else f"if it runs with its data elsewhere, as in a container, {MANUAL_INSTALL_HINT}. Else "
+        )
         raise UserError(
             f"this machine was replica {config.id}, and its data in {data} is gone; nothing was changed: {elsewhere}`synod "
             f"member replace {config.id} --bundle DIR`, where `synod init` was run, writes a new file for this machine"

@@ -31,7 +31,7 @@ from synod._platform import after_fork_in_child
 from synod.framework.service import Service, supervisor, with_true_end
 
 from ._application import load, other_services
-from ._heartbeat import Heartbeat
+from ._heartbeat import HeartbeatSender
 from ._http_protocol import PublicProtocol
 from ._options import Command, option
 from ._run import instance_options
@@ -136,10 +136,10 @@ class Instance(uvicorn.Server):
         *,
         linger_s: float,
         others: Iterable[Service] = (),
-        heartbeat: Heartbeat | None = None,
+        heartbeat: HeartbeatSender | None = None,
     ) -> None:
         super().__init__(config)
-        self._heartbeat = heartbeat or Heartbeat()
+        self._heartbeat = heartbeat or HeartbeatSender()
         self._service = service
         self._others = list(others)
         self._listening = listening
@@ -260,7 +260,7 @@ def run_instance(
 ) -> int:
     """Run one instance until a signal ends it; return the exit code. Without `drain_s`, each service keeps its own."""
     signal.signal(signal.SIGHUP, signal.SIG_IGN)  # it is meant for the supervisor
-    heartbeat = Heartbeat()
+    heartbeat = HeartbeatSender()
     heartbeat.start()
     listening = socket.socket(fileno=socket_fd)
     listening.set_inheritable(False)  # a subprocess that goes on would keep the port

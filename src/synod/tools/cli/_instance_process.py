@@ -19,13 +19,13 @@ from synod.client import SessionInfo, connect
 from synod.framework.service import SUPERVISOR_PIPE
 
 from ._heartbeat import PIPE as HEARTBEAT_PIPE
-from ._heartbeat import Pulse
+from ._heartbeat import HeartbeatReceiver
 
 DRAIN_S: Final = 30.0
 """The drain time of an instance that reports none: after a rollback, it may run an earlier version of synod."""
 
 
-class Process:
+class InstanceProcess:
     """One instance.
 
     Args:
@@ -46,7 +46,7 @@ class Process:
         self._directory = directory
         self._variables = variables or {}
         self._public = public
-        self._process: asyncio.subprocess.Process | None = None
+        self._process: asyncio.subprocess.InstanceProcess | None = None
         self._channel: socket.socket | None = None
         self._sessions: dict[int, dict[str, Any]] = {}
         self.began = time.monotonic()
@@ -80,7 +80,7 @@ class Process:
             ours.enter_context(self._channel)
             theirs.enter_context(other)
             reading, writing = os.pipe()
-            self.pulse = ours.enter_context(contextlib.closing(Pulse(reading)))
+            self.pulse = ours.enter_context(contextlib.closing(HeartbeatReceiver(reading)))
             theirs.callback(os.close, writing)
             pipes = {SUPERVISOR_PIPE: str(other.fileno()), HEARTBEAT_PIPE: str(writing)}
             self._process = await asyncio.create_subprocess_exec(

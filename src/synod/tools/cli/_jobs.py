@@ -25,7 +25,7 @@ from ._options import Group, argument, cell_options, flag, option
 from ._output import print_json
 from ._text import format_table
 
-AT_ONCE: Final = 200
+CONCURRENT_READS_MAX: Final = 200
 """Number of records that are read together."""
 
 LEADER: Final = "leader"
@@ -75,7 +75,7 @@ def jobs_forget(name: str, app: str | None, cell: str, as_json: bool, timeout: f
     Example: synod jobs forget shop/nightly-report
     """
 
-    async def work(c: Cell) -> Known:
+    async def work(c: Cell) -> JobStatus:
         return await forget(c, name, app)
 
     job = with_cell(cell, timeout, work)
@@ -106,7 +106,7 @@ def jobs_adopt(name: str | None, app: str, force: bool, cell: str, as_json: bool
 
 
 @dataclass(frozen=True)
-class Known:
+class JobStatus:
     """A job as the cell knows it.
 
     Attributes:
@@ -150,15 +150,15 @@ class Known:
         return due if due < math.inf else None
 
 
-async def find_jobs(cell: Cell, app: str | None) -> list[Known]:
+async def find_jobs(cell: Cell, app: str | None) -> list[JobStatus]:
     """Return all jobs in order, or those of one application."""
     apps = [app] if app is not None else await _children(cell, JOBS_PATH)
     names = [
         (app, name) for app in apps for name in await _children(cell, f"{JOBS_PATH}/{app}") if not name.startswith(".")
     ]
-    found: list[Known] = []
-    for first in range(0, len(names), AT_ONCE):
-        some = names[first : first + AT_ONCE]
+    found: list[JobStatus] = []
+    for first in range(0, len(names), CONCURRENT_READS_MAX):
+        some = names[first : first + CONCURRENT_READS_MAX]
         found += [job for job in await asyncio.gather(*(_read(cell, *name) for name in some)) if job is not None]
     return sorted(found, key=lambda job: (job.app, job.name))
 
@@ -170,7 +170,7 @@ async def _children(cell: Cell, path: str) -> list[str]:
         return []
 
 
-async def _read(cell: Cell, app: str, znode: str) -> Known | None:
+async def _read(cell: Cell, app: str, znode: str) -> JobStatus | None:
     """Return a job; None if the znode is something else, or has no record yet."""
     path = f"{JOBS_PATH}/{app}/{znode}"
     try:
@@ -180,7 +180,7 @@ async def _read(cell: Cell, app: str, znode: str) -> Known | None:
         return None
     if record.state == "new" and not record.schedule:
         return None
-    return Known(app, znode, record, stat.version, await _is_running(cell, path, record, stat))
+    return JobStatus(app, znode, record, stat.version, await _is_running(cell, path, record, stat))
 
 
 async def _is_running(cell: Cell, path: str, record: JobRecord, stat: Stat) -> bool:
@@ -189,7 +189,7 @@ async def _is_running(cell: Cell, path: str, record: JobRecord, stat: Stat) -> b
     return stat.children_count > 0
 
 
-def show_jobs(jobs: list[Known], *, as_json: bool) -> None:
+def show_jobs(jobs: list[JobStatus], *, as_json: bool) -> None:
     """Print the jobs as a table, or as JSON."""
     now = time.time()
     if as_json:
@@ -201,7 +201,7 @@ def show_jobs(jobs: list[Known], *, as_json: bool) -> None:
     print("\n".join(format_table([_TITLES, *(_row(job, now) for job in jobs)])))
 
 
-def _row(job: Known, now: float) -> tuple[str, ...]:
+def _row(job: JobStatus, now: float) -> tuple[str, ...]:
     record = job.record
     has_run = record.state != "new"
     outcome = f"failed: {record.error[:ERROR_CHARS_MAX]}" if job.outcome == "failed" else job.outcome
@@ -221,7 +221,7 @@ def _local(moment: float | None) -> str:
     return "" if moment is None else datetime.fromtimestamp(moment).astimezone().strftime("%Y-%m-%d %H:%M")
 
 
-def _document(job: Known, now: float) -> dict[str, Any]:
+def _document(job: JobStatus, now: float) -> dict[str, Any]:
     record = job.record
     has_run = record.state != "new"
     return {
@@ -283,7 +283,7 @@ async def _set_environment(cell: Cell, path: str, environment: str) -> None:
             return
 
 
-async def forget(cell: Cell, name: str, app: str | None) -> Known:
+async def forget(cell: Cell, name: str, app: str | None) -> JobStatus:
     """Delete the record of a job, and return what it was.
 
     Raises:

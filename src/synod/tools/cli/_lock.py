@@ -17,7 +17,7 @@ from synod.client import connect
 from synod.client.recipes import Lock
 
 from ._connect import explain_delay
-from ._guarded_command import Ended, run_command
+from ._guarded_command import CommandResult, run_command
 from ._options import OptionsAround, Seconds, argument, cell_option, flag, option, session_timeout_option, words_of
 from ._output import USER, exit_code, print_error
 from ._signals import Signals
@@ -28,11 +28,11 @@ CONNECT_S: Final = 10.0
 REACH_S: Final = 1.0
 """Shortest time for the way to the cell, so that a lock that is free is acquired within any `--timeout`."""
 
-LEAVE_S: Final = 5.0
+RELEASE_S: Final = 5.0
 """Longest wait for the release of the lock. Longer than a fail-over, so that the next holder need not wait for the
 lease."""
 
-LEAVE_LOST_S: Final = 0.5
+RELEASE_AFTER_LOSS_S: Final = 0.5
 """The same when the lease was lost: the cell is unreachable, and the lock becomes free by itself."""
 
 
@@ -114,20 +114,20 @@ async def run_locked(
     signals = Signals()
     if timeout == 0:
         timeout, blocking = None, False
-    patience = CONNECT_S if timeout is None else max(timeout, REACH_S)
-    cell = connect(hosts, timeout=patience, session_timeout_ms=session_timeout_ms)
+    wait_s = CONNECT_S if timeout is None else max(timeout, REACH_S)
+    cell = connect(hosts, timeout=wait_s, session_timeout_ms=session_timeout_ms)
     lock = cell.lock(path, identifier=f"{os.uname().nodename}:{os.getpid()} {command[0]}")
 
     async def acquire() -> bool:
         now = asyncio.get_running_loop().time
         until = None if timeout is None else now() + timeout
-        async with asyncio.timeout(None if timeout is None else patience):
-            async with explain_delay(hosts, timeout or patience):
+        async with asyncio.timeout(None if timeout is None else wait_s):
+            async with explain_delay(hosts, timeout or wait_s):
                 await cell.start()
             left = None if until is None else max(0.0, until - now())
             return await lock.acquire(timeout=left, blocking=blocking)
 
-    ended = Ended(failure_code)
+    ended = CommandResult(failure_code)
     acquiring = asyncio.create_task(acquire())
     try:
         first: set[asyncio.Future[Any]] = {acquiring, signals.received}
@@ -154,16 +154,16 @@ async def run_locked(
     finally:
         acquiring.cancel()
         await asyncio.wait({acquiring})
-        patience = LEAVE_LOST_S if ended.is_lost else LEAVE_S
+        wait_s = RELEASE_AFTER_LOSS_S if ended.is_lost else RELEASE_S
         if lock.held:
             try:
-                async with asyncio.timeout(patience):
+                async with asyncio.timeout(wait_s):
                     await lock.release()
             except (OutcomeUnknown, TimeoutError):
                 if not ended.is_lost:
                     print_error(f"the release of {path} was not confirmed; it becomes free when the session ends")
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(patience):
+            async with asyncio.timeout(wait_s):
                 await cell.close()
 
 

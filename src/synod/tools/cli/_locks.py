@@ -12,7 +12,7 @@ import click
 from synod.base import counted, printable
 from synod.client import split_chroot, validate_path
 
-from ._dashboard import escaped_table, look, show
+from ._dashboard import escaped_table, fetch_page, show
 from ._operator import Deadline, RefusedByCell, find_member, operate
 from ._options import Command, argument, cell_options, flag, option, watch_option
 from ._text import format_duration
@@ -39,7 +39,7 @@ def locks(
     if breaks:
         _break(cell, path or "", why, timeout)
     show(
-        partial(look_at_locks, cell, path=path or "", find=find, timeout=timeout),
+        partial(fetch_locks, cell, path=path or "", find=find, timeout=timeout),
         lambda found: locks_text(found, path or "", finds=bool(find)),
         as_json=as_json,
         watch=watch,
@@ -52,7 +52,7 @@ def _break(cell: str, path: str, why: str, timeout: float) -> None:
     Raises:
         RefusedByCell: no client holds it.
     """
-    found = look_at_locks(cell, path=path, find="", timeout=timeout)["locks"] if path else []
+    found = fetch_locks(cell, path=path, find="", timeout=timeout)["locks"] if path else []
     if not found:
         raise RefusedByCell(f"no client holds a lock at {path or 'a path that you did not name'}; nothing was changed")
     replica = find_member(cell, Deadline(timeout))
@@ -60,20 +60,20 @@ def _break(cell: str, path: str, why: str, timeout: float) -> None:
     operate(replica.http, "break-lock", asked, timeout, replica.tls)
 
 
-def look_at_locks(hosts: str, *, path: str, find: str, timeout: float) -> dict[str, Any]:
+def fetch_locks(hosts: str, *, path: str, find: str, timeout: float) -> dict[str, Any]:
     """Return the lock at a path, or a list of locks. All paths are relative to the chroot in `hosts`.
 
     Raises:
-        Unavailable, UserError: as for `look`.
+        Unavailable, UserError: as for `fetch_page`.
     """
     _, chroot = split_chroot(hosts)
     query = f"?path={quote(in_cell(hosts, path), safe='')}" if path else f"?find={quote(find, safe='')}" if find else ""
-    found = look(hosts, f"locks{query}", timeout)
+    found = fetch_page(hosts, f"locks{query}", timeout)
     if chroot:
         for lock in found["locks"]:
             lock["path"] = lock["path"].removeprefix(chroot) or "/"
         for kind in ("deadlocks", "suspected"):
-            found[kind] = [[one.removeprefix(chroot) or "/" for one in circle] for circle in found[kind]]
+            found[kind] = [[one.removeprefix(chroot) or "/" for one in cycle] for cycle in found[kind]]
     return found
 
 
@@ -91,14 +91,15 @@ def locks_text(found: dict[str, Any], path: str, *, finds: bool = False) -> str:
         finds: whether the list has what a search has found.
     """
     now = found["now_ms"]
-    circles = [f"stuck: the holders of {' and '.join(circle)} wait for each other" for circle in found["deadlocks"]]
-    circles += [
-        f"check: the holders of {' and '.join(circle)} may wait for each other" for circle in found["suspected"]
-    ]
-    lines = [*map(printable, circles)]
+    cycles = [f"stuck: the holders of {' and '.join(cycle)} wait for each other" for cycle in found["deadlocks"]]
+    cycles += [f"check: the holders of {' and '.join(cycle)} may wait for each other" for cycle in found["suspected"]]
+    lines = [*map(printable, cycles)]
     if path:
         for lock in found["locks"]:
-            lines += [f"token {lock['token']}, its holder came {span(now - lock['since_ms'])} ago", *_queue(lock, now)]
+            lines += [
+                f"token {lock['token']}, its holder came {format_ms(now - lock['since_ms'])} ago",
+                *_queue(lock, now),
+            ]
             left = lock["holders"] + lock["waiting"] - len(lock["queue"])
             lines += [f"{counted(left, 'more client')} {'waits' if left == 1 else 'wait'}"] * bool(left)
         if not found["locks"]:
@@ -108,10 +109,10 @@ def locks_text(found: dict[str, Any], path: str, *, finds: bool = False) -> str:
         (
             lock["path"],
             _client_name(lock["queue"][0]),
-            span(now - lock["since_ms"]),
+            format_ms(now - lock["since_ms"]),
             str(lock["waiting"]),
-            span(now - lock["waiting_since_ms"]) if lock["waiting"] else "",
-            f"not heard for {span(lock['queue'][0]['silent_ms'])}" if lock["queue"][0]["silent_ms"] else "",
+            format_ms(now - lock["waiting_since_ms"]) if lock["waiting"] else "",
+            f"not heard for {format_ms(lock['queue'][0]['silent_ms'])}" if lock["queue"][0]["silent_ms"] else "",
         )
         for lock in found["locks"]
     ]
@@ -138,23 +139,23 @@ def _queue(lock: dict[str, Any], now: int) -> Iterator[str]:
     rows = []
     for number, one in enumerate(lock["queue"]):
         place = "holds" if number < lock["holders"] else str(number - lock["holders"] + 1)
-        silent = f"not heard for {span(one['silent_ms'])}" if one["silent_ms"] else ""
-        rows.append((place, _client_name(one), span(now - one["since_ms"]), silent))
+        silent = f"not heard for {format_ms(one['silent_ms'])}" if one["silent_ms"] else ""
+        rows.append((place, _client_name(one), format_ms(now - one["since_ms"]), silent))
     yield from escaped_table(rows)
 
 
 def _former(before: Sequence[dict[str, Any]], now: int) -> Iterator[str]:
     """Yield who lost a lock, and why."""
     for one in before:
-        reason = f"not heard for {span(one['silent_ms'])}"
+        reason = f"not heard for {format_ms(one['silent_ms'])}"
         if one["reason"] == "operator":
             reason = f"taken by {one['by'] or 'an operator'}" + (f": {one['why']}" if one["why"] else "")
         elif one["reason"] == "client":
             reason = f"deleted by the client of session {one['by']}"
-        yield printable(f"before: {_client_name(one)} lost it {span(now - one['lost_ms'])} ago, {reason}")
+        yield printable(f"before: {_client_name(one)} lost it {format_ms(now - one['lost_ms'])} ago, {reason}")
 
 
-def span(ms: float) -> str:
+def format_ms(ms: float) -> str:
     """Format milliseconds as the dashboard does."""
     return format_duration(ms / 1_000, units=2)
 

@@ -21,10 +21,10 @@ from synod.client import Cell, Claim, JobRecord, claims, clock_here, connect, is
 from synod.framework.jobs import CheckedClock, JobFailed, overdue, wait_done
 
 from ._connect import explain_delay
-from ._guarded_command import Ended, outcome_of, run_command
+from ._guarded_command import CommandResult, outcome_of, run_command
 from ._job_log import printed
 from ._job_names import job_path, name_of
-from ._lock import CONNECT_S, LEAVE_LOST_S, LEAVE_S, REACH_S
+from ._lock import CONNECT_S, REACH_S, RELEASE_AFTER_LOSS_S, RELEASE_S
 from ._options import (
     Command,
     Seconds,
@@ -220,7 +220,7 @@ class _Once:
                 "again"
             )
 
-    async def run(self, claim: Claim, command: list[str], signals: Signals, time_limit: float | None) -> Ended:
+    async def run(self, claim: Claim, command: list[str], signals: Signals, time_limit: float | None) -> CommandResult:
         """Run the command, and write its outcome into the record."""
 
         def report(elapsed: float) -> None:
@@ -229,7 +229,7 @@ class _Once:
                 "hangs, add --time-limit"
             )
 
-        ended = Ended(DONE, is_lost=True)
+        ended = CommandResult(DONE, is_lost=True)
         with contextlib.suppress(LockLost):  # the command was killed, which `run_command` has told
             async with claim:
                 start = partial(run_command, self._cell, claim, command, name=self.path)
@@ -237,17 +237,17 @@ class _Once:
                     with contextlib.nullcontext() if time_limit else overdue(max(self._within, REPORT_AFTER_S), report):
                         ended = await run_limited(start, signals, time_limit, name=self._name)
                 except TimeoutError as late:
-                    ended = Ended(TIMED_OUT)
+                    ended = CommandResult(TIMED_OUT)
                     await self._note(claim, ended, "failed", claims.error_text(late))
                 else:
                     await self._note(claim, ended, *outcome_of(ended, signals))
         return ended
 
     async def _note(
-        self, claim: Claim, ended: Ended, outcome: Literal["done", "failed", "interrupted"], error: str
+        self, claim: Claim, ended: CommandResult, outcome: Literal["done", "failed", "interrupted"], error: str
     ) -> None:
         try:
-            async with asyncio.timeout(LEAVE_LOST_S if ended.is_lost else LEAVE_S):
+            async with asyncio.timeout(RELEASE_AFTER_LOSS_S if ended.is_lost else RELEASE_S):
                 if ended.has_run:
                     await claim.end(outcome, error=error)
                 else:
@@ -274,20 +274,20 @@ async def run_once(
 ) -> int:
     """Run the command if it is this host's turn, and return the exit code of `synod once`."""
     signals = Signals()
-    patience = CONNECT_S if timeout is None else max(timeout, REACH_S)
-    cell = connect(hosts, timeout=patience, session_timeout_ms=session_timeout_ms)
+    wait_s = CONNECT_S if timeout is None else max(timeout, REACH_S)
+    cell = connect(hosts, timeout=wait_s, session_timeout_ms=session_timeout_ms)
     if is_local(hosts):
         print_error("the cell `local` ends with this command, so the command runs every time and on every host")
     once = _Once(cell, app, name, revision=revision, within=within)
 
     async def begin() -> Claim | None:
-        async with asyncio.timeout(None if timeout is None else patience):
-            async with contextlib.nullcontext() if is_local(hosts) else explain_delay(hosts, patience):
+        async with asyncio.timeout(None if timeout is None else wait_s):
+            async with contextlib.nullcontext() if is_local(hosts) else explain_delay(hosts, wait_s):
                 await cell.start()
             return await once.begin()
 
     claim: Claim | None = None
-    ended = Ended(failure_code)
+    ended = CommandResult(failure_code)
     beginning = asyncio.create_task(begin())
     try:
         first: set[asyncio.Future[Any]] = {beginning, signals.received}
@@ -303,7 +303,7 @@ async def run_once(
             if exit_code(failure) == USER:
                 raise
             where = "another host still runs it" if cell.state == "connected" else "the cell did not answer"
-            why = str(failure) or f"{where} after {patience:g} s"
+            why = str(failure) or f"{where} after {wait_s:g} s"
             print_error(f"{name} was not run: {why}")
             return failure_code
         if claim is None:
@@ -314,11 +314,11 @@ async def run_once(
         beginning.cancel()
         await asyncio.wait({beginning})
         with contextlib.suppress(SynodError, TimeoutError):
-            async with asyncio.timeout(LEAVE_LOST_S if ended.is_lost else LEAVE_S):
+            async with asyncio.timeout(RELEASE_AFTER_LOSS_S if ended.is_lost else RELEASE_S):
                 if claim is None and not beginning.cancelled() and beginning.exception() is None:
                     late = beginning.result()
                     if late is not None:  # it came together with a signal, and nothing has run
                         await late.release()
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(LEAVE_LOST_S if ended.is_lost else LEAVE_S):
+            async with asyncio.timeout(RELEASE_AFTER_LOSS_S if ended.is_lost else RELEASE_S):
                 await cell.close()

@@ -14,13 +14,13 @@ from synod.base import NotApplied, OutcomeUnknown, UserError, host_of, is_loopba
 from synod.client import Unavailable, find_credentials, not_connected
 from synod.tools.processes import REQUEST_ERRORS, AdminClient
 
-from ._survey import NAME_OTHERS, UNREACHABLE, Row, set_login, survey
+from ._survey import CELL_OPTION_HINT, UNREACHABLE, Row, missing_login_hint, survey
 
-ANSWER_S: Final = 2.0
+RESPONSE_S: Final = 2.0
 """Longest wait for a replica's status. It takes a millisecond; a replica that hangs must not use up the user's
 timeout."""
 
-LOOK_AGAIN_S: Final = 0.1
+POLL_S: Final = 0.1
 """Pause between two searches for a leader while the cell elects one."""
 
 
@@ -35,7 +35,7 @@ class RefusedByCell(NotApplied):
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class ReplicaEndpoint:
     """A replica that serves.
 
     Args:
@@ -76,7 +76,7 @@ class Deadline:
         return time.monotonic() >= self._at
 
 
-def find_member(hosts: str, deadline: Deadline) -> Found:
+def find_member(hosts: str, deadline: Deadline) -> ReplicaEndpoint:
     """Return a replica that knows the members: the leader, else one of its followers, else any replica.
 
     Raises:
@@ -86,7 +86,7 @@ def find_member(hosts: str, deadline: Deadline) -> Found:
     return _found(max(rows, key=lambda row: (_leads(row), bool(row["readable"]))), hosts)
 
 
-def find_replicas(hosts: str, deadline: Deadline) -> list[Found]:
+def find_replicas(hosts: str, deadline: Deadline) -> list[ReplicaEndpoint]:
     """Return all replicas that serve: first the leader, then the followers, the latest last. Wait while none serves.
 
     Raises:
@@ -100,10 +100,10 @@ def find_replicas(hosts: str, deadline: Deadline) -> list[Found]:
             return sorted(found, key=lambda replica: (not replica.leads, replica.applied))
         if deadline.is_over:
             raise Unavailable(f"no replica of {hosts} serves; nothing was changed: `synod status` shows what they do")
-        time.sleep(min(LOOK_AGAIN_S, deadline.left))  # polling: replicas do not announce the leader
+        time.sleep(min(POLL_S, deadline.left))  # polling: replicas do not announce the leader
 
 
-def find_leader(hosts: str, deadline: Deadline) -> Found:
+def find_leader(hosts: str, deadline: Deadline) -> ReplicaEndpoint:
     """Return the leader, which any member can name. Wait while the cell elects one.
 
     Raises:
@@ -124,7 +124,7 @@ def find_leader(hosts: str, deadline: Deadline) -> Found:
                 f"replica {leader} leads the cell and does not answer here; nothing was changed: name its address with "
                 f"--cell"
             )
-        time.sleep(min(LOOK_AGAIN_S, deadline.left))  # polling: replicas do not announce the leader
+        time.sleep(min(POLL_S, deadline.left))  # polling: replicas do not announce the leader
 
 
 def known_addresses(hosts: str, deadline: Deadline) -> set[str]:
@@ -145,7 +145,7 @@ def _answers(hosts: str, deadline: Deadline, enough: Callable[[Row], bool] = lam
         UserError: none has HTTP, which takes an operator's requests.
     """
     while True:
-        seconds = min(deadline.left, ANSWER_S)
+        seconds = min(deadline.left, RESPONSE_S)
         half = Deadline(seconds / 2)
         rows = asyncio.run(survey(hosts, seconds, enough=enough))
         answered = [row for row in rows if "id" in row]
@@ -156,7 +156,9 @@ def _answers(hosts: str, deadline: Deadline, enough: Callable[[Row], bool] = lam
     if not answered and reasons:
         raise Unavailable(f"no replica of {hosts} can be asked; nothing was changed: {'; '.join(reasons)}")
     if not answered:
-        raise Unavailable(f"no replica of {hosts} answers; nothing was changed: is the cell running? {NAME_OTHERS}")
+        raise Unavailable(
+            f"no replica of {hosts} answers; nothing was changed: is the cell running? {CELL_OPTION_HINT}"
+        )
     if not any(row["http"] for row in answered):
         raise UserError(
             f"the replicas of {hosts} have no HTTP, which operators' commands need; nothing was changed: set "
@@ -170,7 +172,7 @@ def _leads(row: Row) -> bool:
     return row.get("role") == "leader" and bool(row["readable"]) and bool(row["http"])
 
 
-def _found(row: Row, hosts: str) -> Found:
+def _found(row: Row, hosts: str) -> ReplicaEndpoint:
     """Return the replica of a row, if its HTTP can be reached from this machine.
 
     Raises:
@@ -187,9 +189,9 @@ def _found(row: Row, hosts: str) -> Found:
         tls = find_credentials(hosts).tls()
         if tls is None:
             raise UserError(
-                f"replica {row['id']} accepts operators' commands only over TLS; nothing was changed: {set_login()}"
+                f"replica {row['id']} accepts operators' commands only over TLS; nothing was changed: {missing_login_hint()}"
             )
-    return Found(
+    return ReplicaEndpoint(
         row["id"],
         row["http"],
         row["role"] == "leader",
@@ -242,7 +244,7 @@ def operate(
         action: its name in the URL.
         document: its arguments.
         timeout: in seconds.
-        tls: as in `Found`.
+        tls: as in `ReplicaEndpoint`.
 
     Raises:
         UserError: the request is invalid; nothing was changed.

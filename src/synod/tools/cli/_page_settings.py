@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 Document = dict[str, Any]
 
 
-class _Enough(Exception):
+class _DryRunDone(Exception):
     """A version was tried, and shall not be published."""
 
 
@@ -54,7 +54,7 @@ async def edit(connect: Callable[[Callable[[], asyncio.Protocol]], Awaitable[obj
             nonlocal tried, version
             tried, version = await try_elsewhere(cell, path, proposal), proposal.version
             if asked.get("only_try"):
-                raise _Enough
+                raise _DryRunDone
 
         editor = Editor(cell, path, check)
         why, by = str(asked.get("why", "")), asked["by"]
@@ -68,7 +68,7 @@ async def edit(connect: Callable[[Callable[[], asyncio.Protocol]], Awaitable[obj
                 await editor.change(
                     values, reset=names, environment=environment, why=why, by=by, seen=seen, force=force
                 )
-        except _Enough:
+        except _DryRunDone:
             is_published = False
     return {
         "version": version,

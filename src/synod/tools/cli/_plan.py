@@ -48,12 +48,12 @@ def plan(**given: Any) -> None:  # noqa: ANN401 -- one value for each option abo
 
     Example: synod plan --sites A,B,C --rtt A-B=10,A-C=40,B-C=36 --machine-fails 30d --repair 30m
     """
-    from synod.tools.plan import Lock, Needs, as_text, make_plan
+    from synod.tools.plan import ContendedLock, Requirements, as_text, make_plan
 
     sites, readers = _names(given["sites"]), _names(given["readers"])
     if (given["hold"] is None) != (given["wanted"] is None):
         raise UserError("a lock is planned with both --hold and --wanted")
-    needs = Needs(
+    needs = Requirements(
         sites=sites,
         readers=readers,
         round_trips_ms=_round_trips(given["rtt"], (*sites, *readers)),
@@ -66,7 +66,7 @@ def plan(**given: Any) -> None:  # noqa: ANN401 -- one value for each option abo
         writes_per_s=given["writes"],
         reads_per_s=given["reads"],
         open_requests=given["requests"],
-        lock=None if given["hold"] is None else Lock(given["hold"], given["wanted"]),
+        lock=None if given["hold"] is None else ContendedLock(given["hold"], given["wanted"]),
     )
     if given["measure"] is not None:
         from ._plan_measure import write_ms

@@ -22,7 +22,7 @@ import watchfiles
 from synod.base import UserError
 
 from ._run_logging import log
-from ._supervisor import Instances
+from ._supervisor import Supervisor
 
 PATTERNS: Final = ("*.py", ".env")
 """The files that are always watched. Databases, logs and uploads are not, since the application itself writes them."""
@@ -91,7 +91,7 @@ class Sources:
             ) from error
 
 
-async def reload_on_changes(instances: Instances, sources: Sources) -> NoReturn:
+async def reload_on_changes(instances: Supervisor, sources: Sources) -> NoReturn:
     """Keep the instances on the current code until this task is cancelled. SIGHUP reloads as well."""
     changed: set[Path] = set()
 
@@ -118,7 +118,7 @@ async def reload_on_changes(instances: Instances, sources: Sources) -> NoReturn:
         raise failures.exceptions[0] from None
 
 
-async def _serve(instances: Instances) -> None:
+async def _serve(instances: Supervisor) -> None:
     if not await instances.start_all():
         await instances.stop_all()
         if not instances.is_stopping:

@@ -27,9 +27,9 @@ from ._options import Command, argument, flag, json_option, option, settings_opt
 from ._output import print_json
 from ._restore_online import restore_online
 from ._restore_replica import begin_replica, check_clock, warn_of_repeated_tokens
-from ._survey import Login, ask, read
+from ._survey import StatusCredentials, ask, read
 
-ASK_S: Final = 3.0
+QUERY_S: Final = 3.0
 """Longest wait for the present cell, which a restore replaces."""
 
 NO_BALLOT: Final = [0, 0]
@@ -105,9 +105,9 @@ def restore(
             f"then start them{how}\n"
         )
     else:
-        from ._up import Up
+        from ._up import LocalCell
 
-        made = Up(
+        made = LocalCell(
             replicas=replicas,
             client_port=client_port,
             data_dir=Path(str(data_dir)),
@@ -267,11 +267,11 @@ async def _running(bundle: Bundle) -> str | None:
     A restored cell that has not begun is none. It waits for all its machines, and if one of them is gone for good, the
     way on is another restore.
     """
-    login = Login(context_of(bundle))
+    login = StatusCredentials(context_of(bundle))
     cells = [bundle, *bundle.before_restores]
     ids = {cell.cell_id for cell in cells}
     addresses = [*dict.fromkeys(address for cell in cells for address in parse_hosts(cell.clients))]
-    answers = await asyncio.gather(*(ask(host, port, b"synd", ASK_S, login) for host, port in addresses))
+    answers = await asyncio.gather(*(ask(host, port, b"synd", QUERY_S, login) for host, port in addresses))
     for address, row in zip(addresses, (read(answer or "", login) for answer in answers), strict=True):
         is_waiting = bundle.begins_at > 0 and row.get("cell_id") == bundle.cell_id and row["ballot"] == NO_BALLOT
         if row.get("cell_id") in ids and not is_waiting:

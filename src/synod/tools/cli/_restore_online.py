@@ -34,7 +34,7 @@ from ._backup_file import open_backup
 from ._connect import with_cell
 from ._operator import RefusedByCell
 from ._output import print_error, print_json
-from ._user import OPERATORS_ONLY, ROOM, identity_in, records, tokens_in
+from ._user import OPERATORS_ONLY, USERS_PATH, identity_in, records, tokens_in
 
 if TYPE_CHECKING:
     from synod.client import Cell
@@ -57,13 +57,13 @@ NUMBERS_MAX: Final = 200_000
 """Maximum number of children that are created and deleted to raise a counter; a second or two for each 10,000. A higher one
 is mostly no counter: it may be a time."""
 
-ASKED_AT_ONCE: Final = 256
+CONCURRENT_READS_MAX: Final = 256
 
 RESERVED: Final = "/zookeeper"
 
 
 @dataclass(frozen=True, slots=True)
-class Entry:
+class RestorableZnode:
     """The parts of a znode that a client can write."""
 
     data: bytes
@@ -79,7 +79,7 @@ class Entry:
 
 
 @dataclass(slots=True)
-class Outcome:
+class RestoreCounts:
     """Numbers of znodes, by what happened to them."""
 
     created: int = 0
@@ -89,7 +89,7 @@ class Outcome:
     hidden: int = 0
 
 
-def persistent_znodes(tree: Tree, below: str) -> dict[str, Entry]:
+def persistent_znodes(tree: Tree, below: str) -> dict[str, RestorableZnode]:
     """Return the persistent znodes of a state at and below a path, parents first."""
     from synod.core.tree import ttl_of
 
@@ -99,7 +99,7 @@ def persistent_znodes(tree: Tree, below: str) -> dict[str, Entry]:
         if node.owner <= 0 and _is_within(path, below) and path != "/" and not _is_within(path, RESERVED):
             acl = tuple(ACL(perms, scheme.decode(), who.decode()) for perms, scheme, who in node.acl.entries)
             ttl_ms = ttl_of(node.owner) or None
-            found[path] = Entry(node.data or b"", acl, node.owner < 0 and ttl_ms is None, ttl_ms)
+            found[path] = RestorableZnode(node.data or b"", acl, node.owner < 0 and ttl_ms is None, ttl_ms)
     return dict(sorted(found.items()))
 
 
@@ -134,7 +134,7 @@ def restore_online(file: str, hosts: str, *, below: str, force: bool, timeout: f
     if not wanted:
         raise UserError(f"{file} holds nothing at {below}; nothing was changed")
 
-    async def work(cell: Cell) -> Outcome:
+    async def work(cell: Cell) -> RestoreCounts:
         await cell.exists("/")
         if cell.session.last_zxid < zxid:
             print_error(
@@ -170,7 +170,7 @@ def restore_online(file: str, hosts: str, *, below: str, force: bool, timeout: f
 
 def users_of(tree: Tree) -> dict[str, bytes]:
     """Return the records of the users that log in with a token, by path."""
-    room = f"{ROOM}/".encode()
+    room = f"{USERS_PATH}/".encode()
     return {path.decode(): node.data or b"" for path, node in tree.nodes.items() if path.startswith(room)}
 
 
@@ -184,10 +184,10 @@ async def restore_users(cell: Cell, users: dict[str, bytes]) -> None:
         return
     try:
         try:
-            there = {f"{ROOM}/{name}" for name in await cell.children(ROOM)}
+            there = {f"{USERS_PATH}/{name}" for name in await cell.children(USERS_PATH)}
             wanted = {path: identity_in(record) for path, record in users.items() if path not in there}
         except NoNode:
-            await cell.ensure_path(ROOM, acl=OPERATORS_ONLY)
+            await cell.ensure_path(USERS_PATH, acl=OPERATORS_ONLY)
             wanted = users
         for batch in _batches(Create(path, record, OPERATORS_ONLY, 0) for path, record in wanted.items()):
             await cell.multi(batch)
@@ -200,7 +200,7 @@ async def restore_users(cell: Cell, users: dict[str, bytes]) -> None:
     others = [
         name
         for name, record in known.items()
-        if identity_in(users.get(f"{ROOM}/{name}", record)) != identity_in(record)
+        if identity_in(users.get(f"{USERS_PATH}/{name}", record)) != identity_in(record)
     ]
     if others:
         print_error(
@@ -239,14 +239,14 @@ class OnlineRestore:
     these lists until the end. Its password comes from the contents: so a restore that is run again has the same one.
     """
 
-    def __init__(self, cell: Cell, wanted: dict[str, Entry], below: str, *, force: bool) -> None:
+    def __init__(self, cell: Cell, wanted: dict[str, RestorableZnode], below: str, *, force: bool) -> None:
         self._cell = cell
         self._wanted = wanted
         self._below = below
         self._force = force
-        self._asking = asyncio.Semaphore(ASKED_AT_ONCE)
+        self._asking = asyncio.Semaphore(CONCURRENT_READS_MAX)
         self._hidden: set[str] = set()
-        self.outcome = Outcome()
+        self.outcome = RestoreCounts()
 
     async def _prove_identity(self) -> ACL:
         """Log in with the identity of this restore as well, and return an entry that permits everything to it."""
@@ -261,7 +261,7 @@ class OnlineRestore:
         await self._cell.add_auth("digest", credentials)
         return ACL(PERM_ALL, "digest", identity.decode())
 
-    async def run(self) -> Outcome:
+    async def run(self) -> RestoreCounts:
         """Read the cell, write the differences, and compare the result."""
         self._check_lists()
         own = await self._prove_identity()
@@ -323,9 +323,9 @@ class OnlineRestore:
         """Whether an access list prevents this login from reading the znode or one above it."""
         return not self._hidden.isdisjoint({path, *_parents(path)})
 
-    def _plain(self, path: str) -> Entry:
+    def _plain(self, path: str) -> RestorableZnode:
         entry = self._wanted[path]
-        return Entry(entry.data, entry.acl)
+        return RestorableZnode(entry.data, entry.acl)
 
     async def _make_parents(self) -> None:
         """Create the missing znodes above the path that is restored, without data."""
@@ -381,9 +381,9 @@ class OnlineRestore:
 
     # -- reading -------------------------------------------------------------------------------------------
 
-    async def _read(self) -> tuple[dict[str, Entry], list[str]]:
+    async def _read(self) -> tuple[dict[str, RestorableZnode], list[str]]:
         """Return the persistent znodes of the cell, and the paths of the ephemeral ones."""
-        lasting: dict[str, Entry] = {}
+        lasting: dict[str, RestorableZnode] = {}
         living: list[str] = []
         level = [self._below]
         while level:
@@ -404,7 +404,7 @@ class OnlineRestore:
         _show_progress("")
         return lasting, living
 
-    async def _read_one(self, path: str) -> tuple[Entry, Stat, list[str]] | None:
+    async def _read_one(self, path: str) -> tuple[RestorableZnode, Stat, list[str]] | None:
         async with self._asking:
             try:
                 (data, stat), (acl, _), names = await asyncio.gather(
@@ -415,7 +415,7 @@ class OnlineRestore:
             except NoAuth:
                 self._hidden.add(path)
                 return None
-        return Entry(data, tuple(acl)), stat, names
+        return RestorableZnode(data, tuple(acl)), stat, names
 
     # -- writing -------------------------------------------------------------------------------------------
 

@@ -65,7 +65,7 @@ def begin_from(reader: BackupReader, file: str, config: Config) -> None:
     check_clock(file, reader)
     configuration = replace(config.configuration, backup=header.digest.hex(), begins_at=header.slot)
     tree = Tree.restore(reader.chunks())
-    tree.begin_anew(configuration.encode())
+    tree.start_new_cell(configuration.encode())
     tree.begin_snapshot()
 
     def chunks() -> Iterator[bytes]:

@@ -150,7 +150,7 @@ def run_service(
 
         from ._release import Releases, logical_directory
         from ._run_logging import configure_supervisor
-        from ._supervisor import Instances, Options
+        from ._supervisor import Supervisor, SupervisorOptions
         from ._watchdog import Watchdog
 
         configure_supervisor(passed["log_level"])
@@ -164,7 +164,7 @@ def run_service(
         processes_max = _use_internal_ports(internal_ports, instances, is_reloading=reload)
         hosts, end_sessions = _find_cell(stack, cell, instances, is_reloading=reload)
         os.environ["SYNOD_CELL"] = hosts
-        options = Options(
+        options = SupervisorOptions(
             count=instances,
             hosts=hosts,
             linger_s=passed["linger"],
@@ -174,9 +174,9 @@ def run_service(
             end_sessions=end_sessions,
         )
         watchdog = Watchdog(start_s=start, hang_s=hang_timeout and max(hang_timeout, 1.0))
-        running = Instances(_arguments(passed), options, host=host, port=port, releases=releases, watchdog=watchdog)
+        running = Supervisor(_arguments(passed), options, host=host, port=port, releases=releases, watchdog=watchdog)
         if not reload:
-            raise SystemExit(asyncio.run(running.run(Instances.restart_on_signal)))
+            raise SystemExit(asyncio.run(running.run(Supervisor.restart_on_signal)))
 
         from ._reload import Sources, reload_on_changes
 

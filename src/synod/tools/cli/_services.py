@@ -9,7 +9,7 @@ import click
 from synod.base import UserError, counted
 from synod.client import split_chroot
 
-from ._dashboard import escaped_table, look, show
+from ._dashboard import escaped_table, fetch_page, show
 from ._operator import Deadline, find_member, operate
 from ._options import Command, argument, cell_options, option, watch_option
 
@@ -41,7 +41,7 @@ def services(
         _drain(cell, name or "", drain, resume, why, timeout)
 
     def named() -> dict[str, Any]:
-        found = look(cell, "services", timeout)
+        found = fetch_page(cell, "services", timeout)
         return {**found, "services": [one for one in found["services"] if name in (None, one["name"])]}
 
     show(
@@ -63,7 +63,7 @@ def _drain(cell: str, service: str, drain: str, resume: str, why: str, timeout: 
         raise UserError("name the service, and one instance; nothing was changed")
     asked = {"service": service, "instance": drain or resume, "undo": bool(resume), "why": why}
     if chroot := split_chroot(cell)[1]:
-        look(cell, "services", timeout)  # refuses a replica that would ignore the chroot
+        fetch_page(cell, "services", timeout)  # refuses a replica that would ignore the chroot
         asked["chroot"] = chroot
     replica = find_member(cell, Deadline(timeout))
     operate(replica.http, "drain", asked, timeout, replica.tls)

@@ -39,7 +39,7 @@ class Signals:
 
     def __init__(self, *, is_of_process: bool = True) -> None:
         self._loop = asyncio.get_running_loop()
-        self._started: list[_guard.Started] = []
+        self._started: list[_guard.ProcessTree] = []
         self.received: asyncio.Future[int] = self._loop.create_future()
         self._parts: list[Signals] = []
         if is_of_process:
@@ -75,7 +75,7 @@ class Signals:
         for part in self._parts:
             part._receive(number)  # noqa: SLF001 -- the same class
 
-    def _forward(self, number: int, started: _guard.Started) -> None:
+    def _forward(self, number: int, started: _guard.ProcessTree) -> None:
         started.signal_group(number)  # the command passes it on: `timeout` and `synod lock` below this one do
         if started.are_beyond_reach():
             print_error(
@@ -83,7 +83,7 @@ class Signals:
             )
 
     @contextmanager
-    def forwarded_to(self, started: _guard.Started, *, has_terminal: bool) -> Iterator[None]:
+    def forwarded_to(self, started: _guard.ProcessTree, *, has_terminal: bool) -> Iterator[None]:
         """Forward all signals to a command while the body runs, and also one that arrived before.
 
         Args:

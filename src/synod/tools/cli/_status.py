@@ -15,7 +15,7 @@ import click
 
 from ._options import Command, cell_options, flag
 from ._output import DONE, UNAVAILABLE, print_error, print_json
-from ._survey import NAME_OTHERS, UNREACHABLE, Row, survey
+from ._survey import CELL_OPTION_HINT, UNREACHABLE, Row, survey
 from ._text import format_duration, format_table
 
 COLUMNS: Final = (
@@ -49,7 +49,7 @@ DETAILS: Final = (
     "elections",
 )
 
-PUNCTUAL: Final = ("sync_seconds", "loop_lag_seconds", "heartbeat_gap_seconds")
+DELAY_MEASURES: Final = ("sync_seconds", "loop_lag_seconds", "heartbeat_gap_seconds")
 
 INDENT: Final = "      "
 
@@ -81,7 +81,7 @@ def show_status(hosts: str, *, timeout: float, as_json: bool, details: bool = Fa
             "".join(f"replica {row['id']}: {danger}\n" for row in rows for danger in row.get("dangers", ()))
         )
     if all(row["state"] == UNREACHABLE for row in rows):
-        print_error(f"no replica of {hosts} answers: is the cell running? {NAME_OTHERS}")
+        print_error(f"no replica of {hosts} answers: is the cell running? {CELL_OPTION_HINT}")
     return DONE if serving else UNAVAILABLE
 
 
@@ -148,7 +148,7 @@ def details_table(rows: list[Row]) -> list[str]:
 
 def _details(row: Row) -> list[str]:
     measures = row["measures"]
-    ms = [f"{measures[name]['p99'] * 1000:.1f} / {measures[name]['max'] * 1000:.1f}" for name in PUNCTUAL]
+    ms = [f"{measures[name]['p99'] * 1000:.1f} / {measures[name]['max'] * 1000:.1f}" for name in DELAY_MEASURES]
     batch, shared = measures["batch_bytes"], measures["sync_writes"]
     disk = [
         f"{row['log_bytes'] / 1e6:.1f} MB",

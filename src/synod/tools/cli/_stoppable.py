@@ -18,9 +18,9 @@ from synod.tools.processes import REQUEST_ERRORS, AdminClient, AdminResponse
 from ._operator import RefusedByCell
 from ._options import Command, Seconds, argument, option
 
-LOOK_AGAIN_S: Final = 1.0
+POLL_S: Final = 1.0
 
-ANSWER_S: Final = 5.0
+RESPONSE_S: Final = 5.0
 
 REDIRECTS_MAX: Final = 10
 """During an election, each replica may take another one for the leader."""
@@ -64,7 +64,7 @@ def wait_until_stoppable(path: str, wait: float) -> None:
             return print(said)
         if time.monotonic() >= until:
             raise RefusedByCell(f"{said}; nothing was stopped")
-        time.sleep(LOOK_AGAIN_S)  # polling: replicas do not announce it
+        time.sleep(POLL_S)  # polling: replicas do not announce it
 
 
 def _ask(config: Config, own: tuple[str, int]) -> tuple[bool, str] | None:
@@ -75,7 +75,7 @@ def _ask(config: Config, own: tuple[str, int]) -> tuple[bool, str] | None:
     try:
         # Check this replica first. It forwards the request, so a refused connection could also mean that the leader
         # died.
-        socket.create_connection(own, ANSWER_S).close()
+        socket.create_connection(own, RESPONSE_S).close()
     except ConnectionRefusedError:
         return None
     except OSError as failure:
@@ -91,7 +91,7 @@ def _get_from_leader(address: str, tls: ssl.SSLContext | None) -> AdminResponse:
     """Request `/stoppable`, and follow the redirect by which a follower points to its leader."""
     path = "/stoppable"
     for _ in range(REDIRECTS_MAX):
-        with AdminClient(address, ANSWER_S, tls) as client:
+        with AdminClient(address, RESPONSE_S, tls) as client:
             response = client.request(path)
         if response.status != HTTPStatus.TEMPORARY_REDIRECT:
             break

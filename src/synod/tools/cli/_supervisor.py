@@ -16,7 +16,7 @@ The order matters: while a part of the old instance lives, its sessions must liv
 When all instances leave, this process closes its socket first. So the port refuses connections as soon as the last instance
 has accepted its last one, while runs are still under way. Otherwise the kernel would accept connections that no process serves.
 
-Read `Instances.run`.
+Read `Supervisor.run`.
 """
 
 from __future__ import annotations
@@ -32,15 +32,15 @@ from typing import Any, Final
 
 from synod.base import UserError, counted
 
-from ._instance_process import Process
+from ._instance_process import InstanceProcess
 from ._release import Releases
 from ._run_logging import log
 from ._watchdog import Watchdog
 
-AGAIN_S: Final = 0.1
-"""Pause before a dead instance is started again. It doubles up to `AGAIN_S_MAX` if new ones die soon."""
+RESTART_DELAY_S: Final = 0.1
+"""Pause before a dead instance is started again. It doubles up to `RESTART_DELAY_S_MAX` if new ones die soon."""
 
-AGAIN_S_MAX: Final = 5.0
+RESTART_DELAY_S_MAX: Final = 5.0
 
 HEALTHY_S: Final = 10.0
 """Time after which an instance that dies has not died soon."""
@@ -51,7 +51,7 @@ to drain, and gets only this time."""
 
 
 @dataclass(frozen=True, kw_only=True)
-class Options:
+class SupervisorOptions:
     """How to run the instances."""
 
     count: int
@@ -67,7 +67,7 @@ class Options:
     """Ends the sessions of all dead processes, on a private cell whose sessions do not time out."""
 
 
-class Instances:
+class Supervisor:
     """All instances on this machine.
 
     Args:
@@ -80,7 +80,14 @@ class Instances:
     """
 
     def __init__(
-        self, arguments: list[str], options: Options, *, host: str, port: int, releases: Releases, watchdog: Watchdog
+        self,
+        arguments: list[str],
+        options: SupervisorOptions,
+        *,
+        host: str,
+        port: int,
+        releases: Releases,
+        watchdog: Watchdog,
     ) -> None:
         self.public = _listen(host, port)
         self.is_stopping = False
@@ -90,7 +97,7 @@ class Instances:
         self._releases = releases
         self._watchdog = watchdog
         self._arguments = ["-m", "synod", "instance", "--fd", str(self.public.fileno()), *arguments]
-        self._running: list[Process] = []
+        self._running: list[InstanceProcess] = []
         self._tasks: set[asyncio.Task[Any]] = set()
         self._planned = 0  # instances that start after a pause
         self._is_filling = False  # whether missing instances are replaced
@@ -98,7 +105,7 @@ class Instances:
         self._unannounced = (
             0  # restarts whose old instances still run; each gets its line, since scripts may count them
         )
-        self._pause_s = AGAIN_S
+        self._pause_s = RESTART_DELAY_S
 
     @property
     def url(self) -> str:
@@ -106,7 +113,7 @@ class Instances:
         host, port = self.public.getsockname()[:2]
         return f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"
 
-    async def run(self, manage: Callable[[Instances], Coroutine[Any, Any, int]]) -> int:
+    async def run(self, manage: Callable[[Supervisor], Coroutine[Any, Any, int]]) -> int:
         """Run until SIGTERM or SIGINT, then end all instances; return the exit code.
 
         Args:
@@ -159,7 +166,7 @@ class Instances:
         if self.is_stopping:
             return False
         release = self._releases.current()
-        process = Process([release.python, *self._arguments], self.public, release.directory, release.variables)
+        process = InstanceProcess([release.python, *self._arguments], self.public, release.directory, release.variables)
         self._running.append(process)
         try:
             await process.start()
@@ -190,7 +197,7 @@ class Instances:
                 short[0].run_s,
             )
 
-    async def _watch(self, process: Process) -> None:
+    async def _watch(self, process: InstanceProcess) -> None:
         """Replace an instance that leaves unasked, and end the sessions that it leaves behind."""
         ending = asyncio.create_task(process.wait())
         await process.left.wait()
@@ -198,7 +205,7 @@ class Instances:
             what = f"has ended ({_cause(ending.result())})" if ending.done() else "was told to leave by another process"
             log.warning("instance %d %s; starting another one", process.pid, what)
             if time.monotonic() - process.began > HEALTHY_S:
-                self._pause_s = AGAIN_S
+                self._pause_s = RESTART_DELAY_S
             self._fill()
         await ending
         await process.end_sessions(self._options.hosts)
@@ -206,7 +213,7 @@ class Instances:
             await asyncio.to_thread(self._options.end_sessions)
         self._remove(process)
 
-    def _remove(self, process: Process) -> None:
+    def _remove(self, process: InstanceProcess) -> None:
         self._running.remove(process)
         process.ended.set()
         self._fill()
@@ -226,7 +233,7 @@ class Instances:
 
     async def _start_later(self) -> None:
         await asyncio.sleep(self._pause_s)
-        self._pause_s = min(self._pause_s * 2, AGAIN_S_MAX)
+        self._pause_s = min(self._pause_s * 2, RESTART_DELAY_S_MAX)
         self._planned -= 1
         if self._missing() > 0:
             await self._start()
@@ -291,7 +298,7 @@ class Instances:
             log.info("all internal ports are in use; waiting for an old instance to exit")
             await asyncio.wait(exits, return_when=asyncio.FIRST_COMPLETED)
 
-    async def _announce_restart(self, old: list[Process]) -> None:
+    async def _announce_restart(self, old: list[InstanceProcess]) -> None:
         """Report the restart once no old code runs any more: a deploy script may then delete the old release."""
         for process in old:
             await process.ended.wait()
@@ -303,16 +310,18 @@ class Instances:
 
     # -- end ------------------------------------------------------------------------------------------
 
-    def _end(self, process: Process, patience_s: float | None = None, number: signal.Signals = signal.SIGTERM) -> None:
+    def _end(
+        self, process: InstanceProcess, timeout_s: float | None = None, number: signal.Signals = signal.SIGTERM
+    ) -> None:
         """Ask an instance to leave, and kill it if it has not ended in time."""
-        if patience_s is None:
-            patience_s = KILL_AFTER_S
+        if timeout_s is None:
+            timeout_s = KILL_AFTER_S
             if process.is_ready:  # it drains twice: requests at the public port, then those of other instances
                 drain_s = process.drain_s if self._options.drain_s is None else self._options.drain_s
-                patience_s += self._options.linger_s + 2 * drain_s
+                timeout_s += self._options.linger_s + 2 * drain_s
         process.is_stopping = True
         process.signal(number)
-        asyncio.get_running_loop().call_later(patience_s, _kill_late, process, patience_s)
+        asyncio.get_running_loop().call_later(timeout_s, _kill_late, process, timeout_s)
 
     def _leave(self) -> None:
         """Ask all instances to leave, and give the port up."""
@@ -333,9 +342,9 @@ class Instances:
             await self._running[0].ended.wait()
 
 
-def _kill_late(process: Process, patience_s: float) -> None:
+def _kill_late(process: InstanceProcess, timeout_s: float) -> None:
     if process.is_alive:
-        log.error("instance %d has not exited %g s after it was told to, and is killed", process.pid, patience_s)
+        log.error("instance %d has not exited %g s after it was told to, and is killed", process.pid, timeout_s)
         process.signal(signal.SIGKILL)
 
 

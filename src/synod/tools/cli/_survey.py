@@ -23,10 +23,10 @@ Row = dict[str, Any]
 
 UNREACHABLE: Final = "unreachable"
 
-LOOK_S: Final = 0.3
+DEFAULT_PROBE_S: Final = 0.3
 """Longest wait at the default addresses: a replica answers within a millisecond."""
 
-NAME_OTHERS: Final = "Other replicas can be named with --cell or SYNOD_CELL"
+CELL_OPTION_HINT: Final = "Other replicas can be named with --cell or SYNOD_CELL"
 
 ONLY_TLS: Final = "accepts only TLS"
 """Part of the answer of a replica with certificates to a word in plain text."""
@@ -38,7 +38,7 @@ LOOPBACK: Final = frozenset({"localhost", "127.0.0.1", "::1"})
 
 
 @dataclass(frozen=True, slots=True)
-class Login:
+class StatusCredentials:
     """The user's credentials for status requests.
 
     Args:
@@ -50,7 +50,7 @@ class Login:
     token: str = field(default="", repr=False)
 
     @classmethod
-    def find(cls, hosts: str) -> Login:
+    def find(cls, hosts: str) -> StatusCredentials:
         """Return the login for a cell; see `find_credentials`.
 
         Raises:
@@ -72,7 +72,7 @@ async def ask(
     port: int,
     word: bytes,
     timeout: float,  # noqa: ASYNC109 -- a user's option
-    login: Login,
+    login: StatusCredentials,
 ) -> str | None:
     """Return a replica's answer to a four-letter word; None if there is none."""
     try:
@@ -81,7 +81,7 @@ async def ask(
         return None
 
 
-async def _ask(address: Address, word: bytes, timeout: float, login: Login) -> str:  # noqa: ASYNC109 -- a limit
+async def _ask(address: Address, word: bytes, timeout: float, login: StatusCredentials) -> str:  # noqa: ASYNC109 -- a limit
     """Do the same, but raise the reason if there is no answer.
 
     Raises:
@@ -100,7 +100,7 @@ async def _ask(address: Address, word: bytes, timeout: float, login: Login) -> s
             writer.transport.abort()  # over TLS, `close` would wait for the replica, but the loop ends earlier
 
 
-async def _status_of(address: Address, timeout: float, login: Login) -> Row | None:  # noqa: ASYNC109 -- a limit
+async def _status_of(address: Address, timeout: float, login: StatusCredentials) -> Row | None:  # noqa: ASYNC109 -- a limit
     """Return the status of a replica; None if it cannot be reached."""
     try:
         return read(await _ask(address, b"synd", timeout, login), login)
@@ -114,7 +114,7 @@ async def _status_of(address: Address, timeout: float, login: Login) -> Row | No
 
 async def is_read_only(hosts: str) -> bool:
     """Whether a replica reports that the disks of its cell are full."""
-    login = Login.find(hosts)
+    login = StatusCredentials.find(hosts)
     # The word `isro` would not do: a replica that is cut off from its cell answers `ro` as well.
     rows = await asyncio.gather(*(_status_of(address, 1.0, login) for address in parse_hosts(hosts)))
     return any(row is not None and row.get("read_only") for row in rows)
@@ -123,7 +123,7 @@ async def is_read_only(hosts: str) -> bool:
 async def why_waiting(
     address: Address,
     timeout: float,  # noqa: ASYNC109 -- a user's option
-    login: Login,
+    login: StatusCredentials,
 ) -> str:
     """Return why a client must wait for this replica."""
     try:
@@ -155,7 +155,7 @@ async def survey(
         A row for each address, the given ones first; a member has one row, even if it was found at two addresses.
     """
     named = list(dict.fromkeys(parse_hosts(hosts)))
-    login = Login.find(hosts)
+    login = StatusCredentials.find(hosts)
     until = asyncio.get_running_loop().time() + timeout
     rows: dict[Address, Row] = {address: {"state": UNREACHABLE} for address in named}
     asking = {asyncio.create_task(_status_of(address, timeout, login)): address for address in named}
@@ -186,7 +186,7 @@ def first_cell(hosts: str) -> str:
 
     For the default addresses: some may belong to another cell, and a cell may have fewer replicas.
     """
-    rows = asyncio.run(survey(hosts, LOOK_S))
+    rows = asyncio.run(survey(hosts, DEFAULT_PROBE_S))
     answered = [row for row in rows if "id" in row]
     if not answered:
         return hosts
@@ -224,7 +224,7 @@ def _is_among(address: Address, known: dict[Address, Row]) -> bool:
     return any(Address(name, address.port) in known for name in names)
 
 
-def set_login() -> str:
+def missing_login_hint() -> str:
     """Return what to do about a login that is missing at an address: the user's own one may be for other addresses."""
     path = credentials_file()
     try:
@@ -236,14 +236,14 @@ def set_login() -> str:
     return f"your login {path} is for {own.hosts}, so name one of these with --cell"
 
 
-def read(answer: str, login: Login) -> Row:
+def read(answer: str, login: StatusCredentials) -> Row:
     """Parse a replica's answer to a request with this login, and add its `state`."""
     try:
         status = json.loads(answer)
         role = str(status["role"])
     except (ValueError, KeyError, TypeError):
         if ONLY_TLS in answer:
-            return {"state": f"{ONLY_TLS}: {set_login()}"}
+            return {"state": f"{ONLY_TLS}: {missing_login_hint()}"}
         if NO_LOGIN in answer and login.token:
             name = login.token.partition(":")[0]
             return {"state": f"does not accept your login {name}: `synod user renew {name}` makes a new one"}

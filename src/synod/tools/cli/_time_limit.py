@@ -7,7 +7,7 @@ import math
 from collections.abc import Awaitable, Callable
 from typing import Final
 
-from ._guarded_command import Ended
+from ._guarded_command import CommandResult
 from ._output import print_error
 from ._signals import Signals
 
@@ -24,8 +24,8 @@ def time_limit_of(seconds: float | None) -> float | None:
 
 
 async def run_limited(
-    run: Callable[[Signals], Awaitable[Ended]], signals: Signals, limit: float | None, *, name: str
-) -> Ended:
+    run: Callable[[Signals], Awaitable[CommandResult]], signals: Signals, limit: float | None, *, name: str
+) -> CommandResult:
     """Run a command, and stop it together with its child processes when the limit is over.
 
     Args:

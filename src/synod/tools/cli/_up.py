@@ -46,7 +46,7 @@ STOP_S: Final = 10.0
 
 RESTART_PAUSE_S: Final = 0.5
 
-LOOK_PAUSE_S: Final = 0.5
+POLL_S: Final = 0.5
 """Pause between two searches for new directories, which also ask for the members."""
 
 ELSEWHERE_S: Final = 3.0
@@ -72,7 +72,7 @@ def up(replicas: int, client_port: int, data_dir: str, restart: bool, settings: 
     Example: synod up --replicas 3 --data-dir ./synod-data
     """
     raise SystemExit(
-        Up(
+        LocalCell(
             replicas=replicas,
             client_port=client_port,
             data_dir=Path(data_dir),
@@ -115,7 +115,7 @@ class Members:
         return len(self.voters - missing) > len(self.voters) // 2
 
 
-class Up:
+class LocalCell:
     """One run of `synod up`.
 
     Args:
@@ -419,7 +419,7 @@ class Up:
         died: dict[int, float] = {}
         looked = 0.0
         while not self._stop_requested:
-            if time.monotonic() - looked >= LOOK_PAUSE_S:
+            if time.monotonic() - looked >= POLL_S:
                 looked = time.monotonic()
                 self._start_new_members()
                 self._ask_members()

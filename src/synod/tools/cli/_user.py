@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-ROOM: Final = "/zookeeper/synod/users"
+USERS_PATH: Final = "/zookeeper/synod/users"
 """The znode above those of the users: `USERS` of `synod.core.replica`, which takes long to load."""
 
 OPERATORS_ONLY: Final = (ACL(PERM_ALL, "digest", "operators:-"),)
@@ -131,12 +131,12 @@ async def records(cell: Cell) -> dict[str, bytes]:
 
     async def record_of(name: str) -> bytes:
         try:
-            return (await cell.get(f"{ROOM}/{name}"))[0]
+            return (await cell.get(f"{USERS_PATH}/{name}"))[0]
         except NoNode:
             return b""
 
     try:
-        names = sorted(await cell.children(ROOM))
+        names = sorted(await cell.children(USERS_PATH))
     except NoNode:
         return {}
     found = await asyncio.gather(*map(record_of, names))
@@ -150,7 +150,7 @@ async def _record(cell: Cell, name: str) -> tuple[bytes, int]:
         UserError: the user does not exist, or was removed.
     """
     with contextlib.suppress(NoNode):
-        record, stat = await cell.get(f"{ROOM}/{checked_name(name)}")
+        record, stat = await cell.get(f"{USERS_PATH}/{checked_name(name)}")
         if tokens_in(record):
             return record, stat.version
     raise UserError(
@@ -183,12 +183,12 @@ def add(name: str, out: str | None, hosts: str, timeout: float) -> None:
 
     async def work(cell: Cell) -> None:
         try:
-            await cell.ensure_path(ROOM, acl=OPERATORS_ONLY)
-            await cell.create(f"{ROOM}/{name}", user_record(identity, lines), acl=OPERATORS_ONLY)
+            await cell.ensure_path(USERS_PATH, acl=OPERATORS_ONLY)
+            await cell.create(f"{USERS_PATH}/{name}", user_record(identity, lines), acl=OPERATORS_ONLY)
         except NodeExists:
-            known, stat = await cell.get(f"{ROOM}/{name}")
+            known, stat = await cell.get(f"{USERS_PATH}/{name}")
             if not tokens_in(known):
-                await cell.set(f"{ROOM}/{name}", user_record(identity_in(known), lines), version=stat.version)
+                await cell.set(f"{USERS_PATH}/{name}", user_record(identity_in(known), lines), version=stat.version)
             elif lines[0] not in tokens_in(known):  # else the answer to the first attempt was lost
                 raise UserError(
                     f"there is a user {name}; nothing was changed: `synod user renew {name}` issues a new token"
@@ -218,7 +218,7 @@ def renew(name: str, out: str | None, hosts: str, timeout: float) -> None:
             return  # the answer to the first attempt was lost
         hashes = [token_hash(token.encode()), *previous][:TOKENS_MAX]
         record = user_record(identity_in(known), [*hashes, *marks(authorities)])
-        await cell.set(f"{ROOM}/{name}", record, version=version)
+        await cell.set(f"{USERS_PATH}/{name}", record, version=version)
 
     _write_login(name, token, authorities, out, hosts, timeout, work)
 
@@ -236,7 +236,7 @@ def remove(name: str, hosts: str, timeout: float) -> None:
 
     async def work(cell: Cell) -> None:
         known, _ = await _record(cell, name)
-        await cell.set(f"{ROOM}/{name}", identity_in(known))
+        await cell.set(f"{USERS_PATH}/{name}", identity_in(known))
 
     _as_operator(hosts, timeout, work)
     print(f"{name} can no longer log in; open connections of {name} stay until they are closed")

@@ -11,7 +11,7 @@ import termios
 from typing import Any, Final
 
 from ._heartbeat import BEAT_S, DUMP_STACKS
-from ._instance_process import Process
+from ._instance_process import InstanceProcess
 from ._run_logging import log
 
 WARN_S: Final = 10.0
@@ -36,7 +36,7 @@ class Watchdog:
         with contextlib.suppress(termios.error):  # standard input is not a terminal
             self._terminal_modes = termios.tcgetattr(0)
 
-    async def watch(self, process: Process) -> None:
+    async def watch(self, process: InstanceProcess) -> None:
         """Watch an instance until it exits or is killed."""
         try:
             await self._watch(process)
@@ -44,7 +44,7 @@ class Watchdog:
             if process.pulse.is_paused:
                 self._restore_terminal()
 
-    async def _watch(self, process: Process) -> None:
+    async def _watch(self, process: InstanceProcess) -> None:
         pulse, starting_s, is_reported = process.pulse, 0.0, False
         while process.is_alive:
             pulse.take()
@@ -94,7 +94,7 @@ class Watchdog:
                 termios.tcsetattr(0, termios.TCSANOW, self._terminal_modes)
 
 
-async def _kill_with_stacks(process: Process) -> None:
+async def _kill_with_stacks(process: InstanceProcess) -> None:
     if process.pulse.has_beaten:  # otherwise it has no handler for the signal
         process.signal(DUMP_STACKS)
         await asyncio.sleep(DUMP_S)

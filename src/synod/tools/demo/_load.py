@@ -17,13 +17,13 @@ from synod.framework.service import Transport, http_module
 
 from ._app import SERVICE
 from ._history import History
-from ._stream import Wanted
+from ._stream import LedgerRequest
 
-AT_A_TIME: Final = 32
+CONCURRENCY: Final = 32
 RETRY_S: Final = 0.05  # between two attempts of one request; the cell recovers from a kill within seconds
 GIVE_UP_S: Final = 60.0  # of one request; far beyond any fail-over, so that a broken cell ends the run
 CONNECT_S: Final = 1.0  # loopback answers or refuses at once
-ANSWER_S: Final = 15.0  # longer than a write waits for its item
+RESPONSE_S: Final = 15.0  # longer than a write waits for its item
 REPLAY_EVERY: Final = 500
 """One in this many answered writes is sent again, as by a client that did not get the answer."""
 
@@ -36,7 +36,7 @@ class Load:
     Args:
         cell: a started client, for the discovery of instances.
         history: records every attempt and answer.
-        at_a_time: the number of concurrent requests.
+        concurrency: the number of concurrent requests.
         policy: of the balancer.
         progress: called after every request with the number of finished ones.
         seed: for the balancer.
@@ -47,14 +47,14 @@ class Load:
         cell: Cell,
         history: History,
         *,
-        at_a_time: int = AT_A_TIME,
+        concurrency: int = CONCURRENCY,
         policy: str = "round_robin",
         progress: Callable[[int], None] = lambda _done: None,
         seed: int = 0,
     ) -> None:
         self._http: Any = http_module()
         self._history = history
-        self._at_a_time = at_a_time
+        self._at_a_time = concurrency
         self._progress = progress
         self.transport = Transport(cell, policy=policy, http=self._http, seed=seed)
         self.done = 0
@@ -63,10 +63,10 @@ class Load:
         self.gave_up = 0
         self._answered_writes = 0
 
-    async def run(self, stream: Sequence[Wanted]) -> None:
+    async def run(self, stream: Sequence[LedgerRequest]) -> None:
         """Send all requests; return when each was answered or given up."""
         requests = iter(stream)
-        timeout = self._http.Timeout(ANSWER_S, connect=CONNECT_S)
+        timeout = self._http.Timeout(RESPONSE_S, connect=CONNECT_S)
         async with (
             self._http.AsyncClient(mounts={"synod://": self.transport}, timeout=timeout, trust_env=False) as client,
             asyncio.TaskGroup() as workers,
@@ -85,7 +85,7 @@ class Load:
             self.done += 1
             self._progress(self.done)
 
-    async def _until_answered(self, client: Any, wanted: Wanted) -> bool:  # noqa: ANN401 - an httpx2 client
+    async def _until_answered(self, client: Any, wanted: LedgerRequest) -> bool:  # noqa: ANN401 - an httpx2 client
         loop = asyncio.get_running_loop()
         until = loop.time() + GIVE_UP_S
         while not await self._attempt(client, wanted):
@@ -95,7 +95,7 @@ class Load:
             await asyncio.sleep(RETRY_S)
         return True
 
-    async def _attempt(self, client: Any, wanted: Wanted) -> bool:  # noqa: ANN401 - an httpx2 client
+    async def _attempt(self, client: Any, wanted: LedgerRequest) -> bool:  # noqa: ANN401 - an httpx2 client
         url = f"synod://{SERVICE}/items/{quote(wanted.key, safe='')}"
         write = self._history.write
         try:

@@ -23,7 +23,7 @@ REPLICAS: Final = 3
 START_S: Final = 60.0
 STOP_S: Final = 10.0
 STATUS_S: Final = 2.0
-LOOK_PAUSE_S: Final = 0.05  # polling: replicas do not announce the leader
+POLL_S: Final = 0.05  # polling: replicas do not announce the leader
 
 
 _direct = build_opener(ProxyHandler({}))
@@ -133,7 +133,7 @@ class Replicas:
                 if status["role"] == "leader":
                     os.kill(self._pids[status["id"]], signal.SIGKILL)
                     return f"replica {status['id']}, the leader"
-            time.sleep(LOOK_PAUSE_S)
+            time.sleep(POLL_S)
         raise NotStarted("no replica leads the cell of the demo")
 
     def stop(self) -> None:

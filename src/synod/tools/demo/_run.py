@@ -21,7 +21,7 @@ from ._ledger import Ledger
 from ._load import Load
 from ._processes import Instance, Replicas
 from ._progress import Progress
-from ._stream import Wanted, generate, read_stream
+from ._stream import LedgerRequest, generate, read_stream
 
 INSTANCES: Final = ("a", "b", "c")
 KILLED: Final = "b"
@@ -88,7 +88,7 @@ class Demo:
     def __init__(
         self,
         directory: Path,
-        stream: Sequence[Wanted],
+        stream: Sequence[LedgerRequest],
         *,
         seed: int,
         json: bool,

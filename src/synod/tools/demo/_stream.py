@@ -30,7 +30,7 @@ Op = Literal["restock", "reserve"]
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class LedgerRequest:
     """A request of the load client.
 
     Args:
@@ -48,7 +48,7 @@ class Wanted:
     quantity: int = 0
 
 
-def read_stream(source: str) -> list[Wanted]:
+def read_stream(source: str) -> list[LedgerRequest]:
     """Read all requests of a file, or of standard input for `-`.
 
     All are checked before the first one is sent, so that an invalid line does not leave a run half-done.
@@ -66,10 +66,10 @@ def read_stream(source: str) -> list[Wanted]:
         raise UserError(f"the stream {source} cannot be read: {failure.strerror}; nothing was started") from failure
 
 
-def parse_stream(lines: Iterable[bytes], name: str) -> list[Wanted]:
+def parse_stream(lines: Iterable[bytes], name: str) -> list[LedgerRequest]:
     """Parse lines as `read_stream` does; skip empty ones."""
-    wanted: list[Wanted] = []
-    seen: dict[str, tuple[int, Wanted]] = {}
+    wanted: list[LedgerRequest] = []
+    seen: dict[str, tuple[int, LedgerRequest]] = {}
     for number, line in enumerate(lines, 1):
         if not line.strip():
             continue
@@ -89,7 +89,7 @@ def parse_stream(lines: Iterable[bytes], name: str) -> list[Wanted]:
     return wanted
 
 
-def parse_line(line: bytes) -> Wanted:
+def parse_line(line: bytes) -> LedgerRequest:
     """One request.
 
     Raises:
@@ -109,10 +109,10 @@ def parse_line(line: bytes) -> Wanted:
     if key in (".", ".."):
         raise ValueError(f"its key is {key!r}, which cannot be part of a URL's path")
     if kind == "read":
-        return Wanted(id_, "read", key)
+        return LedgerRequest(id_, "read", key)
     if kind != "write":
         raise ValueError(f'its type is neither "write" nor "read", but {kind!r}')
-    return Wanted(id_, "write", key, *parse_change(document))
+    return LedgerRequest(id_, "write", key, *parse_change(document))
 
 
 def _text(document: dict[str, object], name: str) -> str:
@@ -142,17 +142,17 @@ def parse_change(document: dict[str, object]) -> tuple[Op, int]:
     return ("restock" if op == "restock" else "reserve"), quantity
 
 
-def generate(count: int = REQUESTS_DEFAULT, keys: int = KEYS_DEFAULT, seed: int = 0) -> list[Wanted]:
+def generate(count: int = REQUESTS_DEFAULT, keys: int = KEYS_DEFAULT, seed: int = 0) -> list[LedgerRequest]:
     """Generate requests with Zipfian keys, a third of them writes; equal seeds give equal requests."""
     rng = random.Random(seed)
     weights = list(accumulate(1 / rank**ZIPF_EXPONENT for rank in range(1, keys + 1)))
-    wanted: list[Wanted] = []
+    wanted: list[LedgerRequest] = []
     for number, key in enumerate(rng.choices(range(keys), cum_weights=weights, k=count)):
         id_, sku = f"g{seed}-{number}", f"sku-{key}"
         if rng.randrange(3):
-            wanted.append(Wanted(id_, "read", sku))
+            wanted.append(LedgerRequest(id_, "read", sku))
         elif rng.randrange(2):
-            wanted.append(Wanted(id_, "write", sku, "restock", rng.randrange(1, 11)))
+            wanted.append(LedgerRequest(id_, "write", sku, "restock", rng.randrange(1, 11)))
         else:
-            wanted.append(Wanted(id_, "write", sku, "reserve", rng.randrange(1, 6)))
+            wanted.append(LedgerRequest(id_, "write", sku, "reserve", rng.randrange(1, 6)))
     return wanted

@@ -59,10 +59,10 @@ async def pause(run: Run) -> None:
         except NodeExists:
             return
     await app.begin_to_leave()
-    _stand_still(run)
+    _freeze(run)
 
 
-def _stand_still(run: Run) -> None:
+def _freeze(run: Run) -> None:
     """Delete the entry that would keep this run's key for it, as the cell does when a session ends.
 
     Return after a later owner has written, or after `PAUSE_S_MAX`. After such a write the run's token is stale.

@@ -7,15 +7,15 @@ and writes, `_availability` what failures cost, `_costs` the measured costs of t
 from __future__ import annotations
 
 from ._availability import Availability, availability
-from ._needs import Lock, Needs
 from ._planner import Plan, Site, make_plan
+from ._requirements import ContendedLock, Requirements
 from ._text import as_text
 
 __all__ = [
     "Availability",
-    "Lock",
-    "Needs",
+    "ContendedLock",
     "Plan",
+    "Requirements",
     "Site",
     "as_text",
     "availability",

@@ -14,7 +14,7 @@ from typing import Final
 from synod.base import MILLISECOND
 from synod.core.paxos import PaxosOptions, slots_for
 
-from ._needs import Lock, Needs
+from ._requirements import ContendedLock, Requirements
 
 SLOT_US: Final = 230.0
 WRITE_US: Final = 13.0
@@ -43,7 +43,7 @@ class Load:
 
     Args:
         slots_in_flight: of the leader, at this distance.
-        writes_per_s_max: how many writes a second the cell can do, with as many open requests as `Needs` has.
+        writes_per_s_max: how many writes a second the cell can do, with as many open requests as `Requirements` has.
         core_share: of the leader, the busiest replica, at the wanted rates; 1 is all of its core.
     """
 
@@ -52,12 +52,12 @@ class Load:
     core_share: float
 
 
-def memory_bytes(needs: Needs) -> int:
+def memory_bytes(needs: Requirements) -> int:
     """Return the memory of one replica. It takes twice that while it takes over a snapshot."""
     return EMPTY_BYTES + LOG_BYTES + needs.znodes * (ZNODE_BYTES + needs.value_bytes) + needs.sessions * SESSION_BYTES
 
 
-def observers_for_reads(needs: Needs, *, quorum_ms: float, replicas: int) -> int:
+def observers_for_reads(needs: Requirements, *, quorum_ms: float, replicas: int) -> int:
     """Return how many more replicas share the reads, so that no replica uses more of its core than `CORE_SHARE_MAX`.
 
     None help if the writes alone need more, which every replica applies.
@@ -66,7 +66,7 @@ def observers_for_reads(needs: Needs, *, quorum_ms: float, replicas: int) -> int
     return max(0, math.ceil(needs.reads_per_s * READ_US / 1e6 / left) - replicas) if left > 0 else 0
 
 
-def write_share(needs: Needs, writes_per_s: float, *, quorum_ms: float) -> float:
+def write_share(needs: Requirements, writes_per_s: float, *, quorum_ms: float) -> float:
     """Return the share of a core that a leader needs for `writes_per_s` writes a second."""
     in_flight, slot_s = _slots(needs, quorum_ms)
     slots_per_s_max = in_flight / slot_s if slot_s else math.inf
@@ -74,7 +74,7 @@ def write_share(needs: Needs, writes_per_s: float, *, quorum_ms: float) -> float
     return (min(writes_per_s, slots_per_s_max) * SLOT_US + writes_per_s * write_us) / 1e6
 
 
-def _slots(needs: Needs, quorum_ms: float) -> tuple[int, float]:
+def _slots(needs: Requirements, quorum_ms: float) -> tuple[int, float]:
     """Return how many slots are in flight, and the seconds that each takes."""
     options = PaxosOptions()
     in_flight = slots_for(
@@ -83,7 +83,7 @@ def _slots(needs: Needs, quorum_ms: float) -> tuple[int, float]:
     return in_flight, (quorum_ms + needs.own_ms) / 1_000
 
 
-def throughput(needs: Needs, *, quorum_ms: float, replicas: int, mean_write_ms: float) -> Load:
+def throughput(needs: Requirements, *, quorum_ms: float, replicas: int, mean_write_ms: float) -> Load:
     """Compute how many writes a cell can do, and how busy it is with those that are wanted.
 
     With N open requests, N writes come through in the time of one. If only one slot is in flight, a request also waits for
@@ -110,7 +110,7 @@ def throughput(needs: Needs, *, quorum_ms: float, replicas: int, mean_write_ms: 
     return Load(in_flight, min(low, by_time), share(needs.writes_per_s))
 
 
-def lock_wait_s(lock: Lock, *, hand_over_s: float) -> float:
+def lock_wait_s(lock: ContendedLock, *, hand_over_s: float) -> float:
     """Return the mean wait for a lock that is wanted at random times, and held for the same time by each client.
 
     Ref: Pollaczek and Khinchine, the queue M/G/1.

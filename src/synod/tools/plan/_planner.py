@@ -7,8 +7,7 @@ from typing import Final
 
 from ._availability import Availability, availability
 from ._costs import CORE_SHARE_MAX, Load, lock_wait_s, memory_bytes, observers_for_reads, throughput
-from ._needs import Needs
-from ._places import (
+from ._placement import (
     Placement,
     best_placement,
     mean_write_ms,
@@ -16,6 +15,7 @@ from ._places import (
     read_ms,
     write_ms,
 )
+from ._requirements import Requirements
 
 ELECTION_MS_MIN: Final = 500
 """The default election timeout: right on one network, and held at 80 ms as well."""
@@ -67,7 +67,7 @@ class Plan:
         warnings: what speaks against this plan, a sentence each.
     """
 
-    needs: Needs
+    needs: Requirements
     sites: tuple[Site, ...]
     leader: str
     availability: Availability
@@ -91,7 +91,7 @@ class Plan:
         return sum(writing) / len(writing)
 
 
-def make_plan(needs: Needs) -> Plan:
+def make_plan(needs: Requirements) -> Plan:
     """Plan a cell.
 
     Raises:
@@ -132,11 +132,11 @@ def make_plan(needs: Needs) -> Plan:
     )
 
 
-def _availability(needs: Needs, voters: int) -> Availability:
+def _availability(needs: Requirements, voters: int) -> Availability:
     return availability(voters, fails_every_s=needs.fails_every_s, repaired_in_s=needs.repaired_in_s)
 
 
-def _site(needs: Needs, placement: Placement, name: str, observers: int) -> Site:
+def _site(needs: Requirements, placement: Placement, name: str, observers: int) -> Site:
     voters = placement.voters.count(name)
     return Site(
         name=name,
@@ -148,7 +148,7 @@ def _site(needs: Needs, placement: Placement, name: str, observers: int) -> Site
     )
 
 
-def _hand_over_s(needs: Needs, placement: Placement) -> float:
+def _hand_over_s(needs: Requirements, placement: Placement) -> float:
     """Return the mean time from a holder's release until the next client knows that it holds the lock.
 
     The release reaches the leader and is chosen; the news reaches the next client's replica; the client looks once more.
@@ -162,7 +162,7 @@ def _hand_over_s(needs: Needs, placement: Placement) -> float:
     return (total / len(needs.sites) ** 2 + 2 * needs.own_ms) / 1_000
 
 
-def _warnings(needs: Needs, placement: Placement, load: Load, wait: float | None) -> list[str]:
+def _warnings(needs: Requirements, placement: Placement, load: Load, wait: float | None) -> list[str]:
     found = []
     if len(set(placement.voters)) > 1 and not placement.survives_a_site():
         found.append(

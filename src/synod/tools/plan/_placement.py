@@ -19,7 +19,7 @@ from itertools import combinations_with_replacement
 
 from synod.core.paxos import quorum_size
 
-from ._needs import Needs
+from ._requirements import Requirements
 
 
 @dataclass(frozen=True, slots=True)
@@ -46,29 +46,29 @@ class Placement:
         return max(Counter(self.voters).values()) <= len(self.voters) - quorum_size(len(self.voters))
 
 
-def quorum_ms(needs: Needs, placement: Placement) -> float:
+def quorum_ms(needs: Requirements, placement: Placement) -> float:
     """Return Q: how long the leader waits until a quorum has accepted."""
     return _nearest(needs, placement.leader, placement.others, quorum_size(len(placement.voters)) - 1)
 
 
-def write_ms(needs: Needs, placement: Placement, site: str) -> float:
+def write_ms(needs: Requirements, placement: Placement, site: str) -> float:
     """Return the time of a write by a client whose replica is at this site."""
     return needs.distance_ms(site, placement.leader) + quorum_ms(needs, placement)
 
 
-def read_ms(needs: Needs, placement: Placement, site: str) -> float:
+def read_ms(needs: Requirements, placement: Placement, site: str) -> float:
     """Return the time of a linearizable read at this site's replica; a local read takes none."""
     asks = site in placement.others
     confirmed = asks and quorum_size(len(placement.voters)) <= 2
     return needs.distance_ms(site, placement.leader) + (0.0 if confirmed else quorum_ms(needs, placement))
 
 
-def mean_write_ms(needs: Needs, placement: Placement) -> float:
+def mean_write_ms(needs: Requirements, placement: Placement) -> float:
     """Return the mean over the sites that write."""
     return sum(write_ms(needs, placement, site) for site in needs.sites) / len(needs.sites)
 
 
-def best_placement(needs: Needs, voters: int) -> Placement:
+def best_placement(needs: Requirements, voters: int) -> Placement:
     """Return the best way to place so many voters: it survives the loss of a site if possible, and writes take least time."""
 
     def rank(placement: Placement) -> tuple[bool, float, float, tuple[str, ...]]:
@@ -87,7 +87,7 @@ def _placements(sites: Sequence[str], voters: int) -> Iterator[Placement]:
                 yield Placement(places, leader)
 
 
-def _nearest(needs: Needs, leader: str, others: Sequence[str], count: int) -> float:
+def _nearest(needs: Requirements, leader: str, others: Sequence[str], count: int) -> float:
     """Return the round trip within which so many of the other voters have answered the leader."""
     if count <= 0:
         return 0.0

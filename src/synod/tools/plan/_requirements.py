@@ -21,7 +21,7 @@ SESSIONS_MAX: Final = 131_072
 
 
 @dataclass(frozen=True, slots=True)
-class Lock:
+class ContendedLock:
     """One lock that many clients want.
 
     Args:
@@ -39,7 +39,7 @@ class Lock:
 
 
 @dataclass(frozen=True, slots=True)
-class Needs:
+class Requirements:
     """What the cell is for, and where.
 
     Args:
@@ -71,7 +71,7 @@ class Needs:
     writes_per_s: float = 0.0
     reads_per_s: float = 0.0
     open_requests: int = 64
-    lock: Lock | None = None
+    lock: ContendedLock | None = None
     own_ms: float = 1.5
 
     def __post_init__(self) -> None:
