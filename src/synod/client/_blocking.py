@@ -1,7 +1,7 @@
-"""The client for threads: the same operations, run on an event loop in a thread of their own.
+"""The blocking client: `BlockingCell` runs a `Cell` on an event loop in a background thread.
 
-Read `_cell.Cell` for what each operation does. This module only shows how a thread waits for an operation
-(`BlockingCell.run`), and what happens when the thread is interrupted.
+`_cell.Cell` documents each operation. This module adds how a thread waits for an operation (`BlockingCell.run`), how
+the operation is undone if the thread is interrupted, and how the client is closed when the process exits.
 """
 
 from __future__ import annotations
@@ -58,20 +58,23 @@ async def _release(result: object) -> None:
 
 
 class BlockingCell:
-    """A client of a cell for code that blocks; safe to share between threads.
+    """A client for synchronous code. It is safe to share between threads.
+
+        with synod.BlockingCell() as cell, cell.lock("/locks/a") as lock:
+            store.write(data, token=lock.fencing_token)
 
     Args:
-        hosts: `host:port,host:port,...`; None uses the cell that `SYNOD_CELL` or the user's `client.toml` names.
-        timeout: seconds that a request waits for its answer.
-        session_timeout_ms: how long the cell keeps the session when it receives nothing from this client.
-        auth: (scheme, credentials) pairs, sent before any request; without any, the login of `client.toml`.
+        hosts: `host:port,host:port,...`; None uses the cell set in `SYNOD_CELL` or the user's `client.toml`.
+        timeout: seconds that a request waits for its response.
+        session_timeout_ms: how long the cell keeps the session without hearing from this client.
+        auth: (scheme, credentials) pairs, sent before any request. The default is the credentials in `client.toml`.
         tls: the TLS settings; see `Cell`.
-        session: a `SessionInfo`: resume this session instead of opening a new one.
-        read_only: only read, and go on while the replica is cut off from its cell; see `Cell`.
+        session: resume this session instead of opening a new one.
+        read_only: only read, and keep working while the replica is partitioned from its cell; see `Cell`.
 
     Raises:
-        ConfigError: `hosts` is malformed, or the user's login cannot be used.
-        Unavailable: no replica served the session in time; nothing was done.
+        ConfigError: `hosts` is malformed, or the user's credentials are unusable.
+        Unavailable: no replica opened the session in time.
     """
 
     _is_blocking = True  # for the checks in `_arguments`
@@ -115,19 +118,19 @@ class BlockingCell:
         return self._cell
 
     def run(self, work: Coroutine[Any, Any, T], *, give_back: Callable[[T], Awaitable[object]] | None = None) -> T:
-        """Run a coroutine on the client's loop and wait for it.
+        """Run a coroutine on the client's event loop, and wait for its result.
 
-        Ctrl-C, or a signal handler that raises, cancels the coroutine. If it was done at that moment, its result is
-        given back, so that nothing stays locked or created that the caller does not know of.
+        Ctrl-C, or any signal handler that raises, cancels the coroutine. If the coroutine had just completed, its work
+        is undone, so that nothing stays locked or created without the caller knowing.
 
         Args:
             work: the coroutine.
-            give_back: undoes the work; called with its result, on the loop. Without it, the result is released if it
-                has a coroutine method `release`.
+            give_back: undoes the work; called on the loop with the result. By default, a result that has a coroutine method
+                `release` is released.
 
         Raises:
-            UserError: the client is closed, or belongs to the parent process, or this is the client's own thread;
-                nothing was done.
+            UserError: the client is closed or belongs to the parent process, or the caller is the client's own thread.
+                Nothing was done.
         """
         try:
             if self._runner.is_current:
@@ -347,7 +350,7 @@ _open: Final[weakref.WeakSet[BlockingCell]] = weakref.WeakSet()
 
 
 class _Closing:
-    """Closes a client, unless it was garbage-collected."""
+    """A callback that closes a client without keeping it alive."""
 
     def __init__(self, cell: BlockingCell) -> None:
         self._cell = weakref.ref(cell)
@@ -369,7 +372,7 @@ def _close_all() -> None:
 
 
 class _BlockingChanges:
-    """See `Changes`. No change is lost when a step is interrupted, such as by a signal handler that raises."""
+    """The blocking form of `Changes`. No change is lost if a signal handler interrupts the iteration."""
 
     def __init__(self, cell: BlockingCell, changes: Changes) -> None:
         self._cell = cell

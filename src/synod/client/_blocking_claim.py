@@ -1,7 +1,4 @@
-"""A claim for threads: `with` runs the tick of a job that `BlockingCell.claim` has given to this thread.
-
-Read `_claim.Claim` for what a claim promises. A thread cannot be cancelled: it must ask `check`.
-"""
+"""Claims for synchronous code, as returned by `BlockingCell.claim`. `_claim` explains their guarantees."""
 
 from __future__ import annotations
 
@@ -16,9 +13,10 @@ if TYPE_CHECKING:
 
 
 class BlockingClaim(BlockingContext):
-    """See `Claim`. A thread cannot be cancelled: call `check` before each step that must not be done twice.
+    """The blocking form of `Claim`. Run the job inside `with claim:`.
 
-    If the claim was lost while the body ran, `with` raises LockLost at its end.
+    A thread cannot be canceled, so call `check` before each step that must not be done twice. If the claim was lost
+    while the block was running, `with` raises `LockLost` on exit.
     """
 
     IS_HELD_BEFORE: ClassVar[bool] = True

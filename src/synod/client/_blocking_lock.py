@@ -23,10 +23,13 @@ if TYPE_CHECKING:
 
 
 class BlockingLock(WithBlock):
-    """A lock of a `BlockingCell`: a Lock, or any other kind, as `BlockingLock(cell, Semaphore(cell.cell, "/s", 3))`.
+    """A lock for synchronous code. `BlockingCell.lock` creates one, and it can wrap any other kind of `Lock`.
 
-    A thread cannot be cancelled. So call `check` before each step that needs the lock, or let the resource compare the
-    fencing token. If the lock was lost while the body ran, `with` raises LockLost at its end.
+        with BlockingLock(cell, Semaphore(cell.cell, "/s", 3)) as lock:
+            lock.check()
+
+    A thread cannot be canceled. So call `check` before each step that needs the lock, or have the resource compare the
+    fencing token. If the lock was lost while the block was running, `with` raises `LockLost` on exit.
     """
 
     def __init__(self, cell: BlockingCell, lock: Lock) -> None:
@@ -37,12 +40,12 @@ class BlockingLock(WithBlock):
 
     @property
     def fencing_token(self) -> int:
-        """The rising number that a resource compares; valid while the lock is held."""
+        """See `Lock.fencing_token`."""
         return self._lock.fencing_token
 
     @property
     def held(self) -> bool:
-        """Whether this contender got the lock, and has neither released nor lost it."""
+        """Whether this object acquired the lock, and has neither released nor lost it."""
         return self._lock.held
 
     @property
@@ -176,7 +179,7 @@ class BlockingLock(WithBlock):
 
 
 class BlockingElection(BlockingLock):
-    """An election of a `BlockingCell`; see `Election`."""
+    """A leader election for synchronous code; see `Election`."""
 
     def __init__(self, cell: BlockingCell, election: Election) -> None:
         super().__init__(cell, election)
@@ -188,5 +191,5 @@ class BlockingElection(BlockingLock):
         return self._election.token
 
     def leader(self) -> str | None:
-        """Return the identifier of the present leader; None when there is none."""
+        """Return the identifier of the current leader, or None if there is no leader."""
         return self._cell.run(self._election.leader())

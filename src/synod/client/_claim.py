@@ -1,15 +1,15 @@
-"""A claim: the right to run a job's tick, which the cell gives to one client.
+"""Claims: the exclusive right to execute one scheduled run (a *tick*) of a job.
 
-One transaction writes the tick into the job's record and creates the ephemeral znode `run` below it. It demands the
-version of the record that this client has read, and that there is no `run`. So a tick is given out once, and no other run
-begins while this one lasts. The zxid of that transaction is the fencing token. A second transaction writes the outcome
-and deletes `run`. If the process dies, the end of its session deletes `run`, and the record tells that it was
-interrupted.
+A single transaction writes the tick into the job's record and creates the ephemeral znode `run` below the record. The
+transaction requires the record version that this client read, and fails if `run` exists. So each tick is granted once,
+and runs of one job never overlap. The transaction's zxid is the fencing token. A second transaction writes the outcome
+and deletes `run`. If the process dies, its session expires and `run` disappears, which marks the run as interrupted.
 
-If the answer is lost, the record tells by the claim's id whether it was applied. A claim whose session ended before its
-caller heard of it has begun nothing, so it does not count.
+If the response is lost, the claim id in the record shows whether the transaction was applied. A claim whose session
+ended before the caller received it has started no work, so it does not count as an attempt.
 
-Read `claim`, `_Attempt.make`, then `Claim.end`. `_record` decides which ticks may be claimed.
+Read `claim`, `_Attempt.make`, then `Claim.end`. `_record` decides which ticks can be claimed, and `_hold` tracks the
+lease.
 Ref: Burrows 2006 s2.4 (sequencers).
 """
 
@@ -65,14 +65,14 @@ _DUE_MAX: Final = 253_402_300_000.0
 
 
 class Known(NamedTuple):
-    """A record and the version of its znode, as this client has read or written them last."""
+    """A job record and its znode version, as this client last read or wrote them."""
 
     record: JobRecord
     version: int
 
 
 class Tick(NamedTuple):
-    """What a caller wants to run; see `Cell.claim` and `JobRecord` for the fields."""
+    """The run that a caller wants to claim. `Cell.claim` and `JobRecord` describe the fields."""
 
     due: float
     apart: float = 0.0
@@ -220,7 +220,7 @@ async def claim(cell: Cell, path: str, tick: Tick, *, known: Known | None = None
 
 
 class _Attempt:
-    """One call of `claim`, over lost replies and sessions."""
+    """One call of `claim`, including its retries after lost responses and expired sessions."""
 
     def __init__(self, cell: Cell, path: str, tick: Tick) -> None:
         self.trouble = ""
@@ -334,24 +334,25 @@ class _Attempt:
 
 
 class Claim:
-    """The right to run one tick of a job. No other client runs this job while `is_valid`. Created by `Cell.claim`.
+    """The exclusive right to execute one scheduled run of a job. Created by `Cell.claim`.
 
-    Use it with `async with`, or call `end` or `release`: else no client can run the job before this session ends.
+    No other client runs the job while `is_valid` is true. Use the claim with `async with`, or call `end` or `release`.
+    Otherwise no client can run the job until this session ends.
 
         run = await cell.claim("/jobs/shop/report", due=midnight)
         if run is not None:
             async with run:
                 await report()
 
-    `async with` writes the outcome at its end: `done`, `failed` with the text of the error, or `interrupted` if the body
-    was cancelled. If the lease ends, the body is cancelled before another client could begin, and `async with` raises
-    LockLost. A body that does not let the event loop run must call `check`, and the resource should compare
+    On exit, `async with` records the outcome: `done`, `failed` with the error message, or `interrupted` if the block
+    was canceled. If the lease ends, the block is canceled before another client can start, and `async with` raises
+    `LockLost`. A block that never yields to the event loop must call `check`, and the resource should compare
     `fencing_token`.
 
     Attributes:
-        due: the tick, in UTC. It is an earlier one than the caller has asked for if an interrupted run begins again.
-        fencing_token: the rising number that a resource compares.
-        start: which start of this tick this is: 1, or more after interrupted runs.
+        due: the scheduled time, in UTC. It is earlier than the requested time if an interrupted run is being retried.
+        fencing_token: the number that a resource compares. It is higher for every later run.
+        start: the attempt number for this scheduled time: 1, or more after interrupted runs.
     """
 
     def __init__(self, cell: Cell, path: str, known: Known, token: int, session_id: int) -> None:

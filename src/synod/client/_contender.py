@@ -1,11 +1,14 @@
-"""One place in a queue: an ephemeral sequential znode that is always deleted in the end, also after lost replies.
+"""A place in a lock's queue: an ephemeral sequential znode that is always cleaned up, even after lost responses.
 
-Locks, elections and semaphores all use it: a contender joins the directory, waits until few enough are before it, and
-holds the lock until it leaves. The names end as kazoo's do (`<unique name>__lock__<number>`), so clients of both
-kinds queue together. The number decides the order. It rises with every create in the directory, and so does the czxid, the fencing
-token.
+Locks, elections, semaphores and double barriers all use it. A contender joins a directory, and keeps its place until it
+leaves or its session ends. The sequence number determines the order. It increases with every create in the directory,
+and so does the czxid, which serves as the fencing token. Names end as kazoo's do (`<unique name>__lock__<number>`), so
+synod and kazoo clients can share a queue.
 
-Read `join`, then `_recover` (after a lost reply) and `leave`.
+If the response to a create is lost, the client does not know the sequence number, or whether the znode exists. The
+unique prefix lets it find the znode again.
+
+Read `join`, then `_recover` and `leave`.
 Ref: kazoo `recipe/lock.py` (the prefix that finds a lost create, after Netflix Curator); Hunt 2010 s2.4.
 """
 
@@ -28,7 +31,7 @@ if TYPE_CHECKING:
 
 
 def queue_of(directory: str) -> str:
-    """Return what stands for all contenders of a directory in `Requests.clean_up`. No znode has this path."""
+    """Return the key under which `Cell.clean_up` tracks all contenders of a directory. No znode has this path."""
     return f"{directory}/"
 
 
@@ -37,10 +40,10 @@ class Contender:
 
     Args:
         cell: a started client.
-        directory: created when it is missing.
-        mark: the text between the name and the number.
-        data: a text about this contender that others can read.
-        name: a unique one; drawn if empty.
+        directory: created if it is missing.
+        mark: the text between the name and the sequence number.
+        data: a description of this contender that other clients can read.
+        name: a unique name; random if empty.
     """
 
     def __init__(self, cell: Cell, directory: str, mark: str, data: bytes, *, name: str = "") -> None:
@@ -59,18 +62,17 @@ class Contender:
         return child_of(self.directory, self.name)
 
     async def join(self) -> list[str]:
-        """Create the znode, and return the names in the directory after that, in one round trip.
+        """Create the znode and list the directory, in one round trip. Return the names, including this contender's.
 
         Raises:
-            NotApplied: the cell refused, so there is no znode.
+            NotApplied: the cell rejected the create, so there is no znode.
             SessionExpired: the session has ended, so there is no znode.
         """
         is_renewed = False
         missing: list[str] = []
         while True:
-            if (
-                self._cell.state != "connected"
-            ):  # nothing is sent, so that a caller who gives up leaves nothing to clean up
+            # Send nothing while disconnected, so that a caller who gives up has nothing to clean up.
+            if self._cell.state != "connected":
                 await self._cell.wait_connected()
             self._sent = True
             *made, created, listed = await asyncio.gather(
@@ -106,7 +108,7 @@ class Contender:
             ):
                 is_renewed = True  # if the directory had run out of numbers, the next try succeeds
             elif isinstance(created, BaseException):
-                self._sent = not isinstance(created, NotApplied)  # a refused create need not be deleted
+                self._sent = not isinstance(created, NotApplied)  # a rejected create left no znode
                 await self._delete_unused(missing, made)
                 raise created
             else:
@@ -114,7 +116,7 @@ class Contender:
                 return listed if isinstance(listed, list) else await self.list()
 
     async def _delete_unused(self, directories: Sequence[str], made: Sequence[object]) -> None:
-        """Delete those of these directories that were just created: the cell deletes none that never had a child."""
+        """Delete the directories that were just created: the cell never deletes a container that had no child."""
         created = [(path, one[1].czxid) for path, one in zip(directories, made, strict=True) if isinstance(one, tuple)]
         await EmptyDirectories.of(self._cell).unused(created)
 
@@ -123,7 +125,7 @@ class Contender:
         self.czxid, self.session_id = stat.czxid, stat.ephemeral_owner
 
     async def list(self) -> list[str]:
-        """Return the names in the directory; waits for the cell without limit."""
+        """Return the names in the directory, retrying until the cell responds."""
         while True:
             try:
                 return await self._cell.children(self.directory)
@@ -141,10 +143,10 @@ class Contender:
         return bool(self.name)
 
     async def _recover(self) -> tuple[str, Stat] | None:
-        """Find the znode of a create whose reply was lost.
+        """Find the znode of a create whose response was lost.
 
-        After the sync the create was applied, or never will be. The znode must belong to this session: a copy of this
-        process may have drawn the same prefix.
+        After the sync, the create has either been applied or never will be. The znode must belong to this session,
+        because a clone of this process may have generated the same prefix.
         """
         while True:
             try:
@@ -166,7 +168,7 @@ class Contender:
         """Delete the znode.
 
         Args:
-            patience: seconds to wait; None uses the client's timeout. After that, this goes on in the background until
+            patience: seconds to wait; None uses the client's timeout. The deletion then continues in the background until
                 the znode is gone or the session ends.
         """
         if not self._sent:
@@ -182,11 +184,11 @@ class Contender:
                 self.leave_soon()
 
     async def wait_for_earlier(self) -> None:
-        """Wait until those contenders of this client have left the directory that do so in the background."""
+        """Wait for this client's contenders that are leaving the directory in the background."""
         await self._cell._wait_clean(queue_of(self.directory), None)  # noqa: SLF001 -- a part of the client
 
     def leave_soon_and(self, then: Callable[[], Awaitable[None]]) -> None:
-        """As `leave_soon`, and call a function after that. `wait_for_earlier` waits for both."""
+        """Leave in the background, and then call `then`. `wait_for_earlier` waits for both steps."""
 
         async def work() -> None:
             if self._sent:
@@ -197,7 +199,7 @@ class Contender:
             self._cell.clean_up([queue_of(self.directory)], work())
 
     def leave_soon(self) -> None:
-        """As `leave`, without waiting."""
+        """Delete the znode in the background."""
         if self._sent and self._cell.state != "closed":
             self._cell.clean_up([queue_of(self.directory)], self._remove())
 

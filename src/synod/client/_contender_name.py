@@ -1,7 +1,7 @@
-"""Names that say where a contender for a lock runs: `PROGRAM.HOST.PID.TASK-<16 digits>`.
+"""Contender names that identify the holder or waiter: `PROGRAM.HOST.PID.TASK-<16 digits>`.
 
-The live page and `synod locks` read them, to say which process holds a lock, and whether two tasks wait for each other. Clients of
-other kinds only look at what stands behind the mark, so they queue together with such names.
+The dashboard and `synod locks` parse these names to show which process holds a lock, and whether two tasks are
+deadlocked. Other clients, such as kazoo, read only the mark and the sequence number, so they can share the queue.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _next: Final = itertools.count(1)
 
 
 def contender_name(cell: Cell) -> str:
-    """Return a unique name for a contender of the present task or thread."""
+    """Return a unique contender name for the current task or thread."""
     digits = cell.draw_name()[:16]
     if is_simulated():  # the same in every process that simulates
         return f"simulated.simulated.0.0-{digits}"
@@ -48,5 +48,5 @@ def _place(command: str, host: str) -> str:
 
 
 def _part(text: str) -> str:
-    """Return a text without what has a meaning in such a name, or in those of other clients."""
+    """Replace the characters that have a meaning in synod's or other clients' contender names."""
     return re.sub(r"[^\w-]|_(?=_)", "-", text, flags=re.ASCII)[:PART_MAX].strip("-_") or "python"

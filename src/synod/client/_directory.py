@@ -1,12 +1,11 @@
-"""The directories of contenders and queue items: created when they are missing, deleted when they are empty.
+"""Creates the directories of locks and queues on demand, and deletes them when they are empty.
 
-They are containers: the cell deletes one some time after its last child was deleted. So locks on a million keys leave
-no znodes behind, and a key in use needs no extra request. A contender that finds its directory deleted creates it
-again. A directory that another program has created stays as it is.
+These directories are container znodes, which the cell deletes some time after their last child. Locking a million keys
+therefore leaves no znodes behind, and a key in active use needs no extra request. A contender that finds its directory
+missing creates it again. A directory that another application created is left unchanged.
 
-The cell deletes a limited number of containers at a time. So a client that keeps locking new keys deletes the
-directories itself that it has created for them (`EmptyDirectories`). The cell only has to delete those of clients that have
-ended.
+The cell deletes only a limited number of containers at a time. So a client that keeps locking new keys deletes the
+directories that it created itself (`EmptyDirectories`), and the cell only has to clean up after clients that exited.
 
 Read `make_directory`, `missing_containers`, `EmptyDirectories`, then `renew_directory`.
 """
@@ -115,10 +114,9 @@ async def missing_containers(cell: Cell, path: str, made: Sequence[object]) -> l
 
 
 class EmptyDirectories:
-    """The directories that one client has created for its contenders, and deletes when they are no longer used.
+    """Tracks the directories that one client created, and deletes them once they are empty and idle.
 
-    Args:
-        cell: the client; only a weak reference is kept.
+    It keeps only a weak reference to the client.
     """
 
     def __init__(self, cell: Cell) -> None:

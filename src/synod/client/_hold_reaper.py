@@ -1,16 +1,16 @@
-"""The znode of a lock, queue item or run that was lost while its session lives on.
+"""Deletes the znode of a lost lock, claim or queue item if the application never releases it.
 
-A lease ends when the cell does not answer in time. If the whole cell was down, the session survives that, and the znode
-still keeps all other clients out. Whether that is right depends on what the program knows:
+A lease ends when the cell does not respond in time. After an outage of the whole cell, the session can outlive its
+lease, and the znode then keeps blocking other clients. What happens next depends on what the application knows:
 
-| the program | its znode |
+| the application | the znode |
 |---|---|
-| releases | is deleted, as always |
-| has not asked whether it still holds | stays: the program may still work, and will release at its end |
-| has been told of the loss, or has asked for the event `lost` | is deleted one session timeout later, as if the session had expired |
-| drops the object after the loss | is deleted at once |
+| releases the hold | is deleted, as usual |
+| has not checked whether it still holds | stays: the application may still be working, and will release afterward |
+| was told of the loss, or has read the `lost` event | is deleted one session timeout later, as if the session had expired |
+| drops the object after the loss | is deleted immediately |
 
-Read `HoldReaper.noticed`.
+Each `Hold` has one reaper. Start with `HoldReaper.noticed`.
 """
 
 from __future__ import annotations
@@ -31,12 +31,12 @@ _log = logging.getLogger("synod.client._leftover")
 
 
 class HoldReaper:
-    """Deletes the znode of a lost lease if the program will probably never release it.
+    """Deletes the znode of a lost lease if the application will probably never release it.
 
     Args:
-        cell: the client that has the session.
-        lease: of what the znode stands for.
-        delete: deletes the znode. It must not refer to the object that the program holds.
+        cell: the client that owns the session.
+        lease: the lease of the hold.
+        delete: deletes the znode. It must not refer to the application's object.
     """
 
     def __init__(self, cell: Cell, lease: Lease, delete: Callable[[], Coroutine[Any, Any, None]]) -> None:
@@ -48,24 +48,24 @@ class HoldReaper:
         self._timer: asyncio.TimerHandle | None = None
 
     def noticed(self) -> None:
-        """Note that the program knows of the loss, or will as soon as it happens. Any thread may call this."""
+        """Record that the application knows of the loss, or will as soon as it happens. Thread-safe."""
         if not self.is_noticed:
             self.is_noticed = True
             self._cell.call_soon(lambda: self._lease.on_lost(self._begin_grace))
 
     def dropped(self) -> None:
-        """Note that the program has dropped its object. Any thread may call this."""
+        """Record that the application has dropped its object. Thread-safe."""
         if self._lease.lost.is_set():
             self._cell.call_soon(self._give_up)
 
     def released(self) -> None:
-        """Note that the program's own release deletes the znode."""
+        """Record that the application is releasing the hold, so the reaper has nothing to do."""
         self._delete = None
         if self._timer is not None:
             self._timer.cancel()
 
     async def wait_deleted(self) -> None:
-        """Wait until a deletion by this object is over. A second one beside it could hit the znode of the next holder."""
+        """Wait for the reaper's deletion, if any. A concurrent second deletion could remove the next holder's znode."""
         if self._deleting is not None:
             await asyncio.wait({self._deleting})
 

@@ -1,6 +1,34 @@
-"""The lease: until when the locks and other ephemerals of a session are safe.
+"""The lease: how long a client can be sure that its session, and so its locks, still exist.
 
-Read `Lease`. Ref: Burrows 2006 s2.8 (jeopardy, safe, expired).
+The cell expires a session, and deletes its ephemeral znodes, when it has heard nothing from the client for one session
+timeout. A partitioned client cannot be told about that, so it must work out for itself when to stop. It knows one
+thing: if the cell responded to a ping, the cell received that ping no earlier than the client sent it. The session
+therefore cannot expire before the send time plus the session timeout. The lease ends a little earlier:
+
+    deadline = send time of the last acknowledged ping + session timeout - margin
+
+    client   ping sent |------------------ lease ------------------| lock is lost
+    cell       ping received |--------------- session timeout ---------------| next holder
+
+The margin is a sixteenth of the session timeout. It covers clock drift of up to 6%, and the time needed to stop the
+protected work. Only durations are compared, so the clocks need not be synchronized. The client's clock keeps running
+while the machine is suspended. Apache ZooKeeper's servers respond to pings without asking their leader, so there the
+lease is half the timeout, and a session with ephemerals renews it only by writes.
+
+The session computes the deadline (`_keepalive`) and moves it with every acknowledged ping. Each lock, claim or queue
+item has its own `Lease` object, which reads that deadline and is in one of three states:
+
+| state | meaning | the holder |
+|---|---|---|
+| safe | connected, and the deadline has not passed | works |
+| jeopardy | disconnected, but the deadline has not passed | may work; reconnecting in time makes the lease safe again |
+| lost | the deadline has passed, the session has ended, or the znode was deleted | must stop; this state is final |
+
+A lease only tells the holder when to stop. A process can freeze between checking its lease and writing, and resume
+after another client has taken over. The fencing token (see `_lock`) lets the resource reject that late write.
+
+Read `Lease.left`, `heard` and `lose`.
+Ref: Burrows 2006 s2.8 (jeopardy, safe, expired).
 """
 
 from __future__ import annotations
@@ -19,15 +47,17 @@ if TYPE_CHECKING:
 
 
 class Lease:
-    """Tells whether something that depends on a session, such as a lock, is still safe. Created by `Cell.lease`.
-
-    `jeopardy` is set while the client has no connection to the cell, and cleared when it has one again. `lost` is set
-    once, before the cell could give the lock to another client, and stays set.
+    """Reports whether something that depends on a session, such as a lock, is still safe. Created by `Cell.lease`.
 
     Args:
-        cell: the client that has the session.
-        what: what depends on the session, for the error message, such as "the lock /locks/a".
-        session_id: of the session.
+        cell: the client that owns the session.
+        what: names the dependent object in error messages, such as "the lock /locks/a".
+        session_id: the session that the object depends on.
+
+    Attributes:
+        jeopardy: set while the client is disconnected from the cell, and cleared when it reconnects.
+        lost: set permanently when the lease ends, before the cell can grant the lock to another client.
+        reason: why the lease was lost.
     """
 
     def __init__(self, cell: Cell, what: str, session_id: int) -> None:
@@ -42,10 +72,10 @@ class Lease:
         self._has_run_out = False
 
     def begin(self) -> None:
-        """Take over the present state of the session."""
+        """Initialize the lease from the session's current state. It may be lost from the start."""
         if self._cell.session_id != self.session_id or self._cell.state in ("expired", "closed"):
             self.lose("the session is over")
-        elif self._cell.is_closed:  # the cell may have ended the session, although its answer is not here yet
+        elif self._cell.is_closed:  # the cell may have ended the session before its response arrives
             self.lose("its client is being closed")
         elif not self.left:
             self.lose("its session's lease had ended already")
@@ -54,14 +84,15 @@ class Lease:
 
     @property
     def deadline(self) -> float:
-        """When the lease ends if the cell does not answer any more: seconds on the client's clock."""
+        """When the lease ends if the cell stops responding, in seconds on the client's clock."""
         return self._cell.lease_deadline / SECOND
 
     @property
     def left(self) -> float:
-        """Seconds until the lease ends if the cell does not answer any more; 0 when it is lost.
+        """Seconds until the lease ends if the cell stops responding; 0 if it is lost.
 
-        0 is final, although an answer that waits in the socket may renew the session's lease: the caller acts on it.
+        This reads the clock, so it is correct even if the event loop was blocked. A result of 0 is final because the
+        caller acts on it, even though a response waiting in the socket might still renew the session.
         """
         if self._has_run_out or self.lost.is_set():
             return 0.0
@@ -69,14 +100,14 @@ class Lease:
         if left > 0:
             return left
         self._has_run_out = True
-        self._cell.call_soon(lambda: self.lose("the cell did not answer in time"))  # any thread may ask
+        self._cell.call_soon(lambda: self.lose("the cell did not answer in time"))  # callable from any thread
         return 0.0
 
     def check(self) -> None:
         """Raise an error if the lease has ended.
 
         Raises:
-            LockLost: it has; another client may hold the lock.
+            LockLost: the lease has ended, and another client may hold the lock.
         """
         if self._watched and not self.left:
             self.lose("the cell did not answer in time")
@@ -84,16 +115,16 @@ class Lease:
             raise self.error()
 
     def error(self) -> LockLost:
-        """Return the error that says why the lease was lost."""
+        """Return the error that explains why the lease was lost."""
         return LockLost(
             f"{self.what} was lost: {self.reason}; the work that it protects may be done in part, and another client "
             "may hold it now: compare fencing tokens where it matters, and acquire it again"
         )
 
     def on_lost(self, callback: Callable[[], object]) -> None:
-        """Call this when the lease is lost, or at once if it was lost already.
+        """Call `callback` when the lease is lost, or immediately if it is already lost.
 
-        An error of the callback is logged, and the other callbacks run.
+        An exception in a callback is logged, and does not affect the other callbacks.
         """
         if self.lost.is_set():
             self._cell.tell(callback)
@@ -101,7 +132,7 @@ class Lease:
             self._callbacks.append(callback)
 
     def lose(self, reason: str) -> None:
-        """End the lease and call the callbacks, unless `let_go` was called before."""
+        """Mark the lease as lost and run the callbacks. Does nothing after `let_go`."""
         if not self._watched:
             return
         self.reason = reason
@@ -112,7 +143,7 @@ class Lease:
             self._cell.tell(callback)
 
     def leave(self, reason: str) -> None:
-        """End the lease without callbacks, in a child process or after the event loop has ended."""
+        """Mark the lease as lost without running callbacks, as in a forked child or after the event loop has ended."""
         self.reason = reason
         self._watched = False
         self._callbacks.clear()
@@ -120,13 +151,13 @@ class Lease:
             self.lost.set()
 
     def let_go(self) -> None:
-        """Stop watching the session: nothing depends on the lease any more."""
+        """Stop tracking the session, because nothing depends on the lease anymore."""
         self._watched = False
         self._callbacks.clear()
         self._cell.let_go(self)
 
     def heard(self, event: Changed | LeaseExpired) -> None:
-        """Process a change of the session; called by the client."""
+        """Update the state after a session event. The client calls this for each of its leases."""
         if isinstance(event, LeaseExpired):
             self.lose(self._cell.refusal or "its session's lease ended before the cell answered again")
         elif event.state == "suspended":

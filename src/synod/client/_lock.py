@@ -1,15 +1,33 @@
-"""Fenced locks and elections, as plain znodes that kazoo's clients understand.
+"""Distributed locks and leader elections with fencing tokens.
 
-The contender with the lowest number in the lock's directory holds the lock. Each other contender watches only the one
-before it, so that a release wakes one client. The *fencing token* is the contender's czxid, which is higher for every
-later holder. A resource that refuses every token below the highest one that it has seen is safe from a holder that was
-paused, whatever the clocks do.
+**The queue.** A lock is a directory. A client that wants the lock creates an ephemeral sequential znode in it, called a
+*contender* (`_contender`). The contender with the lowest sequence number holds the lock. Every other contender watches
+only its predecessor, so a release wakes exactly one client. If a holder crashes, its session expires and the cell
+deletes its znode. The layout is kazoo's, so synod and kazoo clients can share a lock.
 
-A lock makes two promises. No other client holds it while this client's lease lasts, if the clocks drift apart by less
-than the lease's margin. And a holder that goes on after its lease has ended is refused by a resource that checks the
-token.
+    /locks/a/...__lock__0000000007    holds the lock; czxid 41 is its fencing token
+    /locks/a/...__lock__0000000008    watches 7
+    /locks/a/...__lock__0000000009    watches 8
 
-Read `Lock.acquire`, `_contend`, then `__aexit__`. `_directory` creates and deletes the lock's directory.
+**The lease.** A holder that is partitioned from the cell cannot be told that its session has expired. It therefore
+trusts the lock only until a deadline on its own clock, which passes before the cell can expire the session. At that
+deadline the lock is *lost*: the `async with` block is canceled and raises `LockLost`. `_lease` explains the deadline.
+
+**The fencing token.** A lease cannot stop a holder that freezes (in a suspended VM, for example) and then resumes
+writing. Only the protected resource can. The *fencing token* is the contender's czxid: the id of the transaction that
+created its znode. Transaction ids only increase, and contenders get the lock in the order of their creation, so every
+holder has a higher token than all earlier holders. The resource remembers the highest token that it has seen, and
+rejects lower ones (`recipes/_guards`):
+
+    A acquires the lock with token 41, and freezes.
+    A's session expires. B acquires the lock with token 57, and writes with it.
+    A resumes and writes with token 41. The resource has seen 57, and rejects the write.
+
+A lock thus gives two guarantees. No other client holds it while the lease lasts, provided that clocks drift by less
+than the lease's margin. And a resource that checks tokens rejects an earlier holder, whatever the clocks do.
+
+Read `Lock.acquire`, `_contend`, `_start_holding` and `__aexit__`, then `_lease`. `_hold` ties the znode to its lease,
+and `_directory` creates and deletes the directory. Rare races are handled in `_lock_blocks` and `_self_deadlock`.
 Ref: Burrows 2006 s2.4 (sequencers), s2.8 (jeopardy); Hunt 2010 s2.4 (simple locks without herd effect).
 """
 
@@ -40,39 +58,44 @@ if TYPE_CHECKING:
     from ._cell import Cell
 
 LEAVE_TIMEOUT_S: Final = 0.25
-"""How long an `acquire` that has timed out waits until its contender's znode is deleted."""
+"""How long an `acquire` that timed out waits for the deletion of its znode."""
 
 _NEXT_NUMBER: Final = "9999999999"
-"""Sorts after every contender: stands for one that has not joined yet."""
+"""Sorts after every sequence number, so it represents a contender that has not joined yet."""
 
 
 class Lock:
-    """A fenced lock. `async with cell.lock("/locks/a") as lock:` waits for it, and releases it at the end.
+    """A distributed lock with a fencing token.
 
-    When the lease ends, the body is cancelled before another client could get the lock, and `async with` raises
-    LockLost. A body that does not let the event loop run cannot be cancelled: it must call `check`, and the resource
-    should compare `fencing_token`. Not re-entrant: one `Lock` is one contender at a time.
+        async with cell.lock("/locks/a") as lock:
+            await store.write(data, token=lock.fencing_token)
 
-    A missing directory is created, and deleted some time after its last contender has left. Create it yourself if other
-    clients expect it to stay, such as kazoo's lock objects that are used for a long time. Its contenders are numbered
-    up to 2^31. The numbers begin again when the directory is empty after number 2^30.
+    If the lease ends, the block is canceled before another client can get the lock, and `async with` raises `LockLost`.
+    A block that never yields to the event loop cannot be canceled: it must call `check`, and the resource should
+    compare `fencing_token`. The lock is not reentrant: one `Lock` object is one contender at a time.
 
-    A `Lock` and the two sides of an `RWLock` at the same path ignore each other: use one kind for a path.
+    A missing directory is created, and deleted some time after its last contender has left. Create the directory
+    yourself if other clients expect it to stay, as long-lived kazoo lock objects do. Contenders are numbered up to
+    2^31. The numbering restarts when the directory is empty after number 2^30.
+
+    A `Lock` and the two sides of an `RWLock` on the same path ignore each other, so use only one kind for a path.
 
     Args:
         cell: a started client.
         path: the lock's directory.
-        identifier: a text about this contender that others can read.
-        timeout: seconds that `async with` waits; None waits without limit.
+        identifier: a description of this contender that other clients can read.
+        timeout: seconds that `async with` waits for the lock; None waits forever.
 
     Attributes:
-        has_waited: whether the last `acquire` has waited for another contender.
-        is_always_released: set it if the program releases after every loss, however late. Then the contender keeps its
-            place until that release, or the end of the session.
+        has_waited: whether the last `acquire` had to wait for another contender.
+        is_always_released: set this if the application releases the lock after every loss, however late. A lost lock
+            then keeps its znode until that release or the end of the session.
     """
 
     MARK: ClassVar[str] = LOCK_MARK
+    """The text before the sequence number in a contender's name, which identifies the kind of lock."""
     BLOCKING_MARKS: ClassVar[tuple[str, ...]] = (LOCK_MARK,)
+    """The kinds of earlier contenders that this lock waits for."""
     STAYS_WITH_CALLER: ClassVar[bool] = True
     """Whether the task or thread that calls `acquire` is expected to call `release` as well."""
     FOR_THREADS: ClassVar[str] = "BlockingLock(cell, ...) around one of `cell.cell`"
@@ -89,12 +112,12 @@ class Lock:
         self._acquiring = False
         self._ownership: Ownership | None = None
         self._blocking = _marks(self.BLOCKING_MARKS)
-        self._lost_next = asyncio.Event()  # for callers that ask for `lost` before the lock is acquired
-        self._is_next_followed = False  # a caller has asked for `_lost_next`
+        self._lost_next = asyncio.Event()  # returned by `lost` before the lock is acquired
+        self._is_next_watched = False  # whether `lost` has returned `_lost_next`
         self._never_in_jeopardy = asyncio.Event()
         self._blocks = LockBlocks()
         self.has_waited = False
-        self._held_since = 0.0  # as all times for the telemetry, only if there is one
+        self._held_since = 0.0  # set only if telemetry is enabled
 
     # -- state, for the holder ------------------------------------------------------------------------
 
@@ -105,7 +128,7 @@ class Lock:
 
     @property
     def fencing_token(self) -> int:
-        """The rising number that a resource compares.
+        """The number that a resource compares. It is higher for every later holder of the lock.
 
         Raises:
             LocalProtocolError: the lock is not held.
@@ -116,12 +139,12 @@ class Lock:
 
     @property
     def acquisition(self) -> object:
-        """Identifies the present acquisition, from `acquire` until `release`; None if there is none."""
+        """An object that identifies the current acquisition, from `acquire` until `release`; otherwise None."""
         return self._lease
 
     @property
     def held(self) -> bool:
-        """Whether this contender got the lock, and has neither released nor lost it."""
+        """Whether this object acquired the lock, and has neither released nor lost it."""
         return self._report(self._is_held)
 
     @property
@@ -135,28 +158,28 @@ class Lock:
 
     @property
     def lost(self) -> asyncio.Event:
-        """Set when the lock was lost, before another client could get it."""
+        """An event that is set when the lock is lost, before another client can acquire it."""
         if self._lease is None:
-            self._is_next_followed = True
+            self._is_next_watched = True
             return self._lost_next
         self._report_loss()
         return self._lease.lost
 
     @property
     def jeopardy(self) -> asyncio.Event:
-        """Set while there is no connection to the cell: the lock is still held, and may be lost at `deadline`.
+        """An event that is set while the client is disconnected. The lock is still held, but may be lost at `deadline`.
 
-        Every `acquire` creates a new event: read this property after it.
+        Every `acquire` creates a new event, so read this property after acquiring.
         """
         return self._never_in_jeopardy if self._lease is None else self._lease.jeopardy
 
     @property
     def deadline(self) -> float:
-        """Until when the lock is safe if the cell does not answer any more: seconds of `boot_clock`."""
+        """The time until which the lock is safe even if the cell stops responding, in seconds of `boot_clock`."""
         return 0.0 if self._lease is None else self._lease.deadline
 
     def check(self) -> None:
-        """Raise an error unless the lock is held and safe; for a body that cannot be cancelled.
+        """Raise an error unless the lock is held and valid. Use this in a block that cannot be canceled.
 
         Raises:
             LockLost: the lock was lost; another client may hold it.
@@ -168,7 +191,7 @@ class Lock:
             self._lease.check()
 
     def _report(self, is_held: bool) -> bool:
-        """Return the answer to the program's question whether it still holds the lock, and remember a No."""
+        """Return `is_held` to the application. If it is False, record that the application knows of the loss."""
         if not is_held:
             self._report_loss()
         return is_held
@@ -179,7 +202,7 @@ class Lock:
             hold.report_loss()
 
     async def contenders(self) -> list[str]:
-        """Return the identifiers of all contenders, the holder's first."""
+        """Return the identifiers of the holder and all waiters, in queue order."""
         try:
             names = await self._cell.children(self.path)
         except NoNode:
@@ -197,23 +220,23 @@ class Lock:
     async def acquire(self, *, timeout: float | None = None, blocking: bool = True) -> bool:  # noqa: ASYNC109 -- a limit
         """Wait for the lock.
 
-        If the session expires during the wait, this goes on with a new session, at the end of the queue.
+        If the session expires during the wait, the lock rejoins the queue at its end with a new session.
 
         Args:
-            timeout: seconds; None waits without limit, 0 tries once.
-            blocking: False tries once; then `timeout` limits the wait for the cell's answer.
+            timeout: seconds to wait; None waits forever, and 0 tries once.
+            blocking: False tries once. `timeout` then limits the wait for the cell's response.
 
         Returns:
-            Whether the lock is held. After False, the contender's znode is deleted, if necessary as soon as the cell
-            can be reached.
+            Whether the lock is held. After False, the contender's znode is deleted, at the latest when the cell is
+            reachable again.
 
         Raises:
-            LocalProtocolError: this object holds or awaits the lock already, or has lost it in an `async with` that has not
-                ended. Or the calling task or thread holds it by
-                another object, and would wait for itself without limit, also through a writer that waits between two of
-                its read locks. With a timeout this returns False instead: inside `async with` at once, else after that
-                time, as another task may release the lock, or the writer give up.
-            NotApplied: the cell refused, such as for an ACL; nothing is held.
+            LocalProtocolError: this object already holds or awaits the lock, or lost it in an `async with` block that is
+                still running. Also raised if the caller would wait forever for a lock that it holds through another
+                object, or for a writer queued between two of its read locks. With a timeout, such a call returns False
+                instead: immediately inside `async with`, and otherwise after the timeout, because another task may
+                release the lock or the writer may give up.
+            NotApplied: the cell rejected the request, for example because of an ACL. Nothing is held.
         """
         if self._acquiring or self._is_held:
             raise LocalProtocolError(
@@ -225,7 +248,7 @@ class Lock:
                 f"end, or use another Lock object"
             )
         timeout = arguments.seconds_or_none(timeout)
-        await self._withdraw()  # delete the znode of an earlier `acquire` whose lock was lost
+        await self._withdraw()  # delete the znode of an earlier acquisition that was lost
         self._acquiring = True
         self.has_waited = False
         began = asyncio.get_running_loop().time()
@@ -262,7 +285,7 @@ class Lock:
         return self._contender
 
     async def _contend(self, limit: asyncio.Timeout, until: float | None) -> None:
-        """Join the queue and wait until that time; join again if the session expires."""
+        """Join the queue, and wait until no earlier contender blocks this one. Rejoin if the session expires."""
         while self._hold is None:
             contender = self._new_contender()
             try:
@@ -280,11 +303,10 @@ class Lock:
                 await self._start_holding(contender)
 
     async def _try(self) -> None:
-        """Take the lock if it is free.
+        """Acquire the lock if it is free.
 
-        Of several clients that try at the same time, each may see the contender of another one that only tries as well.
-        So each client lists the contenders again after it has left: the last one to leave finds the lock free, and
-        takes it.
+        Clients that try concurrently may each see another's contender, and all give up. So each client lists the
+        contenders again after leaving: the last one to leave finds the lock free, and tries again.
         """
         await self._cell._wait_clean(queue_of(self.path), None)  # noqa: SLF001 -- an earlier `acquire` may be leaving it
         while self._hold is None:
@@ -301,7 +323,7 @@ class Lock:
                 return
 
     async def _start_holding(self, contender: Contender) -> None:
-        """Note that this contender holds the lock, unless its session has ended."""
+        """Start the lease and the hold of a contender that has won. If its lease has already ended, leave instead."""
         self._cell.check_open(f"the {self._what}")
         lease = self._cell.lease(f"the {self._what}", session_id=contender.session_id)
         if lease.lost.is_set():
@@ -309,7 +331,7 @@ class Lock:
             return
         self._hold = Hold(self._cell, lease, contender.path, contender.czxid, contender.leave)
         lease.on_lost(self._lost_next.set)
-        if self._is_next_followed:
+        if self._is_next_watched:
             self._report_loss()
         if hook.sink is not None:
             self._held_since = asyncio.get_running_loop().time()
@@ -323,17 +345,17 @@ class Lock:
         return self._blocker(contender.name, names)
 
     def _blocker(self, me: str, names: list[str]) -> str | None:
-        """Return the nearest earlier contender that keeps this one from holding the lock; None when it may hold it."""
+        """Return the nearest earlier contender that blocks `me`, or None if `me` may hold the lock."""
         mine = number_of(me)
         before = [name for name in names if self._blocking.search(name) and number_of(name) < mine]
         return max(before, key=number_of, default=None)
 
     async def _wait_gone(self, name: str) -> None:
-        """Wait until a znode was changed or deleted, or the session is over."""
+        """Wait until a contender's znode is changed or deleted, or the session ends."""
         await wait_changed(self._cell, child_of(self.path, name))
 
     def _measure_wait(self, seconds: float) -> None:
-        """Tell the telemetry how long `acquire` took; it is a span only if there was another holder."""
+        """Record how long `acquire` took. The wait becomes a span only if there was another holder."""
         if hook.sink is None:
             return
         attributes = {"namespace": parent_of(self.path)}
@@ -346,15 +368,14 @@ class Lock:
     # -- release --------------------------------------------------------------------------------------
 
     async def release(self) -> None:
-        """Release the lock, whichever task has acquired it with this object; do nothing when it is not held.
+        """Release the lock, whichever task acquired it with this object. Does nothing if the lock is not held.
 
-        Call this after a loss as well: the session may still live, and then others wait until the lock is released, or
-        for one session timeout after the program has learned of the loss from `held`, `is_valid`, `lost` or `check`.
-        While the cell cannot be reached, this goes on in the background, until the lock is released or the session
-        ends.
+        Call this even after a loss. The session may have survived, and other clients then wait for the release, or
+        until one session timeout after the application learned of the loss from `held`, `is_valid`, `lost` or `check`.
+        If the cell is unreachable, the release continues in the background until it succeeds or the session ends.
 
         Raises:
-            UserError: the call comes from another event loop than the client's; the lock is still held.
+            UserError: the caller is not on the client's event loop. The lock is still held.
         """
         if self._is_held or (self._lease is not None and not self._cell.is_closed):
             self._cell.check_owner()
@@ -364,29 +385,31 @@ class Lock:
         await self._withdraw()
 
     def untold_loss(self) -> LockLost | None:
-        """Return the error for a lost lock if the program has not asked for it; call this just before a release."""
+        """Return the error for a loss that the application has not learned of. Call this just before a release."""
         if self._hold is None or self._hold.is_loss_reported or self._hold.lease.left > 0:
             return None
         lease = self._hold.lease
-        if not lease.lost.is_set():  # the event loop has not noticed it; a body that releases need not be cancelled
+        if not lease.lost.is_set():  # the loop has not noticed the loss, and a block that releases needs no canceling
             lease.leave("the cell did not answer in time")
         return lease.error()
 
     def leave_soon(self) -> None:
-        """As `release`, in the background."""
+        """Release the lock in the background."""
         self._cell.run_in_background(self.release())
 
     async def _withdraw(self, *, patience: float | None = None) -> None:
+        """End the acquisition or the attempt, and delete the znode. After `patience` seconds, stop waiting for that."""
         contender, lost = self._contender, self._lease is not None and self._lease.lost.is_set()
         self._forget()
         if contender is None:
             return
         if lost:
-            contender.leave_soon()  # do not wait: the caller must learn at once that the lock was lost
+            contender.leave_soon()  # do not wait: the caller must learn of the loss immediately
         else:
             await contender.leave(patience=patience)
 
     def _forget(self) -> None:
+        """Reset the local state. The caller deletes the znode."""
         if self._ownership is not None:
             self._ownership.end()
         self._ownership = self._contender = None
@@ -397,7 +420,7 @@ class Lock:
                 held = asyncio.get_running_loop().time() - self._held_since
                 hook.sink.measure("lock.hold", held, {"namespace": parent_of(self.path)})
         if self._lost_next.is_set():
-            self._lost_next, self._is_next_followed = asyncio.Event(), False
+            self._lost_next, self._is_next_watched = asyncio.Event(), False
 
     # -- async with -----------------------------------------------------------------------------------
 
@@ -428,7 +451,7 @@ class Lock:
         """Release the lock.
 
         Raises:
-            LockLost: it was lost while the body ran.
+            LockLost: the lock was lost while the block was running.
         """
         block_exit = await self._blocks.exit(self._lease, kind, error)
         if block_exit.lease is not None:
@@ -439,7 +462,7 @@ class Lock:
 
     @property
     def loss(self) -> str:
-        """The message of the CancelledError that is raised in the body when the lock was lost."""
+        """The message of the `CancelledError` that is raised in the block when the lock is lost."""
         return f"the {self._what} was lost"
 
     @property
@@ -476,7 +499,11 @@ class Lock:
 
 
 class Election(Lock):
-    """An election: a lock whose holder is the leader. `async with cell.elect(path) as leadership:`."""
+    """A leader election: a lock whose holder is the leader.
+
+    async with cell.elect("/leaders/indexer") as leadership:
+        await lead(token=leadership.token)
+    """
 
     @property
     def token(self) -> int:
@@ -484,7 +511,7 @@ class Election(Lock):
         return self.fencing_token
 
     async def leader(self) -> str | None:
-        """Return the identifier of the present leader; None when there is none."""
+        """Return the identifier of the current leader, or None if there is no leader."""
         names = await self.contenders()
         return names[0] if names else None
 

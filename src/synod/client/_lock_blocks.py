@@ -27,23 +27,24 @@ if TYPE_CHECKING:
 
 
 class _Block:
-    """The body of one `async with`.
+    """The state of one `async with` block.
 
     Attributes:
-        lock: the lock that it is under.
-        task: the task that runs it.
-        lease: of the acquisition that the end of the body releases. None if another task has released the lock for
-            the body: then the next acquisition is the body's.
-        acquired_by: the task that has acquired it: a child in `wait_for`, if the body had released the lock before.
-        released_by: the task that has released it last. If a helper acquires what it has released, it does so for the body.
-        has_ended: whether its `async with` has ended. That of an async generator may end in another context, so that the
-            context in which it began still has it.
-        cancelling: number of requests to cancel the task when the body began.
-        cancelling_before: number of requests before the lock's own; None while the lock has sent none.
-        is_cancelled_twice: whether another request had not reached the task yet when the lock sent its own.
-        loss: of the acquisition for whose loss the lock has cancelled the body, or that was released after a loss of
-            which the program knew nothing.
-        message: with which the lock has cancelled the body.
+        tracker: the `LockBlocks` of the lock.
+        lock: the lock that protects the block.
+        task: the task that runs the block.
+        lease: the acquisition that the block's exit releases. None if a helper task has released the lock on the block's
+            behalf; the next acquisition then belongs to the block.
+        acquired_by: the task that acquired the lock. After a release inside the block, this can be a child task, such as
+            that of `wait_for`.
+        released_by: the task that released the lock last. A helper that reacquires what it released acts for the block.
+        has_ended: whether the block has exited. An async generator may exit in another context, so the original
+            context can still list the block.
+        cancelling: the task's count of cancellation requests when the block was entered.
+        cancelling_before: that count before the lock's own request; None until the lock cancels the block.
+        is_cancelled_twice: whether another request was still pending when the lock made its own.
+        loss: the error for the loss that canceled the block, or for a lock that was released after an unnoticed loss.
+        message: the message with which the lock canceled the block.
     """
 
     __slots__ = (
@@ -75,19 +76,19 @@ class _Block:
         self.loss: LockLost | None = None
 
     def hold(self, lease: Lease, acquired_by: asyncio.Task[object]) -> None:
-        """Let this acquisition protect the body: its loss cancels the body, and the end of the body releases it."""
+        """Attach an acquisition to the block: its loss cancels the block, and the block's exit releases it."""
         self.lease, self.acquired_by, self.released_by = lease, acquired_by, None
         lease.on_lost(self._cancel)
 
     def must_release(self, lease: Lease | None) -> bool:
-        """Whether the end of this body releases this acquisition, and no other task that still runs will do it."""
+        """Whether the block's exit must release this acquisition, because no other running task will."""
         return lease is self.lease and (self.acquired_by is self.task or self.acquired_by.done())
 
     def _cancel(self) -> None:
         if self.lease is None or self.task.done() or not self.must_release(self.lease):
             return
         if self.cancelling_before is not None:
-            self.task.uncancel()  # of an earlier acquisition in the same body: its end takes back one request
+            self.task.uncancel()  # the request for an earlier loss in this block: the exit withdraws only one
         self.cancelling_before = self.task.cancelling()
         self.is_cancelled_twice = _has_cancellation_pending(self.task)
         self.loss = self.lease.error()
@@ -95,11 +96,11 @@ class _Block:
         self.task.cancel(self.message)
 
     def is_cancelled_only_by_loss(self, error: BaseException | None) -> bool:
-        """Whether only the lock has cancelled the body, and nothing else did so before.
+        """Whether the lock's cancellation was the only one that the block received.
 
-        The task's count of cancellation requests is not reliable: before Python 3.13 a TaskGroup that has failed may
-        leave it one too high. But a body that was cancelled before still handles that CancelledError when the lock's
-        own is raised. So the earlier one is in the chain of exceptions.
+        The task's count of cancellation requests is unreliable: before Python 3.13, a failed TaskGroup may leave it one
+        too high. But a block that was canceled earlier is still handling that `CancelledError` when the lock's own is
+        raised, so the earlier one appears in the exception chain.
         """
         if self.is_cancelled_twice or error is None or not self._has_message(error):
             return False
@@ -110,15 +111,15 @@ class _Block:
         return True
 
     def _has_message(self, error: BaseException) -> bool:
-        """Compare by identity: the message of another holder at the same path has the same words."""
+        """Compare by identity, because another holder on the same path uses an equal message."""
         return bool(error.args) and error.args[0] is self.message
 
 
 def _has_cancellation_pending(task: asyncio.Future[object]) -> bool:
-    """Whether a request to cancel the task is on its way to it, or to a task or future that it awaits.
+    """Whether a cancellation request is pending for the task, or for a task or future that it awaits.
 
-    A second request merges with such a one into one CancelledError, and may replace its message. asyncio has no public
-    way to ask this; anyio reads `_must_cancel` and `_fut_waiter` as well.
+    A second request merges with a pending one into a single `CancelledError`, and may replace its message. asyncio has
+    no public API for this check; anyio also reads `_must_cancel` and `_fut_waiter`.
     """
     if task.cancelled() or getattr(task, "_must_cancel", False) or getattr(task, "_cancel_requested", False):
         return True
@@ -127,7 +128,7 @@ def _has_cancellation_pending(task: asyncio.Future[object]) -> bool:
 
 
 _blocks: ContextVar[tuple[_Block, ...]] = ContextVar("synod_locks", default=())
-"""The bodies around the present code, or around the code that has started its task."""
+"""The blocks that enclose the current code, or the code that started its task."""
 
 
 def enclosing_locks() -> list[Lock]:

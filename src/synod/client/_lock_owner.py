@@ -25,14 +25,14 @@ Function = TypeVar("Function", bound=Callable[..., Any])
 
 
 class ThreadCaller:
-    """One piece of work in a thread: the owner of the locks that it acquires, which must not wait for these.
+    """One unit of work in a thread, which owns the locks that it acquires.
 
-    The thread itself is not the owner. Web frameworks run each plain function of a request in any free thread of a
-    pool, and the thread serves other requests while the first one still holds its lock.
+    The thread itself cannot be the owner. Web frameworks run each sync function of a request in any free pool thread,
+    and that thread serves other requests while the first request still holds its lock.
 
     Attributes:
         thread: identifies the thread.
-        is_job: whether this is one job of several, and not the whole thread.
+        is_job: True for one job of a pool thread, False for a whole thread.
     """
 
     __slots__ = ("__weakref__", "is_job", "thread")
@@ -43,7 +43,7 @@ class ThreadCaller:
 
 
 class _Callers(threading.local):
-    """The callers of one thread: there is one object for each piece of work."""
+    """The `ThreadCaller` objects of one thread, one for each unit of work."""
 
     def __init__(self) -> None:
         thread = object()  # unique, while a later thread may get the same ident
@@ -53,16 +53,16 @@ class _Callers(threading.local):
 
 
 class _Job:
-    """Identifies a request, as two may have equal values in their `environ`; or a job that only has a number."""
+    """The identity of a WSGI request (two `environ` dicts can be equal), or of a job that has only a number."""
 
 
 _callers: Final = _Callers()
 
 
 def this_caller() -> ThreadCaller:
-    """Return the present piece of work of the calling thread: in a pool one function, elsewhere the whole thread.
+    """Return the calling thread's current unit of work: one job in a pool thread, otherwise the whole thread.
 
-    The tasks of an event loop are one piece of work, because none of them runs while one makes the thread wait.
+    All tasks of an event loop are one unit, because none of them runs while one of them blocks the thread.
     """
     job = _job_of_pool()
     if job is None:
@@ -146,7 +146,7 @@ def run_for(thread: ThreadCaller) -> None:
 
 
 def caller() -> object:
-    """Return the present owner of locks: the `ThreadCaller` that waits for the present task, else the task itself."""
+    """Return the current lock owner: the `ThreadCaller` that waits for the current task, or else the task itself."""
     task, thread = asyncio.current_task(), _for_thread.get()
     return thread[1] if thread is not None and thread[0] is task else task
 
@@ -157,15 +157,16 @@ _OWN: Final = this_caller.__code__.co_filename.removesuffix(str(Path("client", "
 
 
 def has_owner(function: Function) -> Function:
-    """Mark a coroutine function of this package that asks for `caller`.
+    """Register a coroutine function of synod that calls `caller`.
 
-    A thread that calls it finds out what it is doing. That takes 10 to 100 us, which other calls need not spend.
+    A thread that runs such a function must identify its current job first. That takes 10 to 100 us, which other calls
+    skip.
     """
     _with_owner.add(function.__code__)
     return function
 
 
 def needs_owner(work: Coroutine[Any, Any, object]) -> bool:
-    """Whether a coroutine may ask for `caller`: a marked one, or any of the program, which may take locks itself."""
+    """Whether a coroutine may call `caller`: it has `has_owner`, or it is application code, which may take locks."""
     code = getattr(work, "cr_code", None)
     return code is None or code in _with_owner or not code.co_filename.startswith(_OWN)

@@ -1,11 +1,11 @@
-"""The record of a job: which tick was claimed last, and what became of it. No I/O here.
+"""The record of a job: which scheduled run was claimed last, and its outcome. This module does no I/O.
 
-A *tick* is the time at which a job is due. That time is its name, the same in every process, whatever the clocks show.
-The record keeps the last tick that was claimed, and `begin` decides whether a tick may be claimed after it. The znode
-`run` below the record exists while the job runs. So a record that says `running` without a `run` tells of a process that
-has died: the run was interrupted.
+A *tick* is a time at which a job is due. That time identifies the run in every process, whatever the clocks show. The
+record stores the last claimed tick, and `begin` decides whether another tick can be claimed. The znode `run` below the
+record exists while the job is running. So a record in the state `running` without that znode means that the process
+died, and the run was interrupted.
 
-Read `JobRecord.begin`. `_claim` writes the records.
+Start with `JobRecord.begin`. `_claim` writes the records.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ ERROR_CHARS_MAX: Final = 300
 
 
 class Outcome(NamedTuple):
-    """How the run of a tick ended."""
+    """The result of one scheduled run."""
 
     due: float
     state: str
@@ -43,7 +43,7 @@ class Outcome(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class JobRecord:
-    """What the cell knows of a job. Times are seconds since 1970.
+    """The state of a job, as stored in the cell. Times are seconds since 1970.
 
     Attributes:
         due: the last tick that was claimed; minus infinity for a job that never ran.

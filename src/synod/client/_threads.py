@@ -1,11 +1,15 @@
-"""How threads call an event loop that runs in a thread of its own.
+"""Runs an event loop in a background thread, and lets other threads wait for coroutines on it.
 
-Python runs signal handlers in the main thread, between any two bytecodes, also in the middle of such a call. If the
-main thread held a mutex that the event loop needs as well, a handler that waits for the loop would deadlock. So threads
-and the loop share no mutex: each call has its own lock, which only the loop releases, and the set of open calls is
-changed only by atomic operations of the interpreter.
+Every blocking API uses `LoopThread`. Python runs signal handlers in the main thread between any two bytecodes, even in
+the middle of such a wait, which has two consequences:
 
-Read `LoopThread.call`, then `_serve`.
+- A handler may call the loop itself. If the interrupted code held a mutex that the loop needs, that would deadlock. So
+  threads and the loop share no mutex: each call has its own lock, which only the loop releases, and the set of open
+  calls is changed only by atomic operations.
+- A handler may raise, as Ctrl-C does, just after the coroutine has acquired something. `Call` then undoes the work.
+
+Read `LoopThread.run`, `call`, then `_serve`. This module is exported as `synod.client.threads`, so it also re-exports
+the helpers of `_lock_owner` and `_process_exit`.
 """
 
 from __future__ import annotations
@@ -69,10 +73,10 @@ def must_not_wait(kind: type[BaseException] | None) -> bool:
 
 
 class LoopEnded(Exception):
-    """The event loop has ended, or is about to.
+    """The event loop has ended or is shutting down.
 
     Args:
-        has_begun: whether the call had begun, and was cancelled; else it never began.
+        has_begun: True if the call had started and was canceled; False if it never started.
     """
 
     def __init__(self, *, has_begun: bool) -> None:
@@ -81,11 +85,11 @@ class LoopEnded(Exception):
 
 
 class Call(Generic[T]):
-    """A coroutine that a thread waits for, and that is undone when the thread is interrupted.
+    """A coroutine that a thread waits for, and that can be undone if the thread is interrupted.
 
     Args:
         work: the coroutine.
-        give_back: called with the coroutine's result when the thread was interrupted before it got the result.
+        give_back: undoes the work. It is called with a result that the interrupted thread never received.
     """
 
     def __init__(self, work: Coroutine[Any, Any, T], give_back: Callable[[T], Awaitable[object]] | None) -> None:
@@ -110,7 +114,7 @@ class Call(Generic[T]):
         return self._results[0]
 
     async def undo(self) -> None:
-        """Cancel the work, and give its result back if it was done nevertheless. Only the first call has an effect."""
+        """Cancel the work, and undo it if it completed anyway. Only the first call has an effect."""
         if self._is_undone:
             return
         self._is_undone = True
@@ -174,14 +178,14 @@ class _Outcome(Generic[T]):
 
 
 class LoopThread:
-    """An event loop in a daemon thread. It runs until the coroutine that `end` was given is done.
+    """An event loop in a daemon thread. It runs until the coroutine passed to `end` has finished.
 
     Args:
-        name: of the thread.
-        make_loop: makes the event loop; None makes one of asyncio's.
+        name: the thread's name.
+        make_loop: creates the event loop; None uses asyncio's default.
 
     Raises:
-        UserError: no event loop can run in a thread, because a library has replaced Python's threads.
+        UserError: the loop cannot run, because a library such as gevent has replaced Python's threads.
     """
 
     def __init__(self, name: str, make_loop: Callable[[], asyncio.AbstractEventLoop] | None = None) -> None:

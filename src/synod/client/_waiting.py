@@ -1,9 +1,9 @@
-"""Waiting for changes and retrying, over lost connections and sessions.
+"""Helpers for waiting on znodes and for retrying across lost connections and sessions.
 
-Read `wait_changed`: the same request reads the znode and sets the watch, so that no change between the two is missed.
-The request is a `get`, which sets no watch if the znode does not exist. A watch on a path that is never created again
-would stay until the connection ends, and a replica accepts a limited number of watches. Then read `backoff`, which
-decides after which errors to retry.
+`backoff` decides which errors are worth a retry. `wait_changed` shows the pattern for watches: a single request reads
+the znode and sets the watch, so no change in between is missed. That request is a `get`, which sets no watch on a
+missing znode. A watch on a path that is never created again would last as long as the connection, and a replica limits
+the number of watches.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
     from ._lease import Lease
 
 RETRY_PAUSE_S: Final = 0.2
-"""Pause in seconds before a retry while the cell refuses requests: it is read-only, or too many requests wait."""
+"""Pause in seconds before a retry while the cell rejects requests because it is read-only or overloaded."""
 
 WATCH_AFTER_S: Final = 0.1
 """Seconds after which a held lock's znode is watched, in case an operator deletes it. A lock that is held for a shorter
@@ -43,14 +43,14 @@ REPLY_GRACE_S: Final = 1.0
 """Maximum time in seconds that a call takes beyond its timeout, to ask the cell whether it has succeeded."""
 
 FIRST_REPLY_S: Final = 0.25
-"""Minimum time in seconds that `acquire` and `take` wait for the cell's first answer, also with a shorter timeout."""
+"""Minimum time in seconds that `acquire` and `take` wait for the first response, even with a shorter timeout."""
 
 TRANSIENT_ERRORS: Final = (OutcomeUnknown, Unavailable, NotReadOnly, QuotaExceeded)
 """Errors after which a retry may succeed. The exception is a QuotaExceeded for a permanent limit: see `backoff`."""
 
 
 class EventQueue:
-    """A watcher that collects events."""
+    """Collects watch events until a task waits for them. Pass `put` as the watcher."""
 
     __slots__ = ("_events", "_has_events")
 
@@ -75,7 +75,7 @@ class EventQueue:
 
 @contextlib.contextmanager
 def event_queue(cell: Cell, *paths: str) -> Iterator[EventQueue]:
-    """Return a events to use as the watcher of reads at these paths; its watches are removed at the end."""
+    """Yield an `EventQueue` for watches on these paths, and remove its watches on exit."""
     events = EventQueue()
     try:
         yield events
@@ -98,9 +98,9 @@ _shielded: Final[set[asyncio.Task[None]]] = set()
 
 
 async def shielded(closing: Coroutine[Any, Any, None]) -> None:
-    """Run the steps that close something. If the caller is cancelled, they go on in the background.
+    """Run cleanup code to completion. If the caller is canceled, the cleanup continues in the background.
 
-    `finally` is not enough: anyio, and so Starlette and FastAPI, cancel every further `await` of a cancelled task.
+    `finally` is not enough: anyio, and therefore Starlette and FastAPI, cancel every later `await` of a canceled task.
     """
     task = asyncio.get_running_loop().create_task(closing)
     _shielded.add(task)
@@ -109,10 +109,10 @@ async def shielded(closing: Coroutine[Any, Any, None]) -> None:
 
 
 async def backoff(cell: Cell, error: SynodError) -> None:
-    """Return when a request that failed with `error` may be sent again.
+    """Wait until a request that failed with `error` can be retried: after a short pause, or after reconnecting.
 
     Raises:
-        SynodError: a retry is useless: the client was closed, or the answer is too large for it.
+        SynodError: `error` itself, if a retry cannot succeed: the client is closed, or a permanent limit was exceeded.
     """
     if isinstance(error, UserError) or cell.state == "closed" or not getattr(error, "passes", True):
         raise error
@@ -164,13 +164,9 @@ async def wait_gone(cell: Cell, path: str) -> None:
 
 
 async def watch_for_deletion(cell: Cell, path: str, czxid: int, lease: Lease) -> None:
-    """End the lease when another client deletes the znode of the lock or item; runs in a task of its own.
+    """End the lease if another client deletes the znode of a hold. Run this in a separate task.
 
-    Args:
-        cell: the client whose session has created the znode.
-        path: of the znode.
-        czxid: of the znode; one with another czxid at the same path belongs to another holder.
-        lease: of the lock or item.
+    A znode at the same path with a different `czxid` belongs to another holder, and counts as a deletion.
     """
     await asyncio.sleep(WATCH_AFTER_S)
     with contextlib.suppress(NotApplied):  # the session is over or the client closed: that ends the lease by itself

@@ -1,10 +1,11 @@
-"""What a thread holds for the length of a `with` block: locks, claimed queue items, places in a barrier.
+"""Blocking `with` blocks that release their lock, claim, queue item or barrier even if a signal handler raises.
 
-Python calls signal handlers between any two steps of the main thread. If one raises before the first step of `__exit__`,
-nothing ends the block any more: no code of the program, and no `except` in `__exit__`. So the bound `__exit__`, which
-belongs to one `with` statement, releases what the block holds when Python drops it.
+Python runs signal handlers between any two bytecodes of the main thread. If a handler raises just before the first
+bytecode of `__exit__`, no code is left to end the block: neither the application nor an `except` clause in `__exit__`
+runs. But each `with` statement has its own bound `__exit__` object, which Python drops when the statement ends. `Exit`
+gives that object a finalizer, which releases whatever the block still holds.
 
-Read `WithBlock`, then `Exit`.
+Start with `BlockingContext`, the base class for the usual case. `WithBlock` and `Exit` implement the finalizer.
 """
 
 from __future__ import annotations
@@ -27,9 +28,9 @@ Block = tuple[int, int]
 
 
 class _ExitOfOneBlock(partial[None]):
-    """The bound `__exit__` of one `with` statement, which drops it when the block has ended.
+    """The bound `__exit__` of one `with` statement. Python drops it when the statement ends.
 
-    It is a `partial` because the frame of a Python method would refer to it, and so would the traceback.
+    It is a `partial` because the frame of a Python method, and so a traceback, would keep it alive.
     """
 
     def __del__(self) -> None:
@@ -37,10 +38,10 @@ class _ExitOfOneBlock(partial[None]):
 
 
 class Exit:
-    """Makes a function the `__exit__` of a `WithBlock`.
+    """A descriptor that turns a function into the `__exit__` of a `WithBlock`.
 
-    The function gets the block as a keyword. It gets None from an `ExitStack`, and a block that has not begun if the
-    program calls `__exit__` itself, such as `self.lock.__exit__(*error)` or `super().__exit__(*error)`.
+    The function receives the block as a keyword argument. That argument is None when an `ExitStack` makes the call. It
+    is a block that was never entered when the application calls `__exit__` itself, as in `super().__exit__(*error)`.
     """
 
     def __init__(self, function: Callable[..., None]) -> None:
@@ -59,7 +60,7 @@ class Exit:
 
 
 class WithBlock:
-    """Base class of what a `with` block holds. `__exit__` must remove the block from `_running` after the release."""
+    """Tracks the open `with` blocks of an object. `__exit__` must remove its block from `_running` after the release."""
 
     IS_HELD_BEFORE: ClassVar[bool] = False
     """Whether the program holds it before the block begins, and leaves the release to the block."""

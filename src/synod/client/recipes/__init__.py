@@ -1,9 +1,8 @@
-"""Recipes on top of a client: shared locks, barriers, queues, counters, caches, and checks of fencing tokens.
+"""Coordination recipes built on the client: shared locks, barriers, queues, counters, caches and fencing guards.
 
-This room may import `client` and `base`. A client hands out locks and elections itself, so `Lock` and `Election` are
-defined there: read `client/_contender` first (a place in a queue), then `client/_lock` (what holding means). All recipes
-use plain znodes, and also work with Apache ZooKeeper. Lock, RWLock, Barrier, DoubleBarrier, Queue (kazoo's
-LockingQueue) and Counter have kazoo's layout.
+`Lock` and `Election` are defined in `client/_lock`, because the client creates them itself; read that module first. All
+recipes use ordinary znodes, and also work with Apache ZooKeeper. Lock, RWLock, Barrier, DoubleBarrier, Queue (kazoo's
+LockingQueue) and Counter use kazoo's znode layout. Applications import this package as `synod.recipes`.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Barriers: wait until a barrier is removed, or until all members have entered and left. kazoo's clients may take part.
+"""Barriers: wait until a znode is removed, or until all members have entered or left. Compatible with kazoo clients.
 
-Read `Barrier.wait`, then `DoubleBarrier` (what a round is), `_wait_let_in`, `_was_let_in` and `leave`.
+Read `Barrier.wait`, then `DoubleBarrier` (which defines a round), `_wait_let_in`, `_was_let_in` and `leave`.
 Ref: Hunt 2010 s2.4 (double barrier); kazoo `recipe/barrier.py`.
 """
 
@@ -125,27 +125,26 @@ class Barrier:
 
 
 class DoubleBarrier:
-    """Members begin together and end together: `async with DoubleBarrier(cell, path, 3):`.
+    """A barrier at which members start together and finish together: `async with DoubleBarrier(cell, path, 3):`.
 
-    A *round* begins when `members` of them have arrived. The last one to arrive writes the names of all into the znode
-    `ready`, and each member that finds its name there has entered. The round is over when every member has left or its
-    session has ended. The same members may begin the next round at once.
+    A *round* starts when `members` members have arrived. The last to arrive writes all their names into the znode
+    `ready`, and each member that finds its name there has entered. The round ends when every member has left or lost
+    its session. The same members can start the next round immediately.
 
-    Differs: in kazoo and in the ZooKeeper recipe, `ready` is empty, and the first member to leave deletes it. If the
-    connection of another member is down at that time, this member never learns that the round has begun, and all wait
-    for each other. After a crash, a `ready` that was left over starts the next round too early. With the names in it,
-    `ready` belongs to one round only, so it stays until that is over. With members that use kazoo, this class follows
-    kazoo's rules.
+    Differs: in kazoo and in the ZooKeeper recipe, `ready` is empty, and the first member to leave deletes it. A member
+    that is disconnected at that time never learns that the round has started, and all members deadlock. After a crash,
+    a stale `ready` starts the next round too early. With the names in it, `ready` belongs to a single round, so it can
+    stay until that round ends. If some members use kazoo, this class follows kazoo's rules.
 
-    A member that is killed and started again at once has two znodes until its old session ends. It is counted once if
-    it has an `identifier` of its own. Members that share one are each counted, because each living one confirms its
-    znode.
+    A member that is killed and immediately restarted has two znodes until its old session expires. It is counted once
+    if it has a unique `identifier`. Members that share an identifier are each counted, because each live member
+    confirms its znode.
 
     Args:
         cell: a started client.
-        path: the barrier's directory; created when it is missing, and deleted some time after the last member has left.
-        members: the number of members; no more may use the path at the same time.
-        identifier: a name for this member that stays the same after a restart; others can read it.
+        path: the barrier's directory. It is created if missing, and deleted some time after the last member has left.
+        members: the number of members. No more than that may use the path at the same time.
+        identifier: a name for this member that stays the same after a restart. Other clients can read it.
     """
 
     def __init__(self, cell: Cell, path: str, members: int, *, identifier: str = "") -> None:

@@ -1,7 +1,7 @@
-"""The recipes for threads, with a `BlockingCell`. They run the asyncio recipes on the client's own event loop.
+"""Blocking forms of the recipes. Each runs its asyncio counterpart on the event loop of a `BlockingCell`.
 
-The classes without `Blocking` in their names have the documentation. For locks of every kind use `BlockingLock` of
-`client`: `BlockingLock(cell, Semaphore(cell.cell, "/leases", 3))`.
+The asyncio classes have the documentation. For any kind of lock, use `synod.client.BlockingLock`, as in
+`BlockingLock(cell, Semaphore(cell.cell, "/leases", 3))`.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ if TYPE_CHECKING:
 
 
 class BlockingBarrier:
-    """See `Barrier`."""
+    """The blocking form of `Barrier`."""
 
     def __init__(self, cell: BlockingCell, path: str) -> None:
         self._cell = arguments.blocking_client(cell, "BlockingBarrier")
@@ -39,7 +39,7 @@ class BlockingBarrier:
 
 
 class BlockingDoubleBarrier(BlockingContext):
-    """See `DoubleBarrier`; a context manager as well."""
+    """The blocking form of `DoubleBarrier`. It is also a context manager."""
 
     def __init__(self, cell: BlockingCell, path: str, members: int, *, identifier: str = "") -> None:
         super().__init__(arguments.blocking_client(cell, "BlockingDoubleBarrier"))
@@ -76,7 +76,7 @@ class BlockingDoubleBarrier(BlockingContext):
 
 
 class BlockingCounter:
-    """See `Counter`."""
+    """The blocking form of `Counter`."""
 
     def __init__(self, cell: BlockingCell, path: str) -> None:
         self._cell = arguments.blocking_client(cell, "BlockingCounter")
@@ -90,7 +90,7 @@ class BlockingCounter:
 
 
 class BlockingQueue:
-    """See `Queue`: `for item in queue:` and `with item:`."""
+    """The blocking form of `Queue`. Use `for item in queue:` and `with item:`."""
 
     def __init__(self, cell: BlockingCell, path: str) -> None:
         self._cell = arguments.blocking_client(cell, "BlockingQueue")
@@ -126,7 +126,10 @@ class BlockingQueue:
 
 
 class BlockingQueueItem(BlockingContext):
-    """See `QueueItem`. A thread cannot be cancelled: check `is_valid` before each step that must not be done twice."""
+    """The blocking form of `QueueItem`.
+
+    A thread cannot be canceled, so check `is_valid` before each step that must not be done twice.
+    """
 
     IS_HELD_BEFORE: ClassVar[bool] = True
 

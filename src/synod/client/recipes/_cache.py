@@ -1,9 +1,9 @@
-"""A local copy of the znodes below a path, kept up to date: for membership, configuration and discovery.
+"""A local, automatically updated cache of the znodes below a path, for membership, configuration and discovery.
 
-One task updates the view: watches mark the znodes that have changed, and the task reads only those again. Read
-`_follow`, then `_read_names` (znodes that were deleted and created again) and `is_fresh`. Differs: ZooKeeper's
-recursive watches would need only one watch, but they miss changes during a reconnect. One-shot watches do not, because
-they are set again with the last zxid that the client has seen.
+Watches mark the znodes that have changed, and a single task rereads only those. Read `_follow`, then `_read_names` (for
+znodes that were deleted and recreated) and `is_fresh`.
+Differs: ZooKeeper's recursive watches would need only one watch, but they miss changes during a reconnect. One-shot
+watches do not, because they are restored with the last zxid that the client has seen.
 """
 
 from __future__ import annotations
@@ -60,10 +60,10 @@ class _Followed:
 
 
 class Cache:
-    """The znodes below a path with their data, kept up to date.
+    """An automatically updated view of the znodes below a path, and of their data.
 
-    The view shows a recent state. Soon after every change, reconnect or new session it shows the latest one; states in
-    between may be skipped. While the cell cannot be reached, the view stays as it is, and `is_fresh` is False.
+    The view shows a recent state. It catches up soon after every change, reconnect or new session, but may skip
+    intermediate states. While the cell is unreachable, the view stays unchanged and `is_fresh` is False.
 
     Args:
         cell: a started client.

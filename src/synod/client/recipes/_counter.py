@@ -1,6 +1,6 @@
-"""A number that several clients change: read it, compute the new one, and set that if the version is still the same.
+"""A shared counter, updated by compare-and-set on the znode's version.
 
-Read `Counter.add`, then `_may_have_happened`. The layout is that of kazoo's Counter: the number in ASCII digits.
+Read `Counter.add`, then `_may_have_happened`. The number is stored as ASCII digits, as in kazoo's Counter.
 Ref: Hunt 2010 s2.2 (conditional set by version); kazoo `recipe/counter.py`.
 """
 
@@ -17,11 +17,13 @@ if TYPE_CHECKING:
 
 
 class Counter:
-    """A whole number in a znode. Every change is applied exactly once, or raises an error.
+    """An integer in a znode. Every change is either applied exactly once or raises an error.
+
+        number = await Counter(cell, "/counters/invoices").add(1)
 
     Args:
         cell: a started client.
-        path: of the znode, which the first change creates; until then the number is 0.
+        path: the counter's znode. The first change creates it; until then the value is 0.
     """
 
     def __init__(self, cell: Cell, path: str) -> None:

@@ -1,8 +1,8 @@
-"""Checks of fencing tokens, for the resource that a lock protects. Without a check, a paused holder may still write.
+"""Fencing token checks for the resource that a lock protects. Without them, a paused holder can still write.
 
-The check comes first, in the same transaction as the reads and writes. Data that was read before the check may be out
-of date: a write that is computed from it could undo the update of another holder. Read `SqliteGuard.transaction`. Ref:
-Burrows 2006 s2.4: a server checks that the sequencer is the most recent it has seen.
+The check must come first, in the same transaction as the reads and writes. Data read before the check may be stale, and
+a write computed from it could overwrite another holder's update. Start with `SqliteGuard.transaction`.
+Ref: Burrows 2006 s2.4 (a server checks that the sequencer is the most recent it has seen).
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _DIGITS_MAX: Final = len(str(TOKEN_MAX))
 
 
 class StaleToken(NotApplied):
-    """The write was refused, because another client has got the lock since."""
+    """The write was rejected because another client has acquired the lock since."""
 
 
 def token_of(value: object, resource: str) -> int:
@@ -53,7 +53,7 @@ def token_of(value: object, resource: str) -> int:
 
 
 class TokenGuard:
-    """A check in memory: for each resource, refuse tokens below the highest one seen. Safe to share between threads.
+    """An in-memory, thread-safe check that rejects tokens below the highest one seen for each resource.
 
     Call `check` before reading the data from which a write is computed, and again with the write.
     """
@@ -79,18 +79,18 @@ class TokenGuard:
 
 
 class SqliteGuard:
-    """A check in a SQLite database, in the same transaction as the write.
+    """A fencing token check in a SQLite database, in the same transaction as the write.
 
         guard = SqliteGuard(connection)
         with guard.transaction("sku-17", lock.fencing_token):    # StaleToken, if a later holder was here
             (stock,) = connection.execute("SELECT stock FROM items WHERE sku = 'sku-17'").fetchone()
             connection.execute("UPDATE items SET stock = ? WHERE sku = 'sku-17'", (stock - 1,))
 
-    A token is an int, or a text of its digits: in a command of `synod lock`, `os.environ["SYNOD_FENCING_TOKEN"]`.
+    A token is an int, or a string of digits, such as `synod lock` sets in `os.environ["SYNOD_FENCING_TOKEN"]`.
 
     Args:
-        connection: to the database. The table of tokens is created at once; if a transaction is open, by the first
-            check.
+        connection: the database connection. The token table is created immediately, or by the first check if a
+            transaction is open.
     """
 
     def __init__(self, connection: sqlite3.Connection) -> None:

@@ -1,14 +1,14 @@
-"""A queue whose items are claimed, worked on, and only then removed: each is delivered at least once.
+"""A work queue with at-least-once delivery: an item is claimed, processed, and only then removed.
 
-An item is a persistent sequential znode below `entries`. The client that works on it holds a claim: an ephemeral znode
-of the same name below `taken`. If that client dies, its claim ends with its session, and the item is delivered to
-another one. So an item may be processed twice, one time after the other. The second claim has a higher *fencing token*
-(its czxid).
+An item is a persistent sequential znode below `entries`. Its consumer holds a claim: an ephemeral znode of the same
+name below `taken`. If the consumer dies, the claim disappears with its session, and the item is delivered to another
+consumer. An item can therefore be processed twice in succession. The second claim has a higher *fencing token* (its
+czxid).
 
 Read `Queue.take`, `_claim`, then `QueueItem.consume`.
 Ref: kazoo `recipe/queue.py` (LockingQueue, whose layout this is); ZooKeeper's recipes, "Queues" and "Priority Queues".
-Differs: kazoo removes an item if the claim's znode holds its client's id. Here only requests in the session that
-created a claim can remove it, so a client whose session has expired cannot remove the claim of another client.
+Differs: kazoo removes an item if the claim's znode contains its client's id. Here, only the session that created a
+claim can remove it, so a client whose session has expired cannot remove another client's claim.
 """
 
 from __future__ import annotations
@@ -64,24 +64,25 @@ class Queue:
     """A queue for any number of producers and consumers.
 
         async for item in Queue(cell, "/queues/jobs"):
-            async with item:            # consumed at the end; back in the queue when the body raises
+            async with item:            # consumed on exit; requeued if the block raises
                 work(item.data)
 
-    Items are delivered by priority, then in the order of the puts. Claimed items are skipped. Consumers that ask at the
-    same time get the first items in any order.
+    Items are delivered by priority, then in insertion order. Claimed items are skipped. Concurrent consumers get the
+    first items in any order.
 
-    An item that was given back after an error comes after all others for some time, so that it does not delay them.
-    That time grows with each failure. If there is no other item, `take` waits for a backoff before it returns the same
-    one again: 1 s, then twice as long each time, up to 30 s, and never longer than its own `timeout`. This applies to
-    each `Queue` object by itself.
+    An item that is requeued after an error is ranked behind all others for a while, so that it does not delay them.
+    That period grows with each failure. If there is no other item, `take` returns the same item again after an
+    exponential backoff from 1 s to 30 s, but never waits longer than its own `timeout`. Each `Queue` object tracks
+    failures separately.
 
-    Every `take` lists the whole queue, so it is meant for some thousands of items, not millions.
+    Every `take` lists the whole queue, so the queue suits thousands of items, not millions.
 
-    Missing directories of the queue are created, and deleted some time after the queue was empty. kazoo's consumers do
-    not notice the deletion. If there are any, let them or the application create `entries` and `taken`.
+    Missing directories are created, and deleted some time after the queue becomes empty. kazoo's consumers do not
+    notice that deletion. If you have any, let them or the application create `entries` and `taken`.
 
-    Items are numbered up to 2^31. The numbers begin again when the queue is empty after number 2^30. A queue that is
-    never empty until the last number then refuses new items with QuotaExceeded, until all items were consumed.
+    Items are numbered up to 2^31. The numbering restarts when the queue is empty after number 2^30. A queue that
+    reaches the last number without ever being empty rejects new items with `QuotaExceeded` until all items are
+    consumed.
 
     Args:
         cell: a started client.
@@ -372,7 +373,7 @@ class Queue:
 
 
 class _Requeued(NamedTuple):
-    """An item that this consumer has given back, with times of the event loop's clock."""
+    """The retry state of an item that this consumer has requeued. Times are on the event loop's clock."""
 
     times: int
     """How often it was given back."""
@@ -403,13 +404,10 @@ class _Claim:
 
 
 class _Claims:
-    """The open claims of one `take`, which are deleted unless their item is returned.
-
-    Args:
-        cell: the client.
+    """The pending claims of one `take`, which are deleted unless their item is returned to the caller.
 
     Attributes:
-        trouble: why it is not known whether there is an item; empty when it is known.
+        trouble: why it is unknown whether there is an item; empty if that is known.
     """
 
     def __init__(self, cell: Cell) -> None:
@@ -467,9 +465,10 @@ async def _delete_claim(cell: Cell, claim: _Claim) -> None:
 
 
 class QueueItem:
-    """An item that this client has claimed. No other client can claim it while `is_valid`. Created by `Queue.take`.
+    """An item that this client has claimed. Created by `Queue.take`.
 
-    `async with` consumes it at the end, or gives it back when the body raises.
+    No other client can claim the item while `is_valid` is true. `async with` consumes the item on exit, or requeues it
+    if the block raises.
     """
 
     def __init__(

@@ -1,6 +1,6 @@
-"""Locks that several clients hold together: `RWLock` and `Semaphore`.
+"""Locks with several simultaneous holders: `RWLock` and `Semaphore`.
 
-Each one is a `Lock` with another rule for which earlier contenders it waits for.
+Each is a `Lock` with a different rule for which earlier contenders it waits for.
 """
 
 from __future__ import annotations
@@ -33,17 +33,21 @@ class ReadLock(Lock):
 
 
 class RWLock:
-    """A readers-writer lock: many readers or one writer, in the order of arrival.
+    """A readers-writer lock: many readers or one writer, in order of arrival.
 
-    It has the layout of kazoo's ReadLock and WriteLock. Readers hold the lock together, so a resource must not refuse
-    an older reader because of a newer one: it should compare a reader's token only with those of writers.
+        async with RWLock(cell, "/locks/catalog").read():
+            ...
 
-    A task or thread should read under one lock at a time: if a writer has come between, `acquire` refuses the second one.
+    It uses the layout of kazoo's ReadLock and WriteLock. Readers hold the lock together, so a resource must not reject
+    an older reader because of a newer one: it should compare a reader's token only with writers' tokens.
+
+    A task or thread should hold one read lock at a time. If a writer has queued in between, `acquire` rejects a second
+    one.
 
     Args:
         cell: a started client.
         path: the lock's directory.
-        identifier: a text about this contender that others can read.
+        identifier: a description of this contender that other clients can read.
     """
 
     def __init__(self, cell: Cell, path: str, *, identifier: str = "") -> None:
@@ -62,17 +66,19 @@ class RWLock:
 
 
 class Semaphore(Lock):
-    """A lock with up to `limit` holders at the same time, in the order of arrival.
+    """A lock with up to `limit` simultaneous holders, in order of arrival.
 
-    Every waiting client watches the whole directory, because any holder may leave first. So it is meant for few of
-    them.
+        async with Semaphore(cell, "/semaphores/exports", 3):
+            ...
+
+    Every waiter watches the whole directory, because any holder may leave first. So it suits a small number of waiters.
 
     Args:
         cell: a started client.
         path: the semaphore's directory.
-        limit: maximum number of holders; all clients must use the same.
-        identifier: a text about this contender that others can read.
-        timeout: seconds that `async with` waits; None waits without limit.
+        limit: the maximum number of holders. All clients must use the same limit.
+        identifier: a description of this contender that other clients can read.
+        timeout: seconds that `async with` waits; None waits forever.
     """
 
     STAYS_WITH_CALLER: ClassVar[bool] = False  # often one task acquires it, and others release it
