@@ -1,8 +1,9 @@
-"""The ZooKeeper client protocol: converts bytes to values and back.
+"""The ZooKeeper client protocol: converts between bytes and values.
 
-This room knows nothing of sessions, trees or sockets, and imports only `base`. Read `_requests` and `_replies` side by
-side. `_connect` has the first packet, `_frames` splits the stream, and `_extension` has synod's own operation (opcode
-900). Malformed input raises RemoteProtocolError, and a reader never looks beyond its frame.
+The package knows nothing about sessions, trees or sockets, and imports only `base`. Read `_requests` and `_replies`
+side by side. `_connect` has the handshake, `_frames` splits the byte stream into frames, and `_extension` defines
+synod's own operation (opcode 900). Malformed input raises RemoteProtocolError, and a reader never reads beyond its
+frame.
 """
 
 from __future__ import annotations

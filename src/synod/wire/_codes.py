@@ -1,4 +1,4 @@
-"""The numbers of the ZooKeeper client protocol.
+"""The constants of the ZooKeeper client protocol, such as opcodes, error codes and flags.
 
 Ref: Apache ZooKeeper 3.8, `zookeeper.jute`, `ZooDefs`, `KeeperException`, `Watcher`.
 """

@@ -1,6 +1,6 @@
-"""The first packet of a connection in each direction, and the authentication packet.
+"""The handshake, which is the first packet of a connection in each direction, and the authentication packet.
 
-Clients up to ZooKeeper 3.3 do not send the `readOnly` byte. The reply to them must not have it either.
+Clients up to ZooKeeper 3.3 do not send the `readOnly` byte, and the response to such a client must omit it too.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class ConnectRequest(NamedTuple):
 
 
 class ConnectResponse(NamedTuple):
-    """The session. `timeout_ms` 0 means that it has ended, or that the password is wrong."""
+    """The response to the handshake. `timeout_ms` is 0 if the session has ended or the password is wrong."""
 
     timeout_ms: int
     session_id: int

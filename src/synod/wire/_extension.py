@@ -2,13 +2,13 @@
 
     version     u8                  1
     options     u8                  number of options
-      tag       u8                  TAG_*, in ascending order; from 128 on a server must know the tag or refuse
+      tag       u8                  TAG_*, in ascending order; a server must reject an unknown tag of 128 or more
       length    u16 value     `length` bytes
     op          i32                 the operation inside
     record      the rest            its record, as without the envelope
 
 The reply is that of the inner operation, with the xid of the outer request.
-Ref: TLV with a critical bit, as in RFC 5246 s7.4.1.4 and later. Old replicas refuse options that they cannot honour.
+Ref: TLV with a critical bit, as in RFC 5246 s7.4.1.4 and later. Old replicas reject options that they cannot honor.
 """
 
 from __future__ import annotations

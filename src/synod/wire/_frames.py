@@ -1,4 +1,4 @@
-"""Splits a stream of bytes into frames: a 4-byte length, then as many bytes."""
+"""Splits a byte stream into frames. A frame is a 4-byte length followed by that many bytes."""
 
 from __future__ import annotations
 

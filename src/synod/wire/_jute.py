@@ -1,6 +1,7 @@
-"""Jute, the encoding of the protocol: big-endian numbers; strings and buffers after their length, which is -1 for null.
+"""Jute, the protocol's serialization format: big-endian integers, and length-prefixed strings and buffers.
 
-A `Reader` never reads past the end of its bytes, and raises RemoteProtocolError for malformed input.
+A length of -1 means null. A `Reader` never reads past the end of its bytes, and raises RemoteProtocolError for
+malformed input.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Valid paths. Ref: Apache ZooKeeper 3.8, `PathUtils.validatePath`."""
+"""Validates znode paths. Ref: Apache ZooKeeper 3.8, `PathUtils.validatePath`."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The replies of servers: the header, one `take_` function per record, and the functions that encode them.
+"""Server replies: the header, one `take_` function to decode each record, and the functions that encode them.
 
-The body is valid only when `err` is 0. A multi has an error per operation in its body.
+The body is valid only if `err` is 0. The body of a multi has an error code for each operation.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The requests of clients: one class per record, with its operation code and `encode`.
+"""Client requests: one class per record, with its opcode and an `encode` method.
 
-`frame` adds the length and the header {xid, op}; `decode_request` does the reverse. `REQUESTS` lists all of them. The
-records of a multi are here, too, as their members are requests.
+`frame` adds the length and the header {xid, op}, and `decode_request` does the reverse. `REQUESTS` lists all records.
+The records of a multi are here too, since its operations are requests.
 """
 
 from __future__ import annotations
@@ -295,7 +295,7 @@ class Multi(NamedTuple):
 
 
 class MultiRead(NamedTuple):
-    """Do several reads at once. Each has its own error."""
+    """Perform several reads in one request. Each read has its own error code."""
 
     reads: tuple[Read, ...]
 
@@ -353,7 +353,7 @@ def _take_reads(reader: Reader) -> MultiRead:
 
 
 class Reconfig(NamedTuple):
-    """Change the members, in ZooKeeper's way. Fields that are not used are None."""
+    """Change the membership with ZooKeeper's reconfig operation. Unused fields are None."""
 
     joining: str | None = None
     leaving: str | None = None
@@ -404,7 +404,7 @@ class RemoveWatches(NamedTuple):
 
 
 class AddWatch(NamedTuple):
-    """Add a permanent watch: on a path (mode 0), or on the path and everything below it (mode 1)."""
+    """Add a persistent watch: on a path (mode 0), or on the path and everything below it (mode 1)."""
 
     path: str
     mode: int

@@ -1,12 +1,38 @@
-"""The acceptor: the highest ballot promised, and the highest ballot accepted in each slot.
+"""The acceptor: the durable votes that make Paxos safe.
 
-    P1a  an acceptor accepts ballot b iff it has not promised a higher one      (Lamport 2001 s2.2)
-    P2c  a proposer respects the highest accepted ballot that a quorum reports  (kept by `_leader`)
+An acceptor remembers the highest ballot that it has promised, and for each slot the value that it has accepted with the
+highest ballot. One promise covers all slots, which is why a leader needs phase 1 only once. There are two rules:
 
-Nothing here sends or writes. `Paxos` does, and sends nothing before the change is durable.
+| on                        | if the ballot is at least `promised`                        | otherwise | handler             |
+|---------------------------|-------------------------------------------------------------|-----------|---------------------|
+| Prepare(ballot)           | `promise` it, and `report` the accepted entries: Promise    | Preempted | `Paxos._on_prepare` |
+| Accept(ballot, slot, v)   | `promise` it, and `accept` v for the slot: Accepted         | Preempted | `Paxos._on_accept`  |
 
-Unlike in the paper, an entry that was learned as chosen is held like an accepted one, and raises the promise to its
-ballot. Promising more is always safe, and so no entry here is above the promise.
+This is P1a in Lamport 2001 s2.2. The proposer keeps the matching rule P2c (`Candidacy.open_slots`): in each slot, it
+must propose the value with the highest ballot that a quorum reports. It may pick a value only if none is reported.
+
+Together, the rules guarantee that a chosen value never changes. Suppose that a quorum has accepted v in a slot at
+ballot b, and a candidate collects Promises from a quorum for a higher ballot c:
+
+1. The two quorums share an acceptor, because both are majorities.
+2. That acceptor accepted v before it promised c. After the promise, it would have rejected b.
+3. So its Promise reports the slot with a ballot of at least b.
+4. By induction, every ballot from b up to c has proposed v. So the highest ballot reported has v, and c proposes v.
+
+For example, in a cell of A, B and C, leader A writes "x" to slot 7 on A and B, acknowledges it, and crashes. C has
+never seen "x", but it needs B's Promise to become the leader. That Promise reports "x", so C proposes "x" in slot 7.
+
+The argument fails if an acceptor forgets a vote. So the state here mirrors the log on disk: this class only updates
+memory, and `Paxos` holds back each response in the `WriteBarrier` until the change is durable.
+
+The implementation differs from the paper in three ways:
+
+- A Promise omits the slots up to the acceptor's chosen mark, and carries the mark instead. The candidate fetches those
+  slots and proposes nothing in them. So old entries can be dropped from memory, and later from the log.
+- If the log record of a slot is corrupted, the slot is *unknown*. Reporting it as empty would break step 3, so the
+  Promise lists it, and the candidate needs a quorum of other acceptors for that slot.
+- An entry that was fetched as already chosen is stored like an accepted one, and raises the promise to its ballot.
+  Promising more is always safe, and it keeps every entry at or below the promise.
 """
 
 from __future__ import annotations
@@ -19,11 +45,11 @@ from ._host import Durable
 from ._messages import Promise
 
 ENTRY_OVERHEAD_BYTES: Final = 64
-"""Size of an entry besides its value, in memory and in a message, so that empty values count too."""
+"""Size of an entry excluding its value, in memory and in a message, so that empty values count toward limits."""
 
 
 def cost(entry: Entry) -> int:
-    """Bytes that an entry takes."""
+    """Return the number of bytes that an entry counts toward size limits."""
     return len(entry.value) + ENTRY_OVERHEAD_BYTES
 
 
@@ -36,32 +62,37 @@ def new_entry(slot: Slot, ballot: Ballot, value: bytes) -> Entry:
 
 
 class Acceptor:
-    """One acceptor's state.
+    """One replica's promise and accepted entries.
+
+    Attributes:
+        promised: the highest ballot promised. Lower ballots are rejected.
+        entries: for each slot that is still in memory, the value accepted with the highest ballot.
+        unknown: the slots whose log record is corrupted.
 
     Invariant: `promised` is at least the ballot of every entry.
     Invariant: no slot is both in `entries` and in `unknown`.
-    Invariant: `bytes` is the cost of all `entries`; `last` is at least the highest slot of both.
+    Invariant: `bytes` is the cost of all `entries`; `last` is at least the highest slot in `entries` and `unknown`.
     """
 
     __slots__ = ("bytes", "entries", "last", "promised", "unknown")
 
     def __init__(self, durable: Durable, applied: Slot) -> None:
         self.unknown = {slot for slot in durable.unknown if slot > applied}
-        # Where the record of a slot is damaged, an older record may be left. It must not count as the highest.
+        # An older record may survive for a slot whose latest record is corrupted. It must not count as the latest.
         self.entries = {e.slot: e for e in durable.entries if e.slot > applied and e.slot not in self.unknown}
         self.promised = max((durable.promised, *(entry.ballot for entry in self.entries.values())))
         self.bytes = sum(cost(entry) for entry in self.entries.values())
         self.last: Slot = max((applied, *self.entries, *self.unknown))
 
     def promise(self, ballot: Ballot) -> bool:
-        """Promise a ballot (P1a). False when a higher one was promised; the same one may be promised again."""
+        """Promise a ballot (P1a). Return False if a higher one was promised. Repeating a promise is allowed."""
         if ballot < self.promised:
             return False
         self.promised = ballot
         return True
 
     def accept(self, entry: Entry) -> None:
-        """Hold a value at a ballot that is promised. This also repairs a slot whose record was damaged."""
+        """Accept an entry whose ballot has been promised. This also repairs a slot whose record was corrupted."""
         slot, ballot, value = entry
         invariant(ballot <= self.promised, "nothing is accepted above the promise")
         held = self.entries.get(slot)
@@ -77,7 +108,7 @@ class Acceptor:
             self.last = slot
 
     def held_at(self, slot: Slot) -> Ballot:
-        """The ballot at which a slot is held, or zero."""
+        """Return the ballot of the entry accepted in a slot, or the zero ballot if there is none."""
         entry = self.entries.get(slot)
         return BALLOT_ZERO if entry is None else entry.ballot
 
@@ -88,16 +119,16 @@ class Acceptor:
             self.bytes -= cost(entry)
 
     def forget_upto(self, slot: Slot) -> None:
-        """Drop every slot up to here, the damaged ones too: a snapshot has their state."""
+        """Drop every slot up to `slot`, including corrupted ones, because a snapshot covers them."""
         for old in [held for held in self.entries if held <= slot]:
             self.forget(old)
         self.unknown = {unknown for unknown in self.unknown if unknown > slot}
         self.last = max(self.last, slot)
 
     def report(self, from_slot: Slot, mark: Slot, bytes_max: int) -> Promise:
-        """Make a Promise of the present ballot: one chunk of what is held from `from_slot` on.
+        """Build one chunk of the Promise for the current ballot, with the accepted entries starting at `from_slot`.
 
-        Slots up to `mark` are left out. They are chosen: the candidate fetches them, and proposes nothing there.
+        Slots up to `mark` are omitted. They are chosen, so the candidate fetches them and proposes nothing in them.
         """
         entries: list[Entry] = []
         unknown: list[Slot] = []
@@ -105,7 +136,7 @@ class Acceptor:
         next_slot = 0
         for slot in range(max(mark + 1, from_slot), self.last + 1):
             entry = self.entries.get(slot)
-            # A large value travels alone, as a narrow link carries one in an election timeout, and perhaps not two.
+            # A large value gets its own chunk: a slow link may carry only one such value per election timeout.
             if size >= bytes_max or (size and entry is not None and size + cost(entry) > bytes_max):
                 next_slot = slot
                 break
@@ -118,6 +149,6 @@ class Acceptor:
         return Promise(self.promised, from_slot, mark, next_slot, tuple(entries), tuple(unknown))
 
     def check(self) -> None:
-        """Assert the invariants that cost little."""
+        """Assert the invariants that are cheap to check."""
         invariant(self.bytes >= len(self.entries) * ENTRY_OVERHEAD_BYTES, "the byte count covers all held entries")
         invariant(not self.unknown or self.unknown.isdisjoint(self.entries), "no slot is both held and unknown")

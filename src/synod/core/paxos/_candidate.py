@@ -1,4 +1,18 @@
-"""The proposer in phase 1."""
+"""The proposer in phase 1: collect Promises from a quorum, and work out which values must be proposed again.
+
+Phase 1 runs once per ballot and covers every slot past the candidate's chosen mark. A Promise can be large, so it
+arrives in chunks, and the candidate requests each chunk with another Prepare. Once a quorum has reported everything,
+`Candidacy.open_slots` decides what the new leader must propose before any new value:
+
+| the Promises report for a slot             | the leader proposes                                        |
+|--------------------------------------------|------------------------------------------------------------|
+| that it is at or below a chosen mark       | nothing: it fetches the chosen value first                 |
+| one or more accepted values                | the value with the highest ballot, which may be chosen     |
+| nothing, but a later slot has a value      | a no-op, so that the later slot can be applied             |
+| "unknown", and the rest are not a quorum   | nothing yet: it waits for the Promises of other acceptors  |
+
+Ref: Lamport 2001 s2.2 (P2c) and s3 (a leader executes phase 1 for infinitely many instances at once).
+"""
 
 from __future__ import annotations
 
@@ -10,12 +24,12 @@ from ._messages import Promise
 from ._quorum import is_quorum
 
 OPEN_SLOTS_MAX: Final = 1 << 20
-"""Maximum number of slots between the chosen mark and the last slot that a Promise reports. It is far more than all
-windows together can open: a peer that reports more is broken, and must not make a leader propose for minutes."""
+"""Maximum number of slots between the chosen mark and the last slot that a Promise reports. This is far more than all
+send windows can open. A peer that reports more is broken, and must not keep a leader proposing for minutes."""
 
 
 class CollectedPromise:
-    """One acceptor's Promise, as far as its chunks have arrived."""
+    """The chunks of one acceptor's Promise that have arrived so far."""
 
     __slots__ = ("complete", "entries", "from_slot", "mark", "unknown")
 
@@ -28,16 +42,14 @@ class CollectedPromise:
 
 
 class Candidacy:
-    """Phase 1 of one ballot.
+    """The state of phase 1 for one ballot.
 
-    Invariant: an acceptor counts only when every chunk of its Promise has arrived.
+    Invariant: an acceptor counts only after every chunk of its Promise has arrived.
 
     Args:
-        ballot: the ballot.
-        voters: those whose promises count.
+        voters: the replicas whose promises count.
         from_slot: the first slot that is not known to be chosen.
-        now: the time.
-        patience: maximum wait for the next chunk.
+        timeout: how long to wait for the next chunk.
     """
 
     __slots__ = ("asked_at", "ballot", "begun_at", "ends_at", "from_slot", "promises", "timeout", "voters")
@@ -50,12 +62,12 @@ class Candidacy:
         self.from_slot = from_slot
         self.timeout = timeout
         self.begun_at = now
-        self.ends_at: Micros | None = None  # until the own promise is durable, and the voters are asked
+        self.ends_at: Micros | None = None  # None until the candidate's own promise is durable
         self.asked_at = now
         self.promises: dict[ReplicaId, CollectedPromise] = {}
 
     def begin(self, now: Micros) -> None:
-        """The own promise is durable: ask the voters. Their disks may take as long for theirs."""
+        """Start the timeout once the candidate's own promise is durable. The voters' disks may be equally slow."""
         self.timeout += now - self.begun_at
         self.ends_at = now + self.timeout
 
@@ -67,7 +79,7 @@ class Candidacy:
         return None if collected.complete else collected.from_slot
 
     def add_chunk(self, peer: ReplicaId, promise: Promise, now: Micros) -> Slot | None:
-        """Add a chunk; returns the slot from which to ask for the next one. Chunks out of order are ignored."""
+        """Add a chunk, and return the slot at which the next one starts, if any. Out-of-order chunks are ignored."""
         collected = self.promises.get(peer)
         if collected is None:
             collected = self.promises[peer] = CollectedPromise(self.from_slot)
@@ -96,7 +108,7 @@ class Candidacy:
         return max((collected.mark, peer) for peer, collected in self.promises.items() if collected.complete)
 
     def undecidable(self, mark: Slot) -> tuple[Slot, list[ReplicaId]] | None:
-        """The first slot past `mark` whose record is damaged at so many acceptors that no quorum is left, and these."""
+        """Find the first slot past `mark` that corruption leaves without a quorum, and the acceptors affected."""
         promises = [(peer, collected) for peer, collected in self.promises.items() if collected.complete]
         for slot in sorted({slot for _, collected in promises for slot in collected.unknown if slot > mark}):
             if not is_quorum([peer for peer, collected in promises if slot not in collected.unknown], self.voters):
@@ -104,7 +116,7 @@ class Candidacy:
         return None
 
     def first_lost_slot(self, mark: Slot, target: Slot) -> Slot | None:
-        """The first slot past `mark` for which no answer has a value, although all up to `target` are chosen."""
+        """Find the first slot past `mark` that no Promise reports, although all slots up to `target` are chosen."""
         best = self._best()
         for slot in range(mark + 1, target + 1):
             found = best.get(slot)
@@ -115,7 +127,7 @@ class Candidacy:
         return None
 
     def _best(self) -> dict[Slot, Entry]:
-        """Per slot, the entry of the highest ballot that was reported (P2c)."""
+        """Return the reported entry with the highest ballot for each slot (P2c)."""
         best: dict[Slot, Entry] = {}
         for collected in self.promises.values():
             for entry in collected.entries if collected.complete else ():
@@ -125,11 +137,12 @@ class Candidacy:
         return best
 
     def open_slots(self, mark: Slot) -> list[tuple[Slot, bytes]] | None:
-        """The slots past `mark` that must be proposed again: each with the value of the highest ballot reported (P2c).
+        """Return the slots past `mark` that must be proposed again, each with its highest-ballot value (P2c).
 
-        They end with the first change of the members: other voters decide the slots after it. Gaps are filled with no-ops.
+        Gaps are filled with no-ops. The list ends at the first membership change, because other voters decide the slots
+        after it.
 
-        Returns None when too few acceptors *know* what they accepted in some slot: an acceptor with a damaged record must
+        Returns None if too few acceptors know what they accepted in some slot. An acceptor with a corrupted record must
         not count as one that accepted nothing.
         """
         promises = [(peer, collected) for peer, collected in self.promises.items() if collected.complete]

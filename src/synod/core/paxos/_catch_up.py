@@ -1,11 +1,11 @@
-"""Catching up: chosen slots that one replica lacks and another has.
+"""Catch-up: a replica that is missing chosen slots fetches them from a peer.
 
-A replica asks one peer at a time. The peer answers from memory, else from its log, which its host reads. Slots that are no
-longer in the log are in the peer's snapshot, which the host fetches.
+The replica sends a Fetch to one peer at a time. The peer responds with Slots from memory, or from its log, which its
+host reads. Slots that have been trimmed from the log are in the peer's snapshot, which the host transfers.
 
-On a narrow link an answer takes long, and heartbeats and new slots wait behind it. So its size follows what the link carries
-(`_ResponseSizer`), and a replica that gets an answer late waits longer for the next one: else it would ask for the same slots again
-while they are on their way, and never catch up.
+On a low-bandwidth link, a large response delays the heartbeats and new slots behind it. So the sender adapts the
+response size to the link (`_ResponseSizer`), and a replica that receives a late response extends its timeout. Otherwise
+it would request the same slots again while they are still in transit, and never catch up.
 """
 
 from __future__ import annotations
@@ -22,22 +22,22 @@ from ._options import PaxosOptions
 
 RESPONSE_BYTES_MIN: Final = 16 << 10
 RESPONSE_BYTES_FIRST: Final = 64 << 10
-"""Size of the first answer to a peer; 1 MB is reached after four quick ones."""
+"""Size of the first response to a peer. Four fast responses raise it to 1 MB."""
 
 SLOW_RESPONSES: Final = 16
-"""After so many slow answers in a row, the next ones are smaller."""
+"""Number of consecutive slow responses after which the size is halved."""
 
 FETCH_TIMEOUTS_MAX: Final = 8
-"""Maximum wait for an answer, in election timeouts. One slot may have several megabytes, and cannot be cut."""
+"""Maximum wait for a response, in election timeouts. A slot may have several megabytes, and cannot be split."""
 
 
 class _ResponseSizer:
-    """How much a peer gets in one answer, so that it is on its way for a fraction of an election timeout.
+    """Adapts the size of the responses to one peer, so that each takes a fraction of an election timeout to transmit.
 
-    The time from an answer to the peer's next request is the way there and back, the write to its disk, and what the size
-    adds to that. Only the last part counts here, as a distant peer with a broad link gets large answers. A disk is now quick
-    and now slow, and a narrow link is always slow: so one quick answer shows that there is room for more, and only many slow
-    ones that there is not.
+    The time from a response to the peer's next request consists of the round trip, the peer's disk write, and the
+    transmission time. Only the last part matters, so that a distant peer on a fast link gets large responses. Disk
+    latency fluctuates, whereas a slow link is always slow. So one fast response is enough to increase the size, and it
+    takes many slow ones to decrease it.
     """
 
     __slots__ = ("quickest", "sent_at", "size", "slow", "upto")
@@ -45,18 +45,18 @@ class _ResponseSizer:
     def __init__(self) -> None:
         self.size = RESPONSE_BYTES_FIRST
         self.quickest: Micros = 0
-        self.sent_at: Micros | None = None  # None if the next request tells nothing
+        self.sent_at: Micros | None = None  # None if the next request cannot be timed
         self.upto: Slot = 0
-        self.slow = 0  # the last answers that were all slow
+        self.slow = 0  # number of consecutive slow responses
 
     def asked(self, slot: Slot, now: Micros, election_timeout: Micros, size_max: int) -> int:
-        """A peer asks for what follows from a slot on. Return the size of the answer."""
+        """Record a peer's request for the slots starting at `slot`, and return the size limit for the response."""
         if self.sent_at is not None:
             took = now - self.sent_at
             if slot <= self.upto:
-                self._shrink()  # the last answer has not arrived in time
+                self._shrink()  # the last response did not arrive in time
             else:
-                slowly = self.quickest + self.quickest // 32 + 1  # the way may have become longer
+                slowly = self.quickest + self.quickest // 32 + 1  # the round trip may have become longer
                 self.quickest = min(took, slowly) if self.quickest else took
                 took -= self.quickest
                 self.slow = self.slow + 1 if took > election_timeout // 4 else 0
@@ -73,15 +73,15 @@ class _ResponseSizer:
         self.slow = 0
 
     def sent(self, response: Slots, now: Micros) -> None:
-        """An answer goes out. If it has everything, the next request comes whenever there is more."""
+        """Record a response. A complete one is not timed: the next request comes only when there are new slots."""
         self.upto = response.slot + len(response.entries) - 1
         self.sent_at = now if response.entries and self.upto < response.mark else None
 
 
 class CatchUp:
-    """What this replica has asked its peers for, and what they wait for from its log.
+    """This replica's outstanding Fetch, and the log reads that it performs for the Fetches of its peers.
 
-    Invariant: each peer waits for one read of the log at most.
+    Invariant: each peer waits for at most one log read.
     """
 
     __slots__ = (
@@ -114,27 +114,27 @@ class CatchUp:
     # -- asking ----------------------------------------------------------------------------------------------
 
     def fetch(self, peer: ReplicaId, now: Micros, out: PaxosReady) -> None:
-        """Ask a peer for what is missing here, unless an answer or a write of fetched slots is under way."""
+        """Request the missing slots from a peer, unless a Fetch or a write of fetched slots is in progress."""
         if self._learner.mark < self._learner.target:
             self.ask(peer, now, out)
 
     def ask(self, peer: ReplicaId, now: Micros, out: PaxosReady) -> None:
-        """Ask a peer for what follows here, even if no slot is known to be missing."""
+        """Request the slots past the chosen mark from a peer, even if none is known to be missing."""
         if self.asked is None and self._learner.writing == 0:
             self.asked = peer
             self.asked_at = now
             out.messages.append((peer, Fetch(self._learner.mark + 1)))
 
     def answered(self, peer: ReplicaId, now: Micros) -> None:
-        """A peer has answered."""
-        if peer in self.overdue:  # late, and not lost: the next one will take as long
+        """Record a peer's response, and adapt the timeout."""
+        if peer in self.overdue:  # late rather than lost: the next response will take as long
             self._timeout = min(2 * self._timeout, FETCH_TIMEOUTS_MAX * self._options.election_timeout)
         elif self.asked == peer and now - self.asked_at < self._timeout // 4:
             self._timeout = max(self._timeout // 2, self._options.election_timeout)
         self._stop_waiting_for(peer)
 
     def forget(self, peer: ReplicaId) -> None:
-        """The connection to a peer is gone."""
+        """Drop the state of a disconnected peer."""
         self._sizers.pop(peer, None)
         self._stop_waiting_for(peer)
 
@@ -155,7 +155,7 @@ class CatchUp:
             self.asked = None
 
     def next_source(self, peers: Iterable[ReplicaId]) -> ReplicaId | None:
-        """The peer to ask while there is no leader: each in turn, as one of them may not have what is missing."""
+        """Pick the peer to fetch from while there is no leader. Peers take turns, since one may lack the slots too."""
         last = self._source
         source = min(peers, key=lambda peer: (peer <= last, peer), default=None)
         if source is not None:
@@ -196,7 +196,7 @@ class CatchUp:
         out.log_reads.append(read)
 
     def log_read(self, request_id: int, entries: Sequence[Entry], now: Micros) -> tuple[ReplicaId, Slots] | None:
-        """What the log holds: the answer, and the peer that waits for it. None if no peer waits any more.
+        """Turn the result of a log read into (peer, response). Return None if no peer is waiting for it anymore.
 
         Entries past `upto` are left out: they were not known to be chosen when the log was read, and another value may
         have been chosen there since. If the first slot is not in the log, only the snapshot has it.
@@ -211,8 +211,9 @@ class CatchUp:
                 break
             found.append(entry)
         if not found:
-            # A full disk has deleted the log that was lent. The peer asks with each heartbeat while it fetches the snapshot,
-            # and the host would take each read for the end of that transfer.
+            # The log that was retained for the peer was deleted to free disk space. The peer sends a Fetch after each
+            # heartbeat while it downloads the snapshot, and the host would mistake each read for the end of that
+            # transfer.
             learner = self._learner
             learner.log_start = max(learner.log_start, min(read.from_slot, learner.delivered))
         response = Slots(read.from_slot, self._learner.mark, not found, tuple(found))

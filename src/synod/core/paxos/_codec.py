@@ -1,7 +1,7 @@
-"""The bytes of every Paxos message. The first byte is the kind, 1 to 15; the rest is of fixed layout.
+"""The binary encoding of Paxos messages. The first byte is the kind, 1 to 15, which determines the layout of the rest.
 
-Integers are big-endian and unsigned. Malformed bytes raise RemoteProtocolError and nothing else: a peer's
-mistake must not look like ours.
+Integers are big-endian and unsigned. Malformed input raises only RemoteProtocolError, so that a peer's bug is never
+mistaken for a local one.
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ _ENTRY: Final = struct.Struct(">QQBI")
 _SLOT: Final = struct.Struct(">Q")
 
 _latest: Final = [Ballot(0, replica) for replica in range(256)]
-"""Of each replica the ballot that was read last: it comes in one message after another, and is made once."""
+"""The last ballot decoded for each replica. Consecutive messages repeat a ballot, so the object is reused."""
 
 
 def encode(message: PaxosMessage) -> bytes:

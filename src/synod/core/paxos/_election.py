@@ -1,21 +1,22 @@
-"""When to look for a new leader, and what to tell others who look.
+"""Failure detection and pre-vote: decides when a replica may start phase 1.
 
-Before a replica raises a ballot, it sends a round of probes: a quorum, the prober included, must agree that the leader
-is gone. If the leader is connected to a quorum, every other quorum has a member that hears it and says no. So neither a
-replica that comes back nor one that is cut off disturbs the leader.
+Paxos is safe with any number of competing proposers, but each new ballot interrupts the current leader. So before a
+replica starts a ballot, it sends a round of *probes*, and a quorum, itself included, must agree that the leader is
+gone. If the leader is connected to a quorum, every other quorum includes a replica that still hears from the leader and
+disagrees. A replica that restarts or is partitioned therefore cannot disrupt a working leader.
 
-A leader that has lost its quorum says so in its heartbeats. Then they no longer vouch for it, and a replica that is
-connected to a quorum can take over, even if it still hears the old leader.
+A leader that has lost its quorum reports this in its heartbeats. Such heartbeats no longer *vouch* for the leader, so a
+replica that is connected to a quorum can take over even if it still receives them.
 
-Ref: Ongaro 2014 s9.6 (a pre-vote); Ng, Haridi & Carbone 2023 (Omni-Paxos: quorum-connected leaders make
-progress under partial partitions).
+A replica that does not lead is in one of three states:
 
-What this replica believes is one of
+    following   It hears from a leader. Messages that the leader sends while it has a quorum vouch for it until
+                `vouched_at` + election_timeout.
+    holding     A candidate has just started a ballot. The replica waits for it until `hold_until`.
+    searching   There is no known leader. The replica probes at `suspect_at`.
 
-    follows     a leader is heard. Messages that it sends while it is quorum-connected vouch for it, until
-                `vouched_at` + election_timeout
-    holds       a candidate has just raised a ballot: wait for it until `hold_until`
-    looks       no leader is heard: probe at `suspect_at`
+Ref: Ongaro 2014 s9.6 (pre-vote); Ng, Haridi & Carbone 2023 (Omni-Paxos: quorum-connected leaders make progress under
+partial partitions).
 """
 
 from __future__ import annotations
@@ -29,18 +30,18 @@ from ._options import PaxosOptions
 from ._quorum import Verdict, verdict
 
 CLOSED_CONNECTION_SPREAD: Final = 8
-"""All peers notice at once that a leader's connections closed. Each waits up to heartbeat / 8 before it probes, so that
-two seldom raise ballots at the same moment. A killed leader is still replaced well within 200 ms."""
+"""All peers notice simultaneously that a leader's connections closed. Each waits up to heartbeat / 8 before probing, so
+that two rarely start ballots at the same moment. A killed leader is still replaced well within 200 ms."""
 
 CONNECT_SPREAD: Final = 4
-"""After its start, a replica probes up to heartbeat / 4 after its first peer has connected. By then most are there."""
+"""After startup, a replica probes within heartbeat / 4 of its first peer connecting. Most peers are connected by then."""
 
 
 class Election:
-    """What one replica believes of the leader, and its round of probes.
+    """One replica's view of the leader, and its current round of probes.
 
-    Invariant: while a leader is heard that has its quorum, no round of probes is open.
-    Invariant: `highest_seen` is at least every ballot that was seen here; the next one raised is above it.
+    Invariant: no round of probes is open while the replica follows a leader that has a quorum.
+    Invariant: `highest_seen` is at least every ballot seen here. This replica's next ballot is higher.
     """
 
     __slots__ = (
@@ -79,26 +80,23 @@ class Election:
         self.hold_until: Micros = now
         self.suspect_at = now
         self.highest_seen = promised
-        # A random start, so that an answer to a probe of an earlier process fits no round of this one.
+        # Start at a random number, so that a response to a probe from before a restart matches no round.
         self.round = rng.getrandbits(48)
         self.probing = False
         self._probing_since = now
-        self._first_round = self.round  # answers to earlier ones do not count
+        self._first_round = self.round  # responses to earlier rounds do not count
         self._yes: dict[ReplicaId, None] = {}
         self._no: dict[ReplicaId, None] = {}
 
     def _random(self, below: Micros) -> Micros:
         return self._rng.randrange(0, max(1, below))
 
-    # -- what is believed ----------------------------------------------------------------------------------
+    # -- the view of the leader ----------------------------------------------------------------------------
 
     def follow(self, leader: ReplicaId, quorum_connected: bool | None, now: Micros) -> bool:
-        """Note that the leader was heard. Returns whether it is another one than before.
+        """Record a message from the leader, and return whether the leader has changed.
 
-        Args:
-            leader: the sender.
-            quorum_connected: what the message says; None if it does not say.
-            now: the time.
+        `quorum_connected` is the flag in the message, or None if that kind of message has no such flag.
         """
         new = self.leader != leader
         if new:
@@ -120,7 +118,7 @@ class Election:
         self._timeout = timeout + self._random(timeout // 2)
 
     def hold(self, candidate: ReplicaId, now: Micros, timeouts: int = 1) -> None:
-        """Wait for `candidate`, which has raised a ballot: there is no leader until it succeeds or times out."""
+        """Wait for `candidate`, which has started a ballot. There is no leader until it succeeds or times out."""
         self.leader = None
         self.vouched_at = now
         self.probing = False
@@ -129,7 +127,7 @@ class Election:
         self.suspect_at = self.hold_until + self._random(self._options.election_timeout // 2)
 
     def forget_leader(self, now: Micros, within: Micros) -> None:
-        """Follow no leader any more, and probe at a random moment within the time given."""
+        """Stop following the leader, and schedule a probe at a random time within `within`."""
         self.leader = None
         self.probing = False
         self.hold_for = None
@@ -137,7 +135,7 @@ class Election:
         self.suspect_at = now + self._random(within)
 
     def probe_soon(self, now: Micros, within: Micros) -> None:
-        """Probe within this time, or earlier if that was planned: something has changed."""
+        """Schedule a probe within `within`, unless an earlier one is scheduled, a leader is known, or a hold applies."""
         if self.leader is None and now >= self.hold_until:
             self.suspect_at = min(self.suspect_at, now + self._random(within))
 
@@ -155,9 +153,10 @@ class Election:
     # -- probes --------------------------------------------------------------------------------------------
 
     def begin_round(self, now: Micros) -> int:
-        """Begin a round of probes, with the vote of this replica; returns its number.
+        """Start a round of probes with this replica's own vote, and return the number of the round.
 
-        Over distance, its answers come after the next round has begun. So the answers of an election timeout count together.
+        With high latency, responses arrive after the next round has started. So all responses within one election
+        timeout are counted together.
         """
         self.round += 1
         if not self.probing or now - self._probing_since >= self._options.election_timeout:
@@ -170,7 +169,7 @@ class Election:
         return self.round
 
     def answered(self, peer: ReplicaId, answer: ProbeAnswer, voters: tuple[ReplicaId, ...]) -> Verdict:
-        """Count an answer, if it is recent; a peer's latest one counts."""
+        """Count the response to a recent probe. Only the latest response of each peer counts."""
         if not self.probing or not self._first_round <= answer.round <= self.round:
             return "pending"
         self._yes.pop(peer, None)
@@ -179,14 +178,14 @@ class Election:
         return self.counted(voters)
 
     def counted(self, voters: tuple[ReplicaId, ...]) -> Verdict:
-        """How the round stands; it ends once that is clear."""
+        """Return the outcome of the round so far, and end the round if it is decided."""
         outcome = verdict(self._yes, self._no, voters)
         if outcome != "pending":
             self.probing = False
         return outcome
 
     def back_off(self, now: Micros) -> None:
-        """Wait longer before the next probe: no quorum agreed, so some voter hears a leader."""
+        """Delay the next probe. No quorum agreed, so some voter still hears from a leader."""
         timeout = self._options.election_timeout
         self.suspect_at = now + timeout // 2 + self._random(timeout // 2)
 

@@ -1,4 +1,8 @@
-"""The values that Paxos exchanges with its host."""
+"""The values that Paxos exchanges with its host, the code that performs I/O on its behalf.
+
+At startup, the host passes in the content of the log as `Durable`. After each batch of inputs (a *turn*), it calls
+`Paxos.ready` and carries out the resulting `PaxosReady`.
+"""
 
 from __future__ import annotations
 
@@ -12,16 +16,16 @@ from ._messages import PaxosMessage
 
 @dataclass(frozen=True, slots=True)
 class Durable:
-    """What the log holds at the start.
+    """The acceptor's state as recovered from the log at startup.
 
     Args:
         promised: the highest ballot promised.
-        entries: the highest ballot per slot, for every slot past `log_start` that could be read.
-        chosen_mark: everything up to here was known chosen.
-        log_start: everything up to here is only in the snapshot.
-        unknown: slots whose record is damaged: something may have been accepted there.
-        lost_upto: everything up to here was chosen and applied here, and part of it is lost with a damaged
-            snapshot: until it is learned again this replica does not vote.
+        entries: the entry with the highest ballot for every readable slot past `log_start`.
+        chosen_mark: every slot up to this one was known to be chosen.
+        log_start: slots up to this one exist only in the snapshot.
+        unknown: slots whose record is corrupted and may have held an accepted value.
+        lost_upto: slots up to this one were chosen and applied here, but some were lost with a corrupted snapshot. This
+            replica does not vote until it has learned them again.
     """
 
     promised: Ballot
@@ -33,7 +37,7 @@ class Durable:
 
 
 class Write:
-    """Data that the host must make durable, in order: when one write is durable, so are all before it."""
+    """Data that the host must make durable. Writes finish in order: if one is durable, so are all earlier ones."""
 
     __slots__ = ("chosen_mark", "entries", "id", "promised")
 
@@ -52,7 +56,7 @@ class Write:
 
 @dataclass(frozen=True, slots=True)
 class LogRead:
-    """Chosen entries to be read from the log for a peer, from a slot on, none past `upto`; answered by `Paxos.log_read`."""
+    """A request to read chosen entries from the log for a peer. The host passes the result to `Paxos.log_read`."""
 
     id: int
     from_slot: Slot
@@ -75,18 +79,18 @@ class Note:
 
 
 class PaxosReady:
-    """What should happen now; the lists are independent of each other, each is in order.
+    """The work that the host must do after a turn. Each list is ordered, and the lists are independent of each other.
 
-    No dataclass: one is made in every turn, and a method of its own is compiled where a generated one is not.
+    This is not a dataclass because one is created in every turn, and mypyc does not compile a generated `__init__`.
 
-    Args:
-        writes: to be made durable, in order; `Paxos.persisted` says when.
-        messages: to be sent; a message that depends on a write is here only after that write is durable.
-        chosen: to be applied, without a gap, each slot once in the life of a process.
-        grants: (ask, slot): the reads of the ask may be served once the slot is applied.
-        log_reads: to be read from the log.
+    Attributes:
+        writes: data to make durable, in order. The host reports completion with `Paxos.persisted`.
+        messages: messages to send. One that depends on a write appears only after that write is durable.
+        chosen: consecutive entries to apply. Each slot appears once in the lifetime of a process.
+        grants: (request id, slot) pairs. The reads of that request may be served once the slot is applied.
+        log_reads: entries to read from the log for peers.
         snapshot_wanted: a peer whose snapshot this replica needs.
-        notes: for the operator.
+        notes: events to log for the operator.
     """
 
     __slots__ = ("chosen", "grants", "log_reads", "messages", "notes", "snapshot_wanted", "writes")
@@ -102,7 +106,7 @@ class PaxosReady:
 
     @property
     def empty(self) -> bool:
-        """Whether nothing should happen."""
+        """Whether there is nothing to do."""
         return not (
             self.writes
             or self.messages

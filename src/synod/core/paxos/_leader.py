@@ -1,7 +1,16 @@
-"""The proposer: phase 1 as a `Candidacy`, phase 2 as a `LeaderState`.
+"""The proposer in phase 2: send proposals to the peers, and count acceptances until each slot is chosen.
 
-Phase 1 runs once per ballot for all open slots; a reign then proposes slot after slot without it.
-Ref: Lamport 2001 s3 (a leader executes phase 1 for infinitely many instances at once).
+After phase 1, a leader proposes one slot after another under the same ballot. A proposal goes through four steps:
+
+1. `LeaderState.add` assigns it the next slot. The slot is now *open*.
+2. `send_accepts` sends it to each peer, as far as that peer's send window allows. `resend` retries with backoff.
+3. `accepted` counts durable acceptances, including the leader's own. With a quorum the value is chosen. The chosen mark
+   advances in slot order, so a slot stays open until all earlier slots are chosen.
+4. The next Accept carries the new mark to the peers. If there is none, `send_mark` sends a Chosen message.
+
+The peers' responses also show whether the leader is still connected to a quorum, and they confirm reads.
+
+Ref: Lamport 2001 s3.
 """
 
 from __future__ import annotations
@@ -19,15 +28,15 @@ from ._quorum import is_quorum, quorum_mark
 from ._read_index import Confirmations
 
 RESEND_BACKOFF_MAX: Final = 8
-"""Maximum backoff of an Accept that is not answered, as a multiple of the first wait of 2 heartbeats; each wait is twice
-the last. A connection loses nothing while it is open, so most often the peer's disk is slow, or the link to it narrow."""
+"""Maximum backoff for an unacknowledged Accept, as a multiple of the initial wait of 2 heartbeats. Each wait doubles.
+An open connection loses no messages, so the usual cause is a slow disk at the peer or a low-bandwidth link."""
 
 RESEND_TIMEOUTS_MIN: Final = 2
-"""Minimum of that maximum, in election timeouts. A narrow link may need one for an Accept."""
+"""Lower bound for the maximum backoff, in election timeouts. A slow link may need one timeout for a single Accept."""
 
 
 class Proposal:
-    """A slot that is proposed and not known chosen yet."""
+    """A proposed entry that is not chosen yet, and the replicas that have accepted it."""
 
     __slots__ = ("accepted", "entry")
 
@@ -37,9 +46,9 @@ class Proposal:
 
 
 class PeerProgress:
-    """What a leader knows of one peer, and which Accepts are on their way to it.
+    """The leader's view of one peer: its chosen mark, its last response, and the Accepts in flight to it.
 
-    Invariant: `in_flight_bytes` is the sum over `in_flight`, which is (slot, bytes) in the order sent.
+    Invariant: `in_flight` lists (slot, bytes) in the order sent, and `in_flight_bytes` is their total size.
     """
 
     __slots__ = (
@@ -70,7 +79,7 @@ class PeerProgress:
         self.reset(next_slot)
 
     def reset(self, next_slot: Slot) -> None:
-        """A new connection: nothing is on its way, and the peer has been told nothing."""
+        """Reset for a new connection: nothing is in flight, and nothing has been sent."""
         self.next_slot = next_slot
         self.in_flight: list[tuple[Slot, int]] = []
         self.in_flight_bytes = 0
@@ -78,21 +87,21 @@ class PeerProgress:
         self.seq_sent = 0
         self.resend_at: Micros = 0
         self.resend_after = 0
-        self.resent = False  # since the last answer
+        self.resent = False  # since the last response
 
     def answered(self, message: Accepted | HeartbeatAck, now: Micros) -> None:
-        """The peer has answered: it is connected, and knows what it says to be chosen."""
+        """Record a response: the peer is alive, and reports its chosen mark and confirm round."""
         self.acked_at = now
         self.mark = max(self.mark, message.mark)
         self.seq = max(self.seq, message.seq)
 
     def sent(self, slot: Slot, size: int) -> None:
-        """An Accept is on its way."""
+        """Record that an Accept is in flight."""
         self.in_flight.append((slot, size))
         self.in_flight_bytes += size
 
     def accepted(self, slot: Slot) -> None:
-        """The peer holds this slot, and perhaps none before it: a peer that abstains does not answer."""
+        """Record that the peer accepted this slot. Earlier ones may be missing: an abstaining peer does not respond."""
         if self.in_flight and self.in_flight[0][0] == slot:
             self.in_flight_bytes -= self.in_flight.pop(0)[1]
             return
@@ -103,9 +112,9 @@ class PeerProgress:
                 return
 
     def restart_resend_timer(self, now: Micros, shortest: Micros) -> None:
-        """The peer has accepted a slot: wait again for the next one, but no less than this one took.
+        """Restart the resend timer after an acceptance, allowing at least as long as that acceptance took.
 
-        On a narrow link an Accept that is sent again delays the next one, which would then be sent again as well.
+        On a slow link, a resent Accept delays the next one, which would then be resent as well.
         """
         took = now - (self.resend_at - self.resend_after)
         if not self.resent and 4 * took < self.resend_after:
@@ -125,14 +134,14 @@ class PeerProgress:
 
 
 class LeaderState:
-    """Phase 2 of one ballot: what this leader has proposed, and what it has sent to each peer.
+    """The state of phase 2 for one ballot: the leader's open proposals, and what it has sent to each peer.
 
-    It lasts as long as this replica leads with the ballot. `Paxos` decides when that is over; nothing here ends it.
-    Methods that send take the chosen mark and the time, and write into `out`.
+    The object exists for as long as this replica leads with the ballot. Only `Paxos` decides when that ends. Methods
+    that send take the chosen mark and the time as arguments, and append their messages to `out`.
 
     Invariant: `open` holds exactly the slots from the chosen mark + 1 to `next_slot` - 1, in order.
-    Invariant: while it is `changing`, the last open slot is a change of the members, and nothing more is proposed.
-    Invariant: `progress` has the connected peers.
+    Invariant: while `changing` is set, the last open slot is a membership change, and nothing more is proposed.
+    Invariant: `progress` has an entry for each connected peer.
     """
 
     __slots__ = (
@@ -177,14 +186,14 @@ class LeaderState:
         self.changing = False
         self.confirmations = Confirmations()
         self.early_reads: dict[ReplicaId, ReadAsk] = {}
-        """Asks that came before the opening slot was applied."""
+        """Read requests that arrived before the opening slot was applied."""
         self.progress: dict[ReplicaId, PeerProgress] = {}
         self.connected_at = now
         self.able_at = now
         self.heartbeat_at: Micros = now
         self.handing_over_until: Micros | None = None
         self.transfer_target: ReplicaId = 0
-        """The only voter that may take over; 0 is any."""
+        """The only voter that may take over in a leadership transfer; 0 allows any voter."""
         self.successors: dict[ReplicaId, Micros] = {}
         """The voters that were asked to take over, and when each was asked last."""
         self.mark_sent: Slot = 0
@@ -193,7 +202,7 @@ class LeaderState:
 
     @property
     def handing_over(self) -> bool:
-        """Whether this leader proposes no more, and waits for another to take over."""
+        """Whether this leader has stopped proposing and is waiting for another voter to take over."""
         return self.handing_over_until is not None
 
     # -- proposals -----------------------------------------------------------------------------------------
@@ -208,9 +217,9 @@ class LeaderState:
         return entry
 
     def accepted(self, voter: ReplicaId, slot: Slot, mark: Slot) -> Slot:
-        """Count a voter that holds a slot at this ballot, durably; returns the new chosen mark.
+        """Count a voter's durable acceptance of a slot at this ballot, and return the new chosen mark.
 
-        Each slot is chosen once and in order, even if acceptances arrive twice or late.
+        Each slot is chosen once and in order, even if acceptances are duplicated or late.
         """
         proposal = self.open.get(slot)
         if proposal is None:
@@ -235,17 +244,17 @@ class LeaderState:
     # -- sending -------------------------------------------------------------------------------------------
 
     def add_peer(self, peer: ReplicaId, mark: Slot, acked_at: Micros) -> None:
-        """Begin to send to a peer that has connected."""
+        """Start tracking a peer that has connected."""
         self.progress[peer] = PeerProgress(mark + 1, acked_at)
 
     def forget(self, peer: ReplicaId) -> None:
-        """Forget a peer whose connection is gone, and the messages that were on their way."""
+        """Drop the state of a disconnected peer, including its messages in flight."""
         self.progress.pop(peer, None)
         self.confirmations.forget(peer)
         self.early_reads.pop(peer, None)
 
     def send_accepts(self, peer: ReplicaId, mark: Slot, now: Micros, out: PaxosReady) -> None:
-        """Send a peer the proposals that its window has room for. One message object serves all peers."""
+        """Send a peer the proposals that fit into its send window. All peers share one message object."""
         progress = self.progress[peer]
         while True:
             entry = self._next_accept(peer, progress, mark)
@@ -282,7 +291,7 @@ class LeaderState:
         return bool(progress.in_flight) and any(peer not in proposal.accepted for proposal in self.open.values())
 
     def resend(self, mark: Slot, now: Micros, out: PaxosReady) -> None:
-        """Where a peer has not answered in time, go back to the first open slot that it has not accepted."""
+        """Resend to each peer whose response is overdue, starting at the first open slot that it has not accepted."""
         options = self._options
         longest = max(2 * RESEND_BACKOFF_MAX * options.heartbeat, RESEND_TIMEOUTS_MIN * options.election_timeout)
         for peer, progress in self.progress.items():
@@ -298,9 +307,9 @@ class LeaderState:
                 self.send_accepts(peer, mark, now, out)
 
     def send_mark(self, mark: Slot, out: PaxosReady) -> None:
-        """Tell the mark at once to the peers that no Accept of this turn has told."""
+        """Send the chosen mark to the peers that have not already received it in an Accept or a heartbeat."""
         if mark == self.mark_sent:
-            return  # a peer that was met since then was told by its first heartbeat
+            return  # a peer that connected since then got the mark with its first heartbeat
         self.mark_sent = mark
         chosen: Chosen | None = None
         for peer, progress in self.progress.items():
@@ -320,12 +329,12 @@ class LeaderState:
         out.messages.append((peer, Heartbeat(self.ballot, mark, seq, able, read_only)))
 
     def hand_over(self, voters: tuple[ReplicaId, ...], now: Micros, out: PaxosReady) -> None:
-        """Have the most caught-up of the present voters elect itself; each of the others in turn if it does not."""
+        """Ask the most up-to-date voter to start an election. If it does not, ask each of the others in turn."""
         if self.successors and now - max(self.successors.values()) < 2 * self._options.probe_timeout:
             return
         if self.transfer_target:
             voters = (self.transfer_target,)
-        # A voter that hangs would stand for election when it wakes, and depose the leader of that time.
+        # A stalled voter would start its election when it resumes, and depose whichever replica leads by then.
         able = self.able(now)
         candidates = [
             (peer not in self.successors, -self.successors.get(peer, 0), progress.mark, peer)
@@ -337,10 +346,10 @@ class LeaderState:
             self.successors[successor] = now
             out.messages.append((successor, TakeOver(self.ballot)))
 
-    # -- what the answers say ------------------------------------------------------------------------------
+    # -- what the responses show ---------------------------------------------------------------------------
 
     def heartbeat_answered(self, peer: ReplicaId, now: Micros) -> None:
-        """Note the answer to a heartbeat, and find how many slots to keep in flight at this distance."""
+        """Record the response to a heartbeat, and adapt the number of slots in flight to the round-trip time."""
         if self.progress[peer].round_trips.answered(now):
             trips = [progress.round_trips.shortest for voter, progress in self.progress.items() if voter in self.voters]
             options = self._options
@@ -349,9 +358,9 @@ class LeaderState:
             )
 
     def outpaced(self) -> bool:
-        """Whether every proposal is chosen, and a voter that keeps up has yet to answer for the last one.
+        """Whether every proposal is chosen, but a voter that normally keeps up has not acknowledged the last one.
 
-        A voter that owes more answers than one is slow, or hangs, or is gone: do not wait for it.
+        A voter with more than one outstanding Accept is slow, stalled or down, and is not worth waiting for.
         """
         if self.open:
             return False
@@ -376,7 +385,7 @@ class LeaderState:
         return is_quorum(self.able(now, with_me=with_me), self.voters)
 
     def quorum_heard(self, now: Micros) -> bool:
-        """Whether a quorum, this leader included, has answered within the election timeout and may confirm reads."""
+        """Whether a quorum that can confirm reads, this leader included, responded within the election timeout."""
         heard = [self._me]
         for peer, progress in self.progress.items():
             confirms = progress.accepts or progress.confirms
@@ -385,7 +394,7 @@ class LeaderState:
         return is_quorum(heard, self.voters)
 
     def confirmed_seq(self) -> int:
-        """The latest confirm round that a quorum, this leader included, has answered."""
+        """Return the latest confirm round that a quorum, this leader included, has acknowledged."""
         reached = {peer: progress.seq for peer, progress in self.progress.items()}
         reached[self._me] = self.confirmations.seq
         return quorum_mark(reached, self.voters)

@@ -1,13 +1,19 @@
-"""The learner: which slots are chosen, and which of them this replica holds.
+"""The learner: tracks which slots are chosen, and delivers their values to the host in order.
 
-Only a leader declares a slot chosen. It sends its *mark*, the highest slot up to which everything is chosen. The mark of
-ballot b is valid only for slots that are held at b: a value that is held at another ballot may have lost. Everything else
-is fetched from a replica that knows it to be chosen. It is written to the log, and applied once it is durable.
+Only the leader counts votes. It announces the result as its *chosen mark*, the slot up to which everything is chosen,
+without repeating the values. A follower already has most values from the leader's Accepts, but it may trust only those
+that it accepted at the leader's ballot: a value accepted at another ballot may have lost to a different one. The
+follower fetches all other slots from a replica that knows them to be chosen (`_catch_up`), writes them to its log, and
+applies them once they are durable.
 
-    delivered <= mark <= target      given to the host; known and held here; known to be chosen somewhere
+Three positions in the log describe the learner's progress, with `delivered` <= `mark` <= `target`:
 
-The mark also decides who the members are: `configuration` has every change up to it. Those members decide the slots past
-the mark, up to and including the next change.
+    delivered   the last slot that was passed to the host
+    mark        the last slot up to which the chosen values are all stored here
+    target      the last slot that is known to be chosen anywhere
+
+The mark also determines the membership: `configuration` includes every membership change up to the mark. These members
+decide the slots past the mark, up to and including the next change.
 """
 
 from __future__ import annotations
@@ -29,12 +35,13 @@ from ._messages import Slots
 
 
 class Learner:
-    """What one replica knows of what is chosen.
+    """One replica's knowledge of the chosen slots.
 
     Invariant: `log_start` <= `delivered` <= `mark`.
-    Invariant: every slot of `delivered` + 1 .. `mark` is held by the acceptor, with the chosen value.
-    Invariant: `configuration` is that after the slot `mark`; `changes` counts the changes passed in this life.
-    Invariant: every slot past `floor` and up to `mark` is held in memory; `chosen_bytes` is their cost.
+    Invariant: the acceptor holds the chosen value of every slot from `delivered` + 1 to `mark`.
+    Invariant: `configuration` is the membership after slot `mark`; `changes` counts the changes since the process
+        started.
+    Invariant: every slot past `floor` and up to `mark` is in memory; `chosen_bytes` is their cost.
     """
 
     __slots__ = (
@@ -73,13 +80,13 @@ class Learner:
         self.configuration = configuration
         self.changes = 0
         self.changed_at: Slot = applied if configuration.generation else 0
-        """The slot of the last change of the members; if a snapshot has that change, the slot of the snapshot."""
+        """The slot of the last membership change, or of the snapshot that includes that change."""
         self.unreadable: str | None = None
-        """Why this replica must not go on past the last chosen slot, whichever replica leads."""
+        """Why this replica must stop at the last chosen slot, regardless of which replica leads."""
         while self.mark < durable.chosen_mark and self.mark + 1 in acceptor.entries:
             if not self._advance(acceptor.entries[self.mark + 1]):
                 break
-        # The mark in the log may lie past a damaged record: that slot must be fetched.
+        # The mark in the log may be past a corrupted record. That slot must then be fetched.
         self.target = max(self.mark, durable.chosen_mark, durable.lost_upto)
         self._leader_ballot = BALLOT_ZERO
         self._leader_mark: Slot = 0
@@ -88,7 +95,7 @@ class Learner:
     # -- learning ------------------------------------------------------------------------------------------
 
     def on_leader_mark(self, ballot: Ballot, mark: Slot) -> bool:
-        """Note that the leader of `ballot` declares everything up to `mark` chosen; returns whether anything is missing here."""
+        """Record that the leader of `ballot` declares all slots up to `mark` chosen. Return whether any are missing."""
         if mark > self.target:
             self.target = mark
         if ballot != self._leader_ballot:
@@ -100,7 +107,7 @@ class Learner:
         return self.mark < self.target
 
     def catch_up(self) -> None:
-        """Raise the mark to the leader's, as far as slots are held at its ballot."""
+        """Advance the mark toward the leader's mark, over the slots that were accepted at the leader's ballot."""
         entries = self._acceptor.entries
         while self.mark < self._leader_mark:
             entry = entries.get(self.mark + 1)
@@ -108,9 +115,9 @@ class Learner:
                 break
 
     def _advance(self, entry: Entry) -> bool:
-        """Raise the mark by one slot, which is held here. False when it is a change of the members that cannot be read.
+        """Advance the mark by one slot. Return False if the entry is a membership change that cannot be decoded.
 
-        Then it is unknown which votes count after it, so no later slot may be taken for chosen.
+        The voters for later slots are then unknown, so no later slot may be treated as chosen.
         """
         self.mark = entry.slot
         self.chosen_bytes += cost(entry)
@@ -125,11 +132,11 @@ class Learner:
         return True
 
     def declare(self, mark: Slot) -> None:
-        """Raise the mark as the leader: a quorum holds everything up to it at the leader's ballot."""
+        """Advance the mark on the leader, after a quorum has accepted every slot up to it at the leader's ballot."""
         self._advance_to(mark)
 
     def fetched(self, upto: Slot) -> None:
-        """Raise the mark: fetched entries up to this slot are durable."""
+        """Advance the mark after the fetched entries up to this slot have become durable."""
         if self.writing <= upto:
             self.writing = 0
         self._advance_to(upto)
@@ -142,7 +149,7 @@ class Learner:
             self.target = self.mark
 
     def deliver(self) -> list[Entry]:
-        """Return the chosen entries that the host was not given yet, in order."""
+        """Return the chosen entries that the host has not received yet, in order, and trim the cache."""
         entries = self._acceptor.entries
         out = [entries[slot] for slot in range(self.delivered + 1, self.mark + 1)]
         self.delivered = self.mark
@@ -154,11 +161,11 @@ class Learner:
 
     @property
     def ahead_bytes(self) -> int:
-        """The cost of what is accepted and not known to be chosen."""
+        """The cost of the entries that are accepted but not known to be chosen."""
         return self._acceptor.bytes - self.chosen_bytes
 
     def installed(self, slot: Slot, configuration: Configuration) -> None:
-        """Take over the state up to `slot` from a snapshot, with the members at that slot; the log begins after it."""
+        """Skip to `slot` after a snapshot with this membership was installed. The log continues after that slot."""
         if slot > self.mark:
             if configuration.generation != self.configuration.generation:
                 self.changed_at = slot
@@ -179,9 +186,9 @@ class Learner:
     # -- fetching ------------------------------------------------------------------------------------------
 
     def entries_to_write(self, slots: Slots) -> list[Entry]:
-        """Return the entries of an answer that must be written; `writing` is then the last slot among them.
+        """Return the fetched entries that must be written, and set `writing` to the last slot that they complete.
 
-        Entries that are held at the same or a higher ballot are right already: a value that is proposed above the ballot
+        An entry accepted at the same or a higher ballot is already correct: a value that is proposed above the ballot
         of a chosen one is the same value (Lamport 2001 s2.2 P2b).
         """
         upto = self.mark
@@ -216,7 +223,7 @@ class Learner:
         return tuple(out)
 
     def check(self) -> None:
-        """Assert the invariants that cost little."""
+        """Assert the invariants that are cheap to check."""
         invariant(self.log_start <= self.delivered, "the log begins at or before the last delivered slot")
         invariant(self.delivered <= self.mark, "only chosen slots are delivered")
         invariant(self.mark <= self.target, "the mark does not pass the highest slot known to be chosen")

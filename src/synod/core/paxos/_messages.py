@@ -1,9 +1,9 @@
-"""Every message between the Paxos parts of two replicas.
+"""The Paxos messages that replicas exchange.
 
 | message      | Lamport | from      | to        | when                                         | durable first                |
 |--------------|---------|-----------|-----------|----------------------------------------------|------------------------------|
 | Probe        |         | voter     | voters    | the leader seems gone                        | nothing                      |
-| ProbeAnswer  |         | voter     | prober    | at once                                      | nothing                      |
+| ProbeAnswer  |         | voter     | prober    | immediately                                  | nothing                      |
 | Prepare      | 1a      | candidate | voters    | a quorum agrees that the leader is gone      | the candidate's own promise  |
 | Promise      | 1b      | acceptor  | candidate | no higher ballot was promised                | the promise                  |
 | Accept       | 2a      | leader    | all peers | a slot is proposed                           | nothing: its own acceptance counts once durable |
@@ -11,17 +11,17 @@
 | Preempted    |         | acceptor  | proposer  | Prepare, Accept or Heartbeat of a lower ballot | the higher promise         |
 | Chosen       |         | leader    | all peers | a slot was chosen and no Accept tells it     | at a quorum: the entry       |
 | Heartbeat    |         | leader    | all peers | each heartbeat period, and to confirm reads  | nothing                      |
-| HeartbeatAck |         | all peers | leader    | at once                                      | nothing                      |
+| HeartbeatAck |         | all peers | leader    | immediately                                  | nothing                      |
 | Fetch        |         | behind    | holder    | chosen slots are missing                     | nothing                      |
-| Slots        |         | holder    | behind    | answer to Fetch                              | nothing: chosen is chosen    |
+| Slots        |         | holder    | behind    | response to Fetch                            | nothing: chosen is chosen    |
 | ReadAsk      |         | follower  | leader    | reads arrived                                | nothing                      |
 | ReadGrant    |         | leader    | follower  | a quorum showed that the leader still leads  | nothing                      |
 | TakeOver     |         | leader    | follower  | leader transfer, once all slots are chosen   | nothing                      |
 
-Every message is checked when it is made, here or from a peer's bytes.
+Every message is validated when it is constructed, whether locally or from a peer's bytes.
 
-Messages do not change. The messages of every write and read have an `__init__` of their own, because a generated one is
-not compiled. Their fields are `Final` instead of frozen, which would cost time for every assignment in `__init__`.
+Messages are immutable. Those on the path of each write and read have a handwritten `__init__`, because a generated one
+is not compiled. Their fields are `Final` instead of frozen, which would slow down every assignment in `__init__`.
 """
 
 from __future__ import annotations
@@ -39,14 +39,14 @@ def _require(holds: bool, fact: str) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Probe:
-    """Ask whether the leader is gone for the receiver too. This raises no ballot, so it does not disturb a leader."""
+    """Pre-vote: asks whether the receiver also considers the leader gone. It does not disrupt a working leader."""
 
     round: int
 
 
 @dataclass(frozen=True, slots=True)
 class ProbeAnswer:
-    """Whether the leader is gone for this voter, the ballot that it has promised, and its chosen mark."""
+    """The response to a Probe, with the voter's promised ballot and chosen mark."""
 
     round: int
     gone: bool
@@ -56,7 +56,7 @@ class ProbeAnswer:
 
 @dataclass(frozen=True, slots=True)
 class Prepare:
-    """1a: promise to ignore lower ballots, and say what you accepted from `from_slot` on."""
+    """Phase 1a: asks an acceptor to reject lower ballots, and to report what it accepted starting at `from_slot`."""
 
     ballot: Ballot
     from_slot: Slot
@@ -68,14 +68,14 @@ class Prepare:
 
 @dataclass(frozen=True, slots=True)
 class Promise:
-    """1b: what the acceptor holds from max(`from_slot`, `mark` + 1) on, in chunks of bounded size.
+    """Phase 1b: one chunk of the entries that the acceptor holds, starting at max(`from_slot`, `mark` + 1).
 
     Args:
-        from_slot: as in the Prepare that this answers.
-        mark: the acceptor knows everything up to here to be chosen, and reports nothing of it.
-        next_slot: this chunk ends before it, ask again from there; 0 when nothing is left to report.
-        entries: accepted and not known chosen, slots rising.
-        unknown: slots at which something may have been accepted whose record cannot be read, rising.
+        from_slot: copied from the Prepare.
+        mark: the acceptor's chosen mark. Slots up to it are not reported.
+        next_slot: the slot at which the next chunk starts; 0 if this is the last chunk.
+        entries: the accepted entries that are not known to be chosen, in slot order.
+        unknown: the slots whose record is corrupted and may have held an accepted value, in slot order.
     """
 
     ballot: Ballot
@@ -100,7 +100,7 @@ class Promise:
 
 @dataclass(init=False, slots=True)
 class Accept:
-    """2a: accept this value at `slot`; everything up to `mark` is chosen; `seq` is the confirm round."""
+    """Phase 2a: proposes a value for `slot`. It also carries the leader's chosen mark and the confirm round `seq`."""
 
     ballot: Final[Ballot]
     slot: Final[Slot]
@@ -120,11 +120,11 @@ class Accept:
 
 @dataclass(init=False, slots=True)
 class Accepted:
-    """2b: the acceptor holds `slot` at `ballot`, durably, or knows it chosen.
+    """Phase 2b: the acceptor has durably accepted `slot` at `ballot`, or knows that the slot is chosen.
 
     Args:
-        mark: how far this replica knows what is chosen.
-        seq: the confirm round of the Accept that this answers; 0 from one that may not confirm reads.
+        mark: the sender's chosen mark.
+        seq: the confirm round of the Accept; 0 if the sender may not confirm reads.
     """
 
     ballot: Final[Ballot]
@@ -141,14 +141,14 @@ class Accepted:
 
 @dataclass(frozen=True, slots=True)
 class Preempted:
-    """A refusal: `ballot`, a higher one, was promised."""
+    """A rejection: the acceptor has promised the higher `ballot`."""
 
     ballot: Ballot
 
 
 @dataclass(init=False, slots=True)
 class Chosen:
-    """The leader of `ballot` says: everything up to `mark` is chosen."""
+    """The leader of `ballot` announces that every slot up to `mark` is chosen."""
 
     ballot: Final[Ballot]
     mark: Final[Slot]
@@ -160,12 +160,12 @@ class Chosen:
 
 @dataclass(init=False, slots=True)
 class Heartbeat:
-    """The leader lives.
+    """The leader's periodic sign of life.
 
     Args:
         seq: the confirm round.
-        quorum_connected: whether a quorum answers it and is able to accept.
-        read_only: whether a quorum answers it and for a while no quorum has been able to accept: reads only.
+        quorum_connected: whether a quorum responds to the leader and is able to accept.
+        read_only: whether the cell serves only reads: a quorum responds, but none has been able to accept for a while.
     """
 
     ballot: Final[Ballot]
@@ -184,12 +184,12 @@ class Heartbeat:
 
 @dataclass(init=False, slots=True)
 class HeartbeatAck:
-    """No higher ballot than `ballot` is promised here.
+    """The response to a Heartbeat: the sender has promised no ballot higher than `ballot`.
 
     Args:
-        seq: the confirm round that this answers; 0 from one that may not confirm reads.
-        mark: how far this replica knows what is chosen.
-        accepts: whether it is able to accept: neither abstaining nor waiting for a disk that hangs.
+        seq: the confirm round of the Heartbeat; 0 if the sender may not confirm reads.
+        mark: the sender's chosen mark.
+        accepts: whether the sender is able to accept: it is not abstaining, and its disk is not stalled.
     """
 
     ballot: Final[Ballot]
@@ -206,7 +206,7 @@ class HeartbeatAck:
 
 @dataclass(frozen=True, slots=True)
 class Fetch:
-    """Send chosen entries from `slot` on."""
+    """Requests the chosen entries starting at `slot`."""
 
     slot: Slot
 
@@ -216,9 +216,10 @@ class Fetch:
 
 @dataclass(frozen=True, slots=True)
 class Slots:
-    """Chosen entries from `slot` on, without a gap; `snapshot` says that only the holder's snapshot has them.
+    """The response to a Fetch: consecutive chosen entries starting at `slot`, and the sender's chosen mark.
 
-    Neither entries nor `snapshot`: the holder does not know that slot to be chosen. `mark` is how far it knows.
+    If `snapshot` is set, the entries exist only in the sender's snapshot. If it is not set and there are no entries,
+    the sender does not know that the slot is chosen.
     """
 
     slot: Slot
@@ -236,11 +237,11 @@ class Slots:
 
 @dataclass(init=False, slots=True)
 class ReadAsk:
-    """Ask what is chosen, for reads that have arrived here.
+    """A read index request: asks the leader for its chosen mark, on behalf of reads that have arrived at the sender.
 
     Args:
-        ballot: the highest one that is promised here.
-        counts: whether the ask itself is evidence that the leader of `ballot` still leads.
+        ballot: the highest ballot that the sender has promised.
+        counts: whether the request itself is evidence that the leader of `ballot` still leads.
     """
 
     ballot: Final[Ballot]
@@ -255,7 +256,7 @@ class ReadAsk:
 
 @dataclass(init=False, slots=True)
 class ReadGrant:
-    """The reads of the ask `id`, and of those before it, may be served once `mark` is applied."""
+    """A read index response: the reads of request `id` and of earlier requests may be served once `mark` is applied."""
 
     id: Final[int]
     mark: Final[Slot]
@@ -267,7 +268,7 @@ class ReadGrant:
 
 @dataclass(frozen=True, slots=True)
 class TakeOver:
-    """Ask the receiver to take over from the leader of `ballot` at once, without a probe."""
+    """Leadership transfer: asks the receiver to replace the leader of `ballot` immediately, without probing."""
 
     ballot: Ballot
 

@@ -1,4 +1,4 @@
-"""The settings of Paxos, what its log gave back, and what it asks of its host."""
+"""The timeouts and size limits of Paxos."""
 
 from __future__ import annotations
 
@@ -9,28 +9,28 @@ from synod.base import MILLISECOND, Micros, invariant
 
 @dataclass(frozen=True, slots=True)
 class PaxosOptions:
-    """Periods in microseconds, sizes in bytes.
+    """Timeouts in microseconds, and limits in slots or bytes.
 
     Args:
-        heartbeat: the maximum time between two messages of the leader; a fifth of the election timeout, so that one lost
-            or late heartbeat starts no election.
-        election_timeout: silence of the leader after which it may be gone. Each replica waits up to half of it longer, a
-            new random time each time, so that a silent leader is replaced within a second.
-        probe_timeout: how long a round of probes waits, and a Prepare before it is sent again.
-        in_flight_slots_max: slots that are proposed and not chosen; 1 leads to the largest batches, and was fastest on
+        heartbeat: the maximum time between two messages from the leader. It is a fifth of the election timeout, so that
+            one lost or late heartbeat does not trigger an election.
+        election_timeout: how long the leader may be unresponsive before it is suspected. Each replica adds a random
+            delay of up to half of this, drawn again each time, so an unresponsive leader is replaced within a second.
+        probe_timeout: how long to wait before repeating a round of probes or a Prepare.
+        in_flight_slots_max: slots that are proposed but not chosen. 1 produces the largest batches, and was fastest on
             loopback.
-        in_flight_slots_far: the same over distance, see `_distance`.
-        unsynced_writes_max: writes that this replica's disk has not finished. It limits how far a leader whose followers
-            are faster than its own disk proposes ahead of it.
-        promise_chunk_bytes_max: entries in one Promise; a larger value travels alone.
-        fetch_bytes_max: entries in one Slots.
-        cache_bytes_max: chosen entries kept in memory for peers that lag a little.
-        ahead_bytes_max: entries accepted past the chosen mark. A replica that lacks an earlier slot accepts no more than
-            this until it has fetched that slot. Twice the cache: more would only wait.
-        send_window_bytes: unacknowledged values to one peer; a slower one catches up by Fetch.
-        candidate_lag_slots_max: a replica that is further behind a peer raises no ballot, since it would only delay that
-            peer; about one Slots message full of ordinary batches.
-        checks: assert the invariants around every step.
+        in_flight_slots_far: the same limit on high-latency links; see `_pipelining`.
+        unsynced_writes_max: writes that this replica's disk has not finished. This limits how far a leader proposes
+            ahead of its own disk when its followers are faster.
+        promise_chunk_bytes_max: size of the entries in one Promise. A larger value gets its own chunk.
+        fetch_bytes_max: size of the entries in one Slots message.
+        cache_bytes_max: size of the chosen entries kept in memory for peers that are slightly behind.
+        ahead_bytes_max: size of the entries accepted past the chosen mark. A replica that is missing an earlier slot
+            accepts no more than this until it has fetched that slot. It is twice the cache; more would only wait.
+        send_window_bytes: size of the unacknowledged values sent to one peer. A slower peer catches up with Fetch.
+        candidate_lag_slots_max: a replica that is further behind a peer does not start a ballot, since it would only
+            delay that peer's election. This is about one Slots message full of ordinary batches.
+        checks: whether to assert the invariants after every step.
     """
 
     heartbeat: Micros = 100 * MILLISECOND

@@ -1,34 +1,41 @@
-"""Multi-Paxos for one replica: acceptor, proposer, learner and elections composed into one sans-IO object.
+"""One replica's Multi-Paxos state machine: the message handlers and role changes that connect the other modules.
 
-Nothing here reads a clock, has a source of chance, or does I/O. A message that depends on a write passes the `WriteBarrier`, and
-is sent once `persisted` says that the write is durable. So a Promise, an Accepted, or a candidate's Prepare cannot be sent
-too early, whatever the host does.
+`Paxos` does no I/O, and takes the time and a random number generator as arguments. A message that depends on a disk
+write waits in the `WriteBarrier` until the host calls `persisted`. So a Promise, an Accepted or a candidate's Prepare
+cannot be sent too early, whatever the host does.
 
-Read `step` first, then `_on_prepare` and `_on_accept` (the acceptor), `_advance_phase_one` and `_count_acceptance` (the proposer),
-`_on_leader_mark` and `_on_slots` (the learner), `_on_leader_timeout` (elections), `_serve_read_requests` (reads), `_reconfigure` (members).
-Every change of a role is in this file. `Paxos` has a table of the parts, which hold the state.
+Start at `step`, which dispatches messages. A write passes through these methods:
 
-The table says what a replica in each role does with each message. Where it is empty the message is ignored, because it is
-late or meant for another role. A *follower* is a replica that neither leads nor has raised a ballot; `!` marks the end of
-the role.
+    leader      `propose`, `_propose`                 send the Accepts, and write the entry locally
+    follower    `_on_accept`, `persisted`             write the entry, then send Accepted
+    leader      `_on_accepted`, `_count_acceptance`   a quorum has accepted: the slot is chosen
+    follower    `_on_leader_mark`                     learn that the slot is chosen
+    all         `ready`                               pass the entry to the host, which applies it
+
+An election passes through `_on_leader_timeout`, `_become_candidate`, `_on_prepare`, `_advance_phase_one` and
+`_become_leader`. See `_on_slots` for catch-up, `_serve_read_requests` for reads and `_reconfigure` for membership.
+
+The table shows how each role handles each message. A *follower* is a replica that is neither leader nor candidate. `!`
+means that the replica becomes a follower. An empty cell means that the message is ignored, because it is late or meant
+for another role. "Gone" is the response that the leader is gone; see `_election`.
 
 |              | follower                       | candidate                      | leader                         |
 |--------------|--------------------------------|--------------------------------|--------------------------------|
-| Probe        | gone, unless vouched or held   | gone, once its time is over    | gone, if without its quorum    |
-| ProbeAnswer  | counts towards standing        | what may be fetched            |                                |
+| Probe        | gone, unless vouched or held   | gone, after its timeout        | gone, if it has no quorum      |
+| ProbeAnswer  | counts toward the pre-vote     | shows what can be fetched      |                                |
 | Prepare      | Promise or Preempted           | Promise ! or Preempted         | Promise ! or Preempted         |
-| Promise      |                                | counts towards phase 1         |                                |
+| Promise      |                                | counts toward phase 1          |                                |
 | Accept       | Accepted or Preempted          | Accepted ! or Preempted        | Accepted ! or Preempted        |
-| Accepted     |                                |                                | counts towards phase 2         |
-| Preempted    | remembers the ballot           | stands down !                  | stands down !                  |
+| Accepted     |                                |                                | counts toward phase 2          |
+| Preempted    | remembers the ballot           | steps down !                   | steps down !                   |
 | Chosen       | learns                         | learns !                       | learns !                       |
 | Heartbeat    | HeartbeatAck or Preempted      | HeartbeatAck ! or Preempted    | HeartbeatAck ! or Preempted    |
-| HeartbeatAck |                                |                                | counts: connected, reads       |
+| HeartbeatAck |                                |                                | confirms quorum and reads      |
 | Fetch        | Slots                          | Slots                          | Slots                          |
-| Slots        | learns                         | learns                         | stands down ! if superseded    |
-| ReadAsk      |                                |                                | ReadGrant, when confirmed      |
-| ReadGrant    | grants                         | grants                         | grants                         |
-| TakeOver     | raises a ballot                |                                |                                |
+| Slots        | learns                         | learns                         | steps down ! if superseded     |
+| ReadAsk      |                                |                                | ReadGrant, once confirmed      |
+| ReadGrant    | releases reads                 | releases reads                 | releases reads                 |
+| TakeOver     | becomes a candidate            |                                |                                |
 """
 
 from __future__ import annotations
@@ -69,63 +76,62 @@ from ._read_index import ReadIndexRequests
 from ._write_barrier import SLOWDOWN_FACTOR_MAX, Fetched, OwnAccepted, OwnPromise, Send, WriteBarrier
 
 HAND_OVER_TIMEOUTS_MAX: Final = 2
-"""Number of election timeouts after which a leader whose transfer has failed goes on leading."""
+"""Number of election timeouts after which a leader abandons a leadership transfer and resumes proposing."""
 
 LAGGING_TIMEOUTS: Final = 4
-"""Number of election timeouts since the leader was heard in which a replica that lags in applying lets others stand first."""
+"""For this many election timeouts after the leader's last message, a replica with an apply backlog lets others run
+first."""
 
 NEVER: Final = 1 << 62
 """A time that is never reached."""
 
 LARGE_CHUNK_TIMEOUTS: Final = 2
-"""Number of election timeouts that a candidate and its acceptors wait for a large chunk of a Promise, which is a single
-value. A narrow link needs one for it."""
+"""Number of election timeouts that a candidate and its acceptors wait for an oversized Promise chunk, which holds a
+single value. A slow link needs one timeout to transmit it."""
 
 REPEATED_BYTES_MAX: Final = 1024
-"""Maximum size of the values in a chunk of a Promise that is sent again for a repeated Prepare: they fit into one packet."""
+"""Maximum size of the values in a Promise chunk that is resent for a duplicate Prepare. This fits into one packet."""
 
 FULL_CHUNK_BALLOTS: Final = 2
-"""Number of rounds in a row without a leader that get Promises in chunks of the full size. Later ones get chunks of
-`REPEATED_BYTES_MAX`, or single values: a narrow link may carry no more before a candidate gives up."""
+"""Number of consecutive rounds without a leader that get full-size Promise chunks. Later rounds get chunks of
+`REPEATED_BYTES_MAX`, or single values, because a slow link may carry no more before a candidate times out."""
 
 UNCONNECTED_TIMEOUTS_MAX: Final = 4
-"""Number of election timeouts after which a leader without a quorum stands down by itself. The others need less time to
-replace it, so this matters only when they cannot. It then probes its peers as every follower does."""
+"""Number of election timeouts after which a leader without a quorum steps down, and probes like any follower. The other
+replicas replace it sooner than this, so the limit matters only when they cannot."""
 
 
 RoleName = Literal["leader", "follower", "electing"]
 
 
 class Paxos:
-    """One participant: its parts, its inputs, and what each role makes of them.
+    """One replica's participant in Multi-Paxos.
 
-    part           it knows
-    -------------  ----------------------------------------------------------------------------
-    `_acceptor`    the ballot that is promised here, and the entries that are accepted
-    `_barrier`        what waits for a write to be durable
-    `_learner`     which slots are chosen, and the members that follow from them
-    `_catch_up`    what is fetched from a peer, and what peers fetch from here
-    `_election`    the leader that this replica hears, and the round of probes
-    `_candidacy`   phase 1 of the ballot that this replica has raised; else None
-    `_leader_state`       phase 2 of the ballot with which it leads; else None
-    `_read_requests`        the reads of this replica that wait for the leader
+    The state is divided among these parts. Only this class knows all of them, and only this class changes the role.
+
+        `_acceptor`        the promised ballot and the accepted entries
+        `_barrier`         the actions that wait for a write to become durable
+        `_learner`         the chosen slots, and the membership that follows from them
+        `_catch_up`        the Fetch requests to and from peers
+        `_election`        the known leader and the round of probes
+        `_candidacy`       phase 1, while this replica is a candidate; otherwise None
+        `_leader_state`    phase 2, while this replica leads; otherwise None
+        `_read_requests`   this replica's read index requests that wait for the leader
 
     Args:
-        me: this replica.
-        configuration: the members at the slot `applied`; later slots in the log may have changed them.
-        options: periods and bounds.
-        durable: what the log holds.
-        applied: the slot of the state that the host begins with.
-        rng: chance for timeouts.
-        now: microseconds.
-        incarnation: how many replicas have had this id, this one included; each votes for itself.
-        disk: the number of its disk; see `Member`.
+        configuration: the membership at slot `applied`. Later slots in the log may change it.
+        durable: the state recovered from the log.
+        applied: the last slot that the host's initial state includes.
+        rng: the source of randomness for timeouts and request ids.
+        incarnation: how many replicas have used this id, including this one. Each incarnation is a different voter.
+        disk: the number that identifies this replica's disk; see `Member`.
+        await_disk_check: whether a replica that becomes a voter only learns until the host calls `only_learn(False)`.
 
-    Invariant: at most one of candidacy and reign exists, and its ballot is the one promised here.
-    Invariant: a leader proposes past everything that it knows to be chosen.
+    Invariant: at most one of `_candidacy` and `_leader_state` is set, and its ballot is the promised one.
+    Invariant: a leader proposes only in slots past those that it knows to be chosen.
     """
 
-    # Interpreted, an object with more than 30 attributes in its dict has slower calls and reads.
+    # In the interpreter, calls and reads are slower on an object with more than 30 attributes in its dict.
     __slots__ = (
         "_abstained_at",
         "_acceptor",
@@ -186,35 +192,35 @@ class Paxos:
         self._remembers_promises = True
         self._only_learns = False
         self.is_saturated = False
-        """Whether the host has so much to apply that this replica should accept, fetch and propose nothing more."""
+        """Backpressure: the host's apply backlog is full, so this replica accepts, fetches and proposes nothing more.
+        The host assigns this and `lags` directly in every turn, to save a call on the path of each request."""
         self.lags = False
-        """Whether the host lags in applying: as a leader this replica could serve only later, so others stand first."""
+        """Whether the host is behind in applying. As a leader this replica would serve late, so it lets others run
+        first."""
         self.looks_first = await_disk_check  # TEMPORARY
         self._abstained_at = now
         self._lost_upto = durable.lost_upto
         self._undecidable: tuple[Slot, list[ReplicaId]] | None = None
         self._chunks_asked: dict[ReplicaId, tuple[Ballot, Slot]] = {}
-        """The chunk of a Promise that each connected candidate asked for last: its ballot and first slot."""
+        """The Promise chunk that each connected candidate requested last: its ballot and first slot."""
         self._now = now
         self._out = PaxosReady()
         self._connected: dict[ReplicaId, None] = {}
         self._barrier = WriteBarrier()
         self._changes_of: dict[ReplicaId, int] = {}
-        self._marks_probed: dict[ReplicaId, Slot] = {}  # the chosen marks in the peers' last answers to a probe
+        self._marks_probed: dict[ReplicaId, Slot] = {}  # each peer's chosen mark in its last ProbeAnswer
         self._acceptor = Acceptor(durable, applied)
         self._learner = Learner(self._acceptor, durable, applied, configuration, options.cache_bytes_max)
         self._catch_up = CatchUp(me, self._learner, options)
         self._load_members()
         self._election = Election(me, options, self._acceptor.promised, rng, now)
         if len(self.voters) > 1:
-            self._election.wait(now)  # a leader that is there already has time to call
+            self._election.wait(now)  # give an existing leader time to make contact
         self._woken_late = False
         self._candidacy: Candidacy | None = None
         self._leader_state: LeaderState | None = None
-        self._promised_before = BALLOT_ZERO  # by this replica, before it became a candidate
-        self._ballot_timeout_factor = (
-            1  # how long the next ballot may take; longer after one that got no quorum in time
-        )
+        self._promised_before = BALLOT_ZERO  # the promise before this replica became a candidate
+        self._ballot_timeout_factor = 1  # doubles after each ballot that times out
         self._ballots_promised = 0  # since a leader was known, up to one more than `FULL_CHUNK_BALLOTS`
         self._read_requests = ReadIndexRequests(rng.getrandbits(31))
 
@@ -226,7 +232,7 @@ class Paxos:
         self._votes = configuration.votes(self.me, self._incarnation, self._disk)
 
     def _find_unproven_voters(self) -> None:
-        """Find the promoted voters that may not know of their promotion: their last hello told of fewer changes."""
+        """Find the promoted voters that may not know of their promotion, because their Hello reported fewer changes."""
         configuration = self._learner.configuration
         self._unproven = frozenset(
             member.id
@@ -237,12 +243,12 @@ class Paxos:
     # -- inputs: connections and messages ------------------------------------------------------------------
 
     def note_peer_generation(self, peer: ReplicaId, changes: int) -> None:
-        """Take from a peer's hello how many changes of the members it knows to be chosen; before `connected`."""
+        """Record how many chosen membership changes a peer reported in its Hello. Call this before `connected`."""
         self._changes_of[peer] = changes
         self._find_unproven_voters()
 
     def connected(self, peer: ReplicaId, now: Micros) -> None:
-        """Note a new connection to a peer: messages pass in order, and those of an earlier connection are lost."""
+        """Handle a new connection to a peer. Messages arrive in order, and those of an earlier connection are lost."""
         self._now = now
         if peer in self._connected:
             self._drop_messages(peer)
@@ -261,7 +267,7 @@ class Paxos:
         self.check()
 
     def disconnected(self, peer: ReplicaId, now: Micros) -> None:
-        """Note that the connection to a peer is gone. If the peer was the leader, look for another one at once."""
+        """Handle a closed connection. If the peer was the leader, start probing without waiting for the timeout."""
         self._now = now
         if peer not in self._connected:
             return
@@ -277,10 +283,10 @@ class Paxos:
         self.check()
 
     def _drop_messages(self, peer: ReplicaId) -> None:
-        """Forget the messages that were on their way to or from a peer: they may never arrive.
+        """Drop the state of messages in flight to or from a peer, since they may never arrive.
 
-        Those that still wait for the disk go as well. Behind the hello of the next connection they would pass for answers of
-        a replica that knows what this one knew only later.
+        Messages that still wait for the disk are dropped too. If they followed the Hello of the next connection, the
+        peer would assume that they reflect knowledge which this replica gained only later.
         """
         self._barrier.forget(peer)
         self._marks_probed.pop(peer, None)
@@ -291,7 +297,7 @@ class Paxos:
             self._leader_state.forget(peer)
 
     def step(self, peer: ReplicaId, message: PaxosMessage, now: Micros) -> None:
-        """Handle one message of a connected peer."""
+        """Handle one message from a connected peer."""
         self._now = now
         if peer not in self._connected:
             return  # left over from a connection that is gone
@@ -334,7 +340,7 @@ class Paxos:
     # -- inputs: the host ----------------------------------------------------------------------------------
 
     def persisted(self, write_id: int, now: Micros) -> None:
-        """Note that this write and all before it are durable, and do what has waited for them."""
+        """Record that all writes up to this one are durable, and run the actions that waited for them."""
         self._now = now
         for action in self._barrier.persisted(write_id, now):
             if isinstance(action, Send):
@@ -349,11 +355,11 @@ class Paxos:
         self.check()
 
     def disk_worked(self, now: Micros) -> None:
-        """Note that the disk has finished another sync, such as one of a snapshot or of a new segment: it does not hang."""
+        """Record that the disk is not stalled: it finished another sync, such as for a snapshot or a new segment."""
         self._barrier.disk_worked(now)
 
     def propose(self, value: bytes, now: Micros) -> Slot:
-        """Propose a value for the next slot; only when `can_propose`."""
+        """Propose a value for the next slot, and return the slot. Requires `can_propose`."""
         self._now = now
         invariant(self.can_propose, "only a serving leader with a free slot proposes")
         invariant(not is_change(value) or self.can_change, "a change of the members is alone under way")
@@ -361,7 +367,7 @@ class Paxos:
         return self._propose(self._leader_state, value)
 
     def propose_opening(self, value: bytes, now: Micros) -> Slot:
-        """Propose the opening batch of this ballot; only when `needs_opening`."""
+        """Propose the opening batch of this ballot, and return its slot. Requires `needs_opening`."""
         self._now = now
         invariant(self.needs_opening, "a ballot opens once")
         assert self._leader_state is not None
@@ -369,18 +375,22 @@ class Paxos:
         return self._propose(self._leader_state, value)
 
     def request_read_index(self, now: Micros) -> int:
-        """Ask which slot must be applied before the reads that have arrived so far may be served; returns the ask's number."""
+        """Request the slot that must be applied before the reads received so far may be served.
+
+        Returns the id of the request. The result appears in `PaxosReady.grants`.
+        """
         self._now = now
         request_id = self._read_requests.open()
         if self._leader_state is not None and self.serving:
-            self._request_own_read_index(self._leader_state)  # so that an Accept of this very turn can confirm it
+            self._request_own_read_index(self._leader_state)  # so that an Accept in this same turn can confirm it
         return request_id
 
     def hand_over(self, now: Micros, to: ReplicaId = 0) -> None:
-        """Stop proposing, and have another voter take over once every proposal is chosen: `to`, or the most caught-up one.
+        """Start a leadership transfer to `to`, or to the most up-to-date voter.
 
-        If no peer takes over within two election timeouts, this replica goes on leading. A leader whose disk is full keeps
-        trying to hand over until it has room.
+        The leader stops proposing, and asks that voter to take over once every proposal is chosen. If no peer takes
+        over within two election timeouts, the leader resumes. A leader whose disk is full keeps trying until it has
+        disk space again.
         """
         self._now = now
         if self._leader_state is not None and len(self.voters) > 1 and not self.abstaining:
@@ -388,13 +398,10 @@ class Paxos:
             self._leader_state.transfer_target = to
 
     def abstain(self, abstaining: bool, now: Micros, why: str = "no room to write", *, remembers: bool = True) -> None:
-        """Begin or end to abstain: promise and accept nothing, since nothing can be written.
+        """Stop or resume voting. An abstaining replica promises and accepts nothing, because it cannot write.
 
-        Args:
-            abstaining: whether this replica abstains.
-            now: the time.
-            why: the reason, for the operator.
-            remembers: whether this replica knows all its promises, so that its answers still count for reads.
+        `why` is the reason to log. `remembers` is whether this replica still knows all its promises, in which case its
+        responses still confirm reads.
         """
         self._now = now
         self._remembers_promises = remembers
@@ -408,7 +415,7 @@ class Paxos:
             self._leader_state.transfer_target = 0
         elif self._candidacy is not None and abstaining:
             if self.me not in self._candidacy.promises:
-                # The promise of its own ballot is not durable, and no peer was asked: it follows the leader again.
+                # Its own promise is not durable and no Prepare was sent, so it can revert to following the leader.
                 held = (entry.ballot for entry in self._acceptor.entries.values())
                 self._acceptor.promised = max((self._promised_before, *held))
             self._step_down(why)
@@ -416,23 +423,23 @@ class Paxos:
         self.check()
 
     def only_learn(self, only: bool) -> None:
-        """Learn what is chosen and do not vote, until the peers have looked at this disk; or vote again."""
+        """Learn chosen slots without voting until the peers have checked this disk, or resume voting."""
         self._only_learns = only
         self.check()
 
     def log_read(self, request_id: int, entries: Sequence[Entry], now: Micros) -> None:
-        """Take the answer to a `LogRead`, and send it to the peer that waits for it."""
+        """Send the result of a `LogRead` to the peer that is waiting for it."""
         self._now = now
         response = self._catch_up.log_read(request_id, entries, now)
         if response is not None:
             self._send(*response)
 
     def installed(self, slot: Slot, configuration: Configuration, now: Micros) -> None:
-        """Go on after a snapshot that was taken over: it has the state up to `slot` and the members at that slot."""
+        """Continue after the host has installed a peer's snapshot of `slot`, with the membership at that slot."""
         self._now = now
         if self._leader_state is not None and slot > self._learner.mark:
-            # Another leader has chosen those slots, perhaps with other values than this one has proposed. So this leader must
-            # not send a mark for its own ballot that covers them.
+            # Another leader got those slots chosen, possibly with different values than this leader proposed. So this
+            # leader must not send a mark that covers them under its own ballot.
             self._step_down("a snapshot holds slots that it has not chosen")
             self._election.forget_leader(now, self.options.heartbeat // CLOSED_CONNECTION_SPREAD)
         self._barrier.drop(slot)
@@ -446,11 +453,11 @@ class Paxos:
         self.check()
 
     def note_chosen(self, slot: Slot) -> None:
-        """Note that slots up to this one are chosen, as a peer knows: a candidate must not propose other values there."""
+        """Record a peer's report that slots up to this one are chosen. A candidate must not propose new values there."""
         self._learner.target = max(self._learner.target, slot)
 
     def write_soon(self) -> None:
-        """Make a write although nothing here has changed: the host adds data of its own to it."""
+        """Force a write even if no Paxos state has changed, so that the host can attach its own data to it."""
         self._barrier.mark_dirty()
 
     def log_trimmed(self, slot: Slot) -> None:
@@ -458,7 +465,7 @@ class Paxos:
         self._learner.log_start = max(self._learner.log_start, min(slot, self._learner.delivered))
 
     def tick(self, now: Micros) -> None:
-        """Do what is due by now. Hand in the messages that have already arrived first."""
+        """Handle the timeouts that have expired. Pass in the messages that have already arrived first."""
         self._now = now
         if self._leader_state is not None:
             self._tick_leader(self._leader_state)
@@ -496,7 +503,7 @@ class Paxos:
         return max(due, self._now)
 
     def ready(self) -> PaxosReady:
-        """Return what the host should do, and forget it. Call this after every batch of inputs."""
+        """Return the host's pending work, and clear it. Call this after every batch of inputs."""
         learner, leader = self._learner, self._leader_state
         if learner.delivered < learner.mark:
             self._out.chosen.extend(learner.deliver())
@@ -517,7 +524,7 @@ class Paxos:
         self._out = PaxosReady()
         return out
 
-    # -- small things --------------------------------------------------------------------------------------
+    # -- output --------------------------------------------------------------------------------------------
 
     def _send(self, peer: ReplicaId | None, message: PaxosMessage) -> None:
         if peer is not None and peer in self._connected:
@@ -534,12 +541,12 @@ class Paxos:
     # -- acceptor ------------------------------------------------------------------------------------------
 
     def _on_prepare(self, peer: ReplicaId, message: Prepare) -> None:
-        """Answer a candidate (phase 1b). Ref: Lamport 2001 s2.2 phase 1 (b)."""
+        """Respond to a candidate with a Promise (phase 1b). Ref: Lamport 2001 s2.2 phase 1 (b)."""
         self._fetch_membership_changes(peer)
         if self.abstaining or self._only_learns or self.repairing or not self._votes or message.ballot.replica != peer:
             return
         if peer not in self.voters:
-            return  # it is no voter, or this replica lacks the change that made it one, and has just asked for it
+            return  # not a voter, or promoted by a change that this replica lacks and has just requested
         if not self._promise(message.ballot):
             self._send_durable(peer, Preempted(self._acceptor.promised))
             return
@@ -551,30 +558,31 @@ class Paxos:
         is_large = size > size_max
         asked, before = (message.ballot, message.from_slot), self._chunks_asked.get(peer)
         if (is_large or size > REPEATED_BYTES_MAX) and asked == before:
-            # It may be on its way for long. Sent again for each Prepare, it would delay the next chunk and the next leader.
+            # The chunk may still be in transit. Resending it for each Prepare would delay the next chunk and the
+            # election.
             return
         self._chunks_asked[peer] = asked
         is_next_chunk = before is not None and before[0] == message.ballot and asked != before
         if (is_large or is_next_chunk) and self._election.leader is None:
-            # Over distance a Promise of many chunks takes longer than an election timeout. Another candidate would have to
-            # ask for all of them again.
+            # With high latency, a Promise of many chunks takes longer than an election timeout. Keep waiting for this
+            # candidate, because another one would have to request all chunks again.
             self._election.hold(peer, self._now, LARGE_CHUNK_TIMEOUTS if is_large else 1)
         self._send_durable(peer, chunk)
 
     def _promise(self, ballot: Ballot) -> bool:
-        """Promise a ballot (P1a). A higher one than before ends this replica's own candidacy or reign."""
+        """Promise a ballot (P1a). A higher ballot than before ends this replica's own candidacy or leadership."""
         before = self._acceptor.promised
         if not self._acceptor.promise(ballot):
             return False
         if ballot > before:
             self._barrier.mark_dirty()
             self._yield_to(ballot)
-        if ballot.round > before.round:  # rivals in one round do not show that an election has failed
+        if ballot.round > before.round:  # competing ballots in one round do not mean that an election failed
             self._ballots_promised = min(self._ballots_promised, FULL_CHUNK_BALLOTS) + 1
         return True
 
     def _yield_to(self, ballot: Ballot) -> None:
-        """Stand down for a higher ballot, and wait for its candidate."""
+        """Step down in favor of a higher ballot, and wait for its candidate."""
         election = self._election
         election.highest_seen = max(election.highest_seen, ballot)
         if ballot.replica != self.me:
@@ -582,7 +590,7 @@ class Paxos:
         election.hold(ballot.replica, self._now)
 
     def _on_accept(self, peer: ReplicaId, message: Accept) -> None:
-        """Accept a proposal of the leader (phase 2b). Ref: Lamport 2001 s2.2 phase 2 (b)."""
+        """Accept the leader's proposal, and respond once it is durable (phase 2b). Ref: Lamport 2001 s2.2 phase 2 (b)."""
         if self.abstaining or not self._follow(peer, message.ballot, None):
             return
         if self.repairing:
@@ -591,13 +599,13 @@ class Paxos:
         slot, acceptor, learner = message.slot, self._acceptor, self._learner
         held = acceptor.entries.get(slot)
         if slot <= learner.mark:
-            # It was chosen below this ballot, so this ballot has the same value.
+            # The slot is already chosen, so this ballot must be proposing the same value.
             invariant(held is None or held.value == message.value, "a chosen slot keeps its value")
         elif held is None or held.ballot != message.ballot:
             is_ahead = slot > learner.mark + 1 and learner.ahead_bytes > self.options.ahead_bytes_max
             if held is None and (is_ahead or self.is_saturated):
                 self._on_leader_mark(peer, message.ballot, message.mark)
-                return  # fetch the missing slots first, or apply what is here; the leader sends this again
+                return  # catch up or apply the backlog first; the leader will resend
             entry = new_entry(slot, message.ballot, message.value)
             acceptor.accept(entry)
             self._barrier.put(entry)
@@ -605,17 +613,17 @@ class Paxos:
             invariant(held.value == message.value, "a ballot proposes one value in a slot")
         self._on_leader_mark(peer, message.ballot, message.mark)
         if self._only_learns:
-            return  # the value is held, but this replica does not vote yet; the leader sends it again
+            return  # the value is stored, but this replica may not vote yet; the leader will resend
         seq = message.seq if self._can_confirm_reads() else 0
         self._send_durable(peer, Accepted(message.ballot, slot, learner.mark, seq))
 
     # -- proposer: phase 1 ---------------------------------------------------------------------------------
 
     def _become_candidate(self) -> None:
-        """Raise a ballot. The peers are asked once this replica's own promise is durable."""
+        """Start phase 1 with a new ballot. The Prepares are sent once this replica's own promise is durable."""
         ballot, before = self._election.next_ballot(), self._acceptor.promised
         self._promise(ballot)
-        # The peers report about as much as this replica holds itself.
+        # Expect the peers to report about as much as this replica has accepted.
         timeouts = LARGE_CHUNK_TIMEOUTS if self._learner.ahead_bytes > self.options.promise_chunk_bytes_max else 1
         timeout = timeouts * self._ballot_timeout_factor * self.options.election_timeout
         self._candidacy = Candidacy(ballot, self.voters, self._learner.mark + 1, self._now, timeout)
@@ -637,7 +645,7 @@ class Paxos:
             self._send_prepare(candidacy, voter)
 
     def _send_prepare(self, candidacy: Candidacy, voter: ReplicaId) -> None:
-        """Ask a voter for the part of its Promise that is missing, unless the own promise is not durable yet."""
+        """Request the next chunk of a voter's Promise (phase 1a), provided that this replica's own promise is durable."""
         wanted = candidacy.wanted(voter)
         if voter in self.voters and wanted is not None and self.me in candidacy.promises:
             self._send(voter, Prepare(candidacy.ballot, wanted))
@@ -652,7 +660,7 @@ class Paxos:
         self._advance_phase_one()
 
     def _advance_phase_one(self) -> None:
-        """Lead, once a quorum has promised, its chosen slots are fetched, and the value of every open slot is known."""
+        """Become the leader once a quorum has promised, its chosen slots are fetched, and every open slot is decidable."""
         candidacy = self._candidacy
         if candidacy is None:
             return
@@ -680,9 +688,10 @@ class Paxos:
             self._become_leader(candidacy, proposals)
 
     def _report_lost_slot(self, candidacy: Candidacy, slot: Slot) -> None:
-        """Wait: a slot was chosen, and no voter of a quorum has it, so one of their disks has lost an acceptance.
+        """Report a chosen slot that no voter in the quorum has, which means that a disk has lost an acceptance.
 
-        To lead now would give the slot another value. Phase 1 waits for a voter that has it, until it times out.
+        Becoming the leader would give the slot a different value. So phase 1 waits for a voter that has the slot, until
+        it times out.
         """
         if self._undecidable is None or self._undecidable[0] != slot:
             self._undecidable = (slot, candidacy.promised())
@@ -691,7 +700,7 @@ class Paxos:
             )
 
     def _become_leader(self, candidacy: Candidacy, proposals: list[tuple[Slot, bytes]]) -> None:
-        """Lead: first propose the values that may have been chosen, then those of the host."""
+        """Start phase 2 by proposing the values that may already be chosen. The host's values follow them."""
         self._candidacy = None
         self._ballot_timeout_factor = 1
         self._ballots_promised = 0
@@ -699,7 +708,7 @@ class Paxos:
         leader = self._leader_state = LeaderState(self.me, candidacy.ballot, self.voters, mark + 1, self.options, now)
         promised = candidacy.promised()
         for peer in self._connected:
-            # The peers that have promised have just been heard: the reign begins quorum-connected.
+            # The peers that promised have just responded, so the leader starts out connected to a quorum.
             leader.add_peer(peer, mark, now if peer in promised else now - self.options.election_timeout - 1)
         leader.handing_over_until = NEVER if self.abstaining else None
         self._read_requests.resend_all()
@@ -725,7 +734,7 @@ class Paxos:
     # -- proposer: phase 2 ---------------------------------------------------------------------------------
 
     def _propose(self, leader: LeaderState, value: bytes) -> Slot:
-        """Propose a value (phase 2a). This replica writes its own acceptance while the Accepts travel."""
+        """Propose a value (phase 2a). The leader writes its own acceptance while the Accepts are in flight."""
         entry = leader.add(value)
         self._acceptor.accept(entry)
         self._barrier.put(entry)
@@ -742,8 +751,8 @@ class Paxos:
         progress.answered(message, self._now)
         progress.done(message.mark, self._learner.mark)
         if peer in self._unproven and message.mark < self._learner.changed_at:
-            # Its disk may be an older one, of a time when it was a learner. Before its votes count, it must learn of its
-            # promotion, and other replicas must look at its disk.
+            # Its disk may have been rolled back to a time when it was a learner. Its votes count only after it has
+            # learned of its promotion, and other replicas have checked its disk.
             return
         progress.accepted(message.slot)
         progress.restart_resend_timer(self._now, 2 * self.options.heartbeat)
@@ -760,7 +769,7 @@ class Paxos:
     def _tick_leader(self, leader: LeaderState) -> None:
         now, options = self._now, self.options
         if self._disk_stalled() and not self.abstaining:
-            # A leader whose disk hangs must stop its heartbeats, so that the others elect another one.
+            # A leader with a stalled disk must stop its heartbeats, so that the other replicas elect a new leader.
             self._note("disk", "a write is older than the election timeout", "hangs")
             self._step_down("its disk hangs")
             self._election.wait(now)
@@ -800,13 +809,13 @@ class Paxos:
             leader.send_heartbeat(peer, self._learner.mark, self._now, self._out, able=able, read_only=read_only)
 
     def _hand_over(self, leader: LeaderState) -> None:
-        """Have another voter take over, now that every proposal is chosen.
+        """Ask another voter to take over, once every proposal is chosen.
 
-        A leader without room to write waits until the others are a quorum without it: until then it can serve reads. It also
-        waits for an election timeout, because equal disks are full at about the same time.
+        A leader with a full disk can still serve reads, so it waits until the others form a quorum without it. It also
+        waits for one election timeout, because disks of equal size fill up at about the same time.
 
-        If one of its writes waits for room, it leaves its open slots to the next leader. They may need a follower that must
-        catch up first, and the reads of the log for that follower wait behind the write.
+        If one of its writes is waiting for disk space, it leaves its open slots to the next leader. Those slots may
+        need a follower that must catch up first, and the log reads for that follower are queued behind the write.
         """
         if self.abstaining and (
             self._now - self._abstained_at < self.options.election_timeout
@@ -818,9 +827,9 @@ class Paxos:
     # -- following and learning ----------------------------------------------------------------------------
 
     def _follow(self, peer: ReplicaId, ballot: Ballot, quorum_connected: bool | None) -> bool:
-        """Follow the sender of a message that only the leader of `ballot` sends. False when a higher ballot is promised.
+        """Follow the sender as the leader of `ballot`, and promise it. Return False if a higher ballot is promised.
 
-        A replica that abstains cannot write a promise, but it follows too.
+        An abstaining replica cannot write a promise, but it still follows the leader.
         """
         if ballot.replica != peer:
             return False
@@ -848,28 +857,28 @@ class Paxos:
             self._send(peer, HeartbeatAck(message.ballot, seq, self._learner.mark, self._can_accept()))
 
     def _on_leader_mark(self, peer: ReplicaId, ballot: Ballot, mark: Slot) -> None:
-        """Take over the leader's mark as far as slots are held at its ballot, and fetch the others."""
+        """Learn the slots up to the leader's mark that were accepted at its ballot, and fetch the others."""
         missing = self._learner.on_leader_mark(ballot, mark)
         self._reconfigure()
         if missing:
             self.fetch(peer)
 
     def fetch(self, peer: ReplicaId) -> None:
-        """Ask this peer for the chosen slots that are missing here, unless another one is being asked."""
+        """Request the missing chosen slots from this peer, unless a Fetch is already outstanding."""
         if peer in self._connected and not self.abstaining and not self.is_saturated:
             self._catch_up.fetch(peer, self._now, self._out)
 
     def fetch_from(self, peer: ReplicaId) -> None:
-        """Ask this peer for the chosen slots that are missing here, and wait for no other one.
+        """Request the missing chosen slots from this peer, even if a Fetch to another peer is outstanding.
 
-        The leader may have been asked a moment before, since each of its messages shows that something is missing.
+        A Fetch may just have gone to the leader, since each of its messages shows that slots are missing.
         """
         if self._catch_up.asked != peer:
             self._catch_up.asked = None
             self.fetch(peer)
 
     def _on_slots(self, peer: ReplicaId, message: Slots) -> None:
-        """Take chosen entries of a peer. They are applied once they are durable here."""
+        """Store chosen entries that were fetched from a peer. They are applied once they are durable here."""
         learner = self._learner
         self._catch_up.answered(peer, self._now)
         if message.snapshot:
@@ -881,7 +890,7 @@ class Paxos:
         highest = max((entry.ballot for entry in message.entries), default=BALLOT_ZERO)
         self._observe_ballot(highest)
         if self._leader_state is not None:
-            return  # a leader has fetched all that was chosen before it
+            return  # a leader has already fetched everything that was chosen before its ballot
         missing = learner.entries_to_write(message)
         if missing:
             self._promise_silently(max(entry.ballot for entry in missing))
@@ -908,7 +917,7 @@ class Paxos:
             self._election.back_off(self._now)
 
     def _on_fetched_durable(self, slot: Slot) -> None:
-        """Apply fetched entries, which are durable now, and fetch on if more are missing."""
+        """Learn the fetched entries, which are durable now, and fetch more if any are still missing."""
         self._learner.fetched(slot)
         self._reconfigure(historical=True)
         if self._leader_state is not None:
@@ -921,7 +930,7 @@ class Paxos:
             self._repair()
 
     def _repair(self) -> None:
-        """Without a leader, learn from any peer: perhaps there is no quorum without this replica."""
+        """Fetch from any peer while there is no leader, since there may be no quorum without this replica."""
         source = self._catch_up.next_source(self._connected)
         if source is not None:
             self.fetch(source)
@@ -929,24 +938,26 @@ class Paxos:
     # -- members -------------------------------------------------------------------------------------------
 
     def _reconfigure(self, *, historical: bool = False) -> None:
-        """Follow a change of the members, if one was chosen: other voters may decide the slots after it.
+        """Switch to the new membership if a change was chosen. The new voters decide the slots after the change.
 
-        A ballot that the old voters have promised is void there. So a leader or candidate raises a higher one at once, and
-        asks the new voters. Ref: Lamport 2001 s3 (the members are part of the state, with alpha = 1).
+        Promises from the old voters do not cover those slots. So a leader or candidate immediately starts a higher
+        ballot with the new voters. Ref: Lamport 2001 s3 (the membership is part of the state, with alpha = 1).
+
+        `historical` means that the change was fetched or came with a snapshot, so it may be old.
         """
         if self._changes == self._learner.changes:
             return
         leader, candidacy = self._leader_state, self._candidacy
         if leader is not None:
-            # Removed replicas are told too. They learn of their removal from this message, or never.
+            # Removed replicas get the mark too. This message is their only chance to learn of their removal.
             leader.send_mark(self._learner.mark, self._out)
         voted = self._votes
         self._load_members()
         if self.looks_first and self._votes and (not voted or historical):
-            # The disk may be an older one, of a time when this replica was no voter, or other replicas were voters.
+            # The disk may have been rolled back to a time when this replica was not a voter, or the voters differed.
             self._only_learns = True
         if not self.abstaining:
-            self._barrier.mark_dirty()  # write the mark: after a restart, perhaps no replica is left that sends it
+            self._barrier.mark_dirty()  # persist the mark: after a restart, no replica may be left to send it
         if leader is None and candidacy is None:
             return
         hands_over = leader is not None and leader.handing_over
@@ -959,7 +970,7 @@ class Paxos:
         self._election.forget_leader(self._now, self.options.probe_timeout)
 
     def _fetch_membership_changes(self, peer: ReplicaId) -> None:
-        """Fetch from a peer if this replica, or the peer, is no voter: this replica may lack a change of the members."""
+        """Fetch from a peer if either side is not a known voter: a membership change may be missing here."""
         if not (self._votes and peer in self.voters) and not self.abstaining:
             self._catch_up.ask(peer, self._now, self._out)
 
@@ -969,17 +980,17 @@ class Paxos:
         return self._leader_state is None and self._can_vote()
 
     def _on_leader_timeout(self) -> None:
-        """Probe: ask the other voters whether the leader is gone for them too, before raising a ballot."""
+        """Start a pre-vote: ask the other voters whether they also consider the leader gone."""
         now, election = self._now, self._election
         if not self._woken_late and len(self.voters) > 1 and now - election.suspect_at >= self.options.heartbeat:
-            # This replica was paused: messages of the leader may wait in its sockets.
+            # This process was paused, so messages from the leader may be waiting in its sockets.
             self._woken_late = True
             election.suspect_at = now + self.options.heartbeat // 2
             return
         self._woken_late = False
         candidate = self._acceptor.promised.replica
         if election.leader is None and candidate != self.me and self._barrier.has_promise:
-            election.hold(candidate, now)  # it can lead only when the disk here is done
+            election.hold(candidate, now)  # the candidate is waiting for this replica's disk
             return
         if election.leader is not None and now - election.heard_at >= self.options.election_timeout:
             self._note("election", f"replica {election.leader} was silent", "silence")
@@ -1000,18 +1011,18 @@ class Paxos:
 
     def _on_take_over(self, peer: ReplicaId, message: TakeOver) -> None:
         if self.lags:
-            return  # the leader asks another one
+            return  # the leader will ask another voter
         if message.ballot == self._acceptor.promised and self._may_campaign() and self._candidacy is None:
             self._note("election", f"replica {peer} hands over", "hand-over")
             self._become_candidate()
 
     def _agrees_leader_gone(self, prober: ReplicaId) -> bool:
-        """Whether the leader is gone, as an answer to a probe. A replica that cannot promise always says no."""
+        """Decide how to respond to a probe. A replica that cannot promise never agrees that the leader is gone."""
         if self._leader_state is not None:
             return not self.abstaining and not self._leader_state.quorum_able(self._now)
         if not self._can_vote():
             return False
-        # If the leader itself probes, it has stood down.
+        # If the leader itself is probing, it has stepped down.
         return self._election.leader == prober or self._election.leader_gone(self._now)
 
     def _on_probe_answer(self, peer: ReplicaId, message: ProbeAnswer) -> None:
@@ -1023,11 +1034,12 @@ class Paxos:
         if message.mark > learner.target:
             learner.target = message.mark
         if message.mark > learner.mark and election.leader is None and peer not in self._catch_up.overdue:
-            # Not from a peer that owes an answer: if its disk hangs, it answers probes first, and never a Fetch.
+            # Skip a peer with an overdue Fetch: if its disk is stalled, it responds to probes first but never to a
+            # Fetch.
             self.fetch(peer)
-        able = message.gone  # a replica that cannot lead always says no: do not wait for it
+        able = message.gone  # a replica that cannot lead always disagrees, so do not wait for it
         if election.probing and able and message.mark > learner.mark + self.options.candidate_lag_slots_max:
-            election.probing = False  # let that peer lead; the slots that are missing here are on their way
+            election.probing = False  # let that peer lead; the missing slots are being fetched
             election.wait(self._now)
             return
         match election.answered(peer, message, self.voters):
@@ -1040,11 +1052,11 @@ class Paxos:
                 pass
 
     def _observe_ballot(self, ballot: Ballot) -> None:
-        """Stand down if this ballot, which a peer has promised, is higher than the own one: that can choose nothing more."""
+        """Step down if a peer has promised a higher ballot, which will preempt this replica's proposals."""
         election = self._election
         election.highest_seen = max(election.highest_seen, ballot)
         if self._leader_state is not None and ballot > self._leader_state.ballot:
-            # Perhaps no replica leads with that ballot. Then the probe shows it, and this replica leads again at once.
+            # That ballot may have no leader. If so, the probe finds out, and this replica is reelected immediately.
             self._step_down(f"ballot {ballot} was promised")
             election.forget_leader(self._now, self.options.heartbeat // CLOSED_CONNECTION_SPREAD)
         elif self._candidacy is not None and ballot > self._candidacy.ballot:
@@ -1052,7 +1064,7 @@ class Paxos:
             election.forget_leader(self._now, self.options.probe_timeout)
 
     def _step_down(self, why: str) -> None:
-        """Stop leading, or give up the own ballot."""
+        """Stop being the leader or a candidate."""
         if self._leader_state is not None:
             self._note("election", f"replica {self.me} stands down: {why}", "stands down")
         elif self._candidacy is not None:
@@ -1066,7 +1078,7 @@ class Paxos:
     def _on_read_ask(self, peer: ReplicaId, message: ReadAsk) -> None:
         leader = self._leader_state
         if leader is None:
-            return  # the sender hears of another leader, or asks again
+            return  # the sender will find the new leader, or retry
         if message.ballot > leader.ballot:
             self._observe_ballot(message.ballot)
         elif self.serving:
@@ -1075,7 +1087,7 @@ class Paxos:
             leader.early_reads[peer] = message
 
     def _handle_read_request(self, leader: LeaderState, peer: ReplicaId, message: ReadAsk) -> None:
-        """Answer at once if the ask itself makes a quorum with this leader, else after a confirm round."""
+        """Respond immediately if the sender and this leader form a quorum, and otherwise after a confirm round."""
         showed = [self.me, peer] if message.counts and message.ballot == leader.ballot else [self.me]
         if is_quorum(showed, self.voters):
             self._send(peer, ReadGrant(message.id, self._learner.mark))
@@ -1090,7 +1102,7 @@ class Paxos:
             leader.confirmations.join(self.me, request_id, self._learner.mark)
 
     def _serve_read_requests(self, leader: LeaderState) -> None:
-        """Answer the asks of rounds that a quorum has confirmed, and send heartbeats for the next round."""
+        """Respond to the requests whose round a quorum has confirmed, and send heartbeats for the next round."""
         if not self.serving:
             return
         if leader.early_reads:
@@ -1120,11 +1132,11 @@ class Paxos:
         for request_id in self._read_requests.granted(upto):
             self._out.grants.append((request_id, mark))
 
-    # -- questions of the host -----------------------------------------------------------------------------
+    # -- queries of the host -------------------------------------------------------------------------------
 
     @property
     def role(self) -> RoleName:
-        """The present role of this replica."""
+        """The current role of this replica."""
         if self._leader_state is not None:
             return "leader"
         return "follower" if self._election.leader is not None else "electing"
@@ -1136,7 +1148,7 @@ class Paxos:
 
     @property
     def unreadable(self) -> str | None:
-        """Why this replica must stop: this version cannot read a change of the members that was chosen."""
+        """Why this replica must stop, if this version cannot decode a chosen membership change."""
         return self._learner.unreadable
 
     @property
@@ -1151,18 +1163,18 @@ class Paxos:
 
     @property
     def changes_known(self) -> int:
-        """Number of changes of the members that are known here, including one that is accepted and perhaps not chosen."""
+        """Number of membership changes known here, including one that is accepted but possibly not chosen."""
         ahead = any(is_change(e.value) for e in self._acceptor.entries.values() if e.slot > self._learner.mark)
         return self._learner.configuration.generation + ahead
 
     @property
     def leader(self) -> ReplicaId | None:
-        """The leader that this replica hears, or itself if it leads."""
+        """The leader that this replica follows, or its own id if it leads."""
         return self.me if self._leader_state is not None else self._election.leader
 
     @property
     def heard_at(self) -> Micros:
-        """When this follower last heard the leader."""
+        """When this follower last received a message from the leader."""
         return self._election.heard_at
 
     @property
@@ -1177,17 +1189,17 @@ class Paxos:
 
     @property
     def repairing(self) -> bool:
-        """Whether state that was lost with a damaged snapshot is still being fetched. Until then this replica does not vote."""
+        """Whether state lost with a corrupted snapshot is still being fetched. The replica does not vote until then."""
         return self._learner.mark < self._lost_upto
 
     @property
     def unknown(self) -> frozenset[Slot]:
-        """Slots whose record is damaged and not repaired yet."""
+        """Slots whose record is corrupted and not repaired yet."""
         return frozenset(self._acceptor.unknown)
 
     @property
     def serving(self) -> bool:
-        """Whether this replica leads, and the host was given its opening slot and everything before it."""
+        """Whether this replica leads, and has delivered every slot up to its opening slot to the host."""
         leader = self._leader_state
         return leader is not None and 0 < leader.opening_slot <= self._learner.delivered
 
@@ -1219,38 +1231,38 @@ class Paxos:
 
     @property
     def outpaced(self) -> bool:
-        """Whether a voter that keeps up has still to answer for the last slot, which is chosen; see `LeaderState.outpaced`."""
+        """Whether a voter that keeps up has yet to acknowledge the last chosen slot; see `LeaderState.outpaced`."""
         return self._leader_state is not None and self._leader_state.outpaced()
 
     @property
     def can_change(self) -> bool:
-        """Whether a change of the members may be proposed: nothing else is under way."""
+        """Whether a membership change may be proposed, which requires that no other slot is open."""
         return self.can_propose and self.is_idle
 
     def reaches_quorum_of(self, voters: tuple[ReplicaId, ...]) -> bool:
-        """Whether this leader is connected to a quorum of these voters, the present ones or others."""
+        """Whether this leader is connected to a quorum of these voters, which need not be the current ones."""
         return self._leader_state is not None and is_quorum(self._leader_state.able(self._now), voters)
 
     def is_accepting(self, peer: ReplicaId) -> bool:
-        """Whether a peer is connected to this leader, answers it, and is able to accept."""
+        """Whether a peer is connected to this leader, responds, and is able to accept."""
         leader = self._leader_state
         return leader is not None and peer in self._connected and peer in leader.able(self._now)
 
     def remembers(self, voter: ReplicaId) -> bool:
-        """Whether another voter has told this leader last that it knows all its votes: no record of its log is damaged."""
+        """Whether a voter last reported to this leader that it knows all its votes: none of its records is corrupted."""
         progress = None if self._leader_state is None else self._leader_state.progress.get(voter)
         return progress is not None and progress.confirms
 
     @property
     def quorum_connected(self) -> bool:
-        """Whether the leader, this or the one that is heard, is answered by a quorum."""
+        """Whether a quorum responds to the current leader, which may be this replica."""
         if self._leader_state is not None:
             return self._leader_state.quorum_able(self._now)
         return self._election.leader is not None and self._election.leader_connected
 
     @property
     def asked(self) -> ReplicaId | None:
-        """The peer that this replica has asked for chosen slots, while it waits for the answer."""
+        """The peer with an outstanding Fetch from this replica, if any."""
         return self._catch_up.asked
 
     @property
@@ -1260,11 +1272,11 @@ class Paxos:
 
     @property
     def read_only(self) -> bool:
-        """Whether the cell serves reads only: a quorum answers the leader, and no quorum has room to accept."""
+        """Whether the cell serves only reads: a quorum responds to the leader, but no quorum has disk space to accept."""
         leader = self._leader_state
         if leader is None:
             return self._election.leader is not None and self._election.leader_read_only
-        # After a pause of this process `able_at` is old as well, so the newest answers of the peers count too.
+        # `able_at` is also old after this process was paused, so check the peers' latest responses too.
         was_able = self._now - leader.able_at <= self.options.election_timeout
         if was_able or leader.quorum_able(self._now, with_me=not self.abstaining):
             return False
@@ -1277,9 +1289,9 @@ class Paxos:
         return max(0, self._learner.mark - self._leader_state.progress[peer].mark)
 
     def quorum_knows_chosen(self, slot: Slot) -> bool:
-        """Whether a quorum has told this replica that it knows everything up to a slot to be chosen.
+        """Whether a quorum has reported to this replica that it knows all slots up to `slot` to be chosen.
 
-        A leader hears that all the time. A follower hears it in answers to probes.
+        A leader gets these reports continuously. A follower gets them in the responses to its probes.
         """
         marks = self._marks_probed
         if self._leader_state is not None:
@@ -1288,9 +1300,9 @@ class Paxos:
         return self._learner.mark >= slot and is_quorum(know, self.voters)
 
     def silence(self, peer: ReplicaId) -> Micros | None:
-        """How long a connected peer has not answered; None if this replica does not lead.
+        """Return the time since a connected peer last responded; None if this replica does not lead.
 
-        When a peer connects, it counts as silent for an election timeout until it answers.
+        A newly connected peer counts as unresponsive for one election timeout until its first response.
         """
         if self._leader_state is None or peer not in self._leader_state.progress:
             return None
@@ -1304,7 +1316,7 @@ class Paxos:
     # -- what this replica can do --------------------------------------------------------------------------
 
     def _disk_stalled(self) -> bool:
-        """Whether the disk hangs. A replica that cannot write must neither lead nor raise ballots."""
+        """Whether the disk is stalled. A replica that cannot write must neither lead nor start a ballot."""
         return self._barrier.stalled(self._now, self.options.election_timeout)
 
     def _can_vote(self) -> bool:
@@ -1314,9 +1326,9 @@ class Paxos:
         return self._votes and not self.repairing and not self._disk_stalled()
 
     def _can_accept(self) -> bool:
-        """Whether this replica can write what it accepts. A learner must, too, or it could never become a voter.
+        """Whether this replica can persist what it accepts. A non-voting learner must too, or it could not be promoted.
 
-        A learner with a damaged record says no: as a voter it would not count for that slot in the next election.
+        A learner with a corrupted record reports False: as a voter, it would not count for that slot in an election.
         """
         return self._can_vote() or (
             self.me not in self.voters
@@ -1325,7 +1337,7 @@ class Paxos:
         )
 
     def _can_confirm_reads(self) -> bool:
-        """Whether this replica knows all its promises, so that its answers count for reads."""
+        """Whether this replica knows all its promises, so that its responses can confirm reads."""
         return (
             self._votes
             and self._remembers_promises

@@ -1,12 +1,12 @@
-"""How far away a quorum is, and how many slots a leader keeps in flight over that distance.
+"""Pipelining: measures the round-trip time to a quorum, and derives how many slots the leader keeps in flight.
 
-With one slot in flight, the next requests wait until the last ones are chosen. That makes the largest batches, and is best
-where a slot takes as long as the disk. Over distance it leaves the link idle for most of a round trip, so a leader proposes
-further slots meanwhile.
+With one slot in flight, new requests wait until the previous slot is chosen. This produces the largest batches, and is
+best when disk latency dominates. On a high-latency link it leaves the link idle for most of each round trip, so the
+leader proposes further slots in the meantime.
 
-The distance is the shortest round trip of recent heartbeats: their answers wait for no disk, and a busy processor does not
-delay all of them. A heartbeat behind much data is not timed. On a narrow link it would take long, and further slots in
-flight would only make it wait longer.
+The estimate is the shortest round trip among recent heartbeats. Their responses do not wait for a disk, and a busy CPU
+does not delay all of them. A heartbeat that is queued behind a lot of data is not timed: on a low-bandwidth link it
+would be slow, and more slots in flight would only make that worse.
 """
 
 from __future__ import annotations
@@ -17,17 +17,17 @@ from typing import Final
 from synod.base import MILLISECOND, Micros
 
 SLOT_EVERY: Final = 5 * MILLISECOND
-"""The part of a round trip for which one more slot is in flight. Below twice this, a leader has one slot as on loopback."""
+"""Round-trip time per slot in flight. Below twice this value, the leader has one slot in flight, as on loopback."""
 
 AHEAD_BYTES_MAX: Final = 16 << 10
-"""Maximum size of what is on its way to a peer before a heartbeat that is timed."""
+"""A heartbeat is timed only if at most this many bytes are in flight to the peer ahead of it."""
 
 SAMPLES: Final = 10
 """Number of round trips after which the oldest are forgotten: the shortest one is that of the last 10 to 20."""
 
 
 class RoundTrips:
-    """The shortest recent round trip to one peer. Heartbeats are answered in order, each with one message."""
+    """The shortest recent round-trip time to one peer. Each heartbeat gets one response, in order."""
 
     __slots__ = ("_answered", "_before", "_now", "_samples", "_sent", "_timed", "_timed_at")
 
@@ -35,18 +35,18 @@ class RoundTrips:
         self._sent = self._answered = 0
         self._timed = 0  # the heartbeat that is being timed, by its number; 0 is none
         self._timed_at: Micros = 0
-        self._now: Micros = 0  # the shortest of the present samples; 0 is none
-        self._before: Micros = 0  # and of those before
+        self._now: Micros = 0  # the minimum of the current samples; 0 is none
+        self._before: Micros = 0  # the minimum of the previous samples
         self._samples = 0
 
     def sent(self, now: Micros, ahead_bytes: int = 0) -> None:
-        """Note a heartbeat, and how much is on its way before it. One at a time is timed."""
+        """Record a heartbeat and the bytes in flight ahead of it. Only one heartbeat is timed at a time."""
         self._sent += 1
         if self._timed == 0 and ahead_bytes <= AHEAD_BYTES_MAX:
             self._timed, self._timed_at = self._sent, now
 
     def answered(self, now: Micros) -> bool:
-        """Note an answer to a heartbeat. True when it was the one that is timed."""
+        """Record the response to a heartbeat. Return True if that heartbeat was being timed."""
         self._answered += 1
         if self._answered != self._timed:
             return False
@@ -65,13 +65,13 @@ class RoundTrips:
 
 
 def slots_for(round_trips: Iterable[Micros], peers_needed: int, *, near: int, far: int) -> int:
-    """The number of slots in flight for a leader that needs the answers of some of its peers.
+    """Return the number of slots that a leader should keep in flight.
 
     Args:
-        round_trips: to the voters that are connected, 0 where it is not known.
-        peers_needed: how many of them make a quorum together with the leader.
-        near: the number on loopback.
-        far: the maximum number.
+        round_trips: the round-trip time to each connected voter, or 0 if it is unknown.
+        peers_needed: how many of these voters form a quorum together with the leader.
+        near: the number of slots on loopback.
+        far: the maximum number of slots.
     """
     known = sorted(trip for trip in round_trips if trip)
     if not 0 < peers_needed <= len(known):

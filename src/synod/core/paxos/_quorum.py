@@ -1,6 +1,7 @@
-"""Quorums, as pure functions of the voters and their answers.
+"""Majority quorums, as pure functions of the voters and their votes.
 
-Two quorums of the same voters always share a voter: that one fact carries all of Paxos.
+Any two quorums of the same voters have a voter in common. The safety of Paxos depends on this property.
+
 Ref: Lamport 1998 s2.1 (B2: any two ballots' quorums have a member in common).
 """
 
@@ -20,7 +21,7 @@ def quorum_size(voters: int) -> int:
 
 
 def is_quorum(agreeing: Collection[ReplicaId], voters: tuple[ReplicaId, ...]) -> bool:
-    """Whether `agreeing` has a quorum of the voters; replicas that are no voters do not count."""
+    """Whether `agreeing` contains a quorum of the voters. Replicas that are not voters do not count."""
     need = quorum_size(len(voters))
     if len(agreeing) < need:
         return False
@@ -31,7 +32,7 @@ def is_quorum(agreeing: Collection[ReplicaId], voters: tuple[ReplicaId, ...]) ->
 
 
 def verdict(yes: Collection[ReplicaId], no: Collection[ReplicaId], voters: tuple[ReplicaId, ...]) -> Verdict:
-    """The state of a question to the voters: `lost` once too few voters are left for a quorum that says yes."""
+    """Return the outcome of a vote so far. It is `lost` once too few voters remain to form a quorum in favor."""
     if is_quorum(yes, voters):
         return "won"
     possible = [voter for voter in voters if voter not in no]

@@ -1,18 +1,25 @@
-"""Read-index: what must be applied before a read may be served, without trusting any clock.
+"""Linearizable reads by read index: finds the slot that a replica must apply before it serves a read.
 
-A replica asks the leader after the reads have arrived. The leader answers with its chosen mark, once a quorum has shown
-after the ask that the leader's ballot is still the highest one that it has promised. That is enough: if a later ballot had
-chosen anything before the ask, a quorum would have promised it. The two quorums share a voter, which would have said no.
+A read must see every write that completed before the read arrived. Reads are not written to the log, and no clock is
+trusted. Instead:
 
-Evidence is only what is later than the ask:
+1. After reads have arrived, the replica sends the leader a read index request (ReadAsk).
+2. The leader confirms that it still leads: a quorum must show, after the request, that it has promised no higher
+   ballot.
+3. The leader responds with its chosen mark (ReadGrant). The replica serves the reads once it has applied that slot.
 
-- the ask itself, which carries its sender's promised ballot, read after the reads had arrived: with the leader
-  a quorum of three, so that a read at a follower costs one round trip and no disk;
-- the answer to a message that the leader sent after the ask came. Every Heartbeat and every Accept carries the
-  number of a *confirm round*, the answers give it back; an ask joins the next round of which nothing was sent.
+Step 2 is sufficient. If a higher ballot had chosen anything before the request, a quorum would have promised that
+ballot. The two quorums share a voter, and that voter would not have confirmed.
 
-The answer of a replica is no evidence if it may have forgotten a promise, has unreadable slots, or is no voter. A replica
-without room to write remembers its promises, so its answer counts.
+Only evidence that is newer than the reads counts. There are two kinds:
+
+- The request itself carries the ballot that its sender had promised after the reads arrived. In a cell of three, the
+  sender and the leader are a quorum, so a read on a follower costs one round trip and no disk access.
+- A response to a message that the leader sent after the request arrived. Every Heartbeat and Accept carries the number
+  of a *confirm round*, which the response echoes. A request joins the next round for which nothing has been sent yet.
+
+A replica's response is not evidence if the replica may have forgotten a promise, has unreadable slots, or is not a
+voter. A replica with a full disk still remembers its promises, so its response counts.
 """
 
 from __future__ import annotations
@@ -23,21 +30,22 @@ from typing import Final
 from synod.base import Micros, ReplicaId, Slot, invariant
 
 ROUNDS_MAX: Final = 8
-"""Maximum number of confirm rounds under way. Further asks share the next one. With one round, an ask could wait for two
-long round trips; with many, a flood of asks would cause a flood of heartbeats."""
+"""Maximum number of confirm rounds in flight. Further requests share the next round. With a single round, a request
+could wait for two long round trips. Without a limit, a flood of requests would cause a flood of heartbeats."""
 
 READ_REQUESTS_MAX: Final = 65_536
-"""Maximum number of open asks of one replica. The host has some ten at a time; more than this is a bug in the host."""
+"""Maximum number of open requests of one replica. The host has about ten at a time; exceeding this is a bug in the
+host."""
 
 
 class ReadIndexRequests:
-    """The asks of this replica's own reads.
+    """This replica's open read index requests.
 
-    An ask that was made later covers the earlier ones, so only the latest travels.
+    The response to a request also covers all earlier requests, so only the latest one is sent.
 
     Args:
-        nonce: 31 random bits, the upper part of every number: a grant that was meant for an earlier life of
-            this replica covers nothing in this one.
+        nonce: 31 random bits that form the upper part of every id, so that a response meant for this replica before a
+            restart matches no request.
     """
 
     __slots__ = ("_last", "_nonce", "_open", "sent", "sent_at")
@@ -50,7 +58,7 @@ class ReadIndexRequests:
         self.sent_at: Micros = 0
 
     def open(self) -> int:
-        """Open an ask; returns its number."""
+        """Open a request, and return its id."""
         invariant(len(self._open) < READ_REQUESTS_MAX, "a host lets its reads share an ask")
         self._last += 1
         self._open.append(self._last)
@@ -58,25 +66,25 @@ class ReadIndexRequests:
 
     @property
     def latest(self) -> int:
-        """The latest open ask, or 0."""
+        """The id of the latest open request, or 0."""
         return self._open[-1] if self._open else 0
 
     def unsent(self) -> bool:
-        """Whether an open ask was not sent to the present leader."""
+        """Whether an open request has not been sent to the current leader."""
         return bool(self._open) and self._open[-1] > self.sent
 
     def send(self, now: Micros) -> int:
-        """Note that the latest ask is sent; returns its number."""
+        """Record that the latest request is being sent, and return its id."""
         self.sent = self._open[-1]
         self.sent_at = now
         return self.sent
 
     def resend_all(self) -> None:
-        """Send the open asks again: the leader has changed, was lost, or does not answer."""
+        """Mark the open requests as unsent, because the leader has changed, is gone, or does not respond."""
         self.sent = 0
 
     def granted(self, upto: int) -> list[int]:
-        """The open asks that an answer to the ask `upto` covers."""
+        """Close and return the open requests that the response to request `upto` covers."""
         out: list[int] = []
         if upto >> 32 == self._nonce:
             while self._open and self._open[0] <= upto:
@@ -85,7 +93,7 @@ class ReadIndexRequests:
 
 
 class _Round:
-    """Asks that wait for the answers to the messages of one round; per asker the latest."""
+    """The requests that wait for one confirm round: the latest request of each replica."""
 
     __slots__ = ("mark", "requests", "seq")
 
@@ -96,10 +104,10 @@ class _Round:
 
 
 class Confirmations:
-    """The confirm rounds of one reign.
+    """A leader's confirm rounds.
 
-    Invariant: rounds rise; `seq` is the last of them while there is any.
-    Invariant: an ask is in a round of which nothing had been sent when the ask came.
+    Invariant: the rounds are in increasing order, and `seq` is the last one if there are any.
+    Invariant: a request is in a round for which nothing had been sent when the request arrived.
     """
 
     __slots__ = ("_late", "_rounds", "_stamped", "seq")
@@ -111,12 +119,12 @@ class Confirmations:
         self._late: dict[ReplicaId, int] = {}
 
     def stamp(self) -> int:
-        """The number of the round that a message asks about; call this for every message that is sent."""
+        """Return the round number for an outgoing message. Call this for every message that is sent."""
         self._stamped = True
         return self.seq
 
     def join(self, peer: ReplicaId, request_id: int, mark: Slot) -> None:
-        """Have an ask, which arrived when `mark` was chosen, wait for the next round."""
+        """Add a request to the next round. `mark` is the chosen mark at the time the request arrived."""
         if self._stamped:
             if len(self._rounds) >= ROUNDS_MAX:
                 self._late[peer] = request_id
@@ -130,11 +138,11 @@ class Confirmations:
 
     @property
     def waiting(self) -> bool:
-        """Whether any ask waits for the answers to a round; the latest round is `seq` then."""
+        """Whether any request is waiting for a round. If so, the latest round is `seq`."""
         return bool(self._rounds)
 
     def confirmed(self, seq: int, mark: Slot) -> list[tuple[ReplicaId, int, Slot]]:
-        """End the rounds up to `seq`, which a quorum has answered; returns (asker, ask, mark) for each of their asks."""
+        """End the confirmed rounds up to `seq`, and return (replica, request id, mark) for each of their requests."""
         out: list[tuple[ReplicaId, int, Slot]] = []
         while self._rounds and self._rounds[0].seq <= seq:
             done = self._rounds.pop(0)
@@ -147,7 +155,7 @@ class Confirmations:
         return out
 
     def forget(self, peer: ReplicaId) -> None:
-        """Drop the asks of a peer whose connection is gone: it will ask again."""
+        """Drop the requests of a disconnected peer, which will send them again."""
         self._late.pop(peer, None)
         for waiting in self._rounds:
             waiting.requests.pop(peer, None)

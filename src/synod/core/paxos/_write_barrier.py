@@ -1,9 +1,15 @@
-"""Durable before visible: everything that depends on a write passes through this gate.
+"""The write barrier: holds back every action that depends on a disk write until that write is durable.
 
-What must become durable (a promise, an accepted entry) is put here, and `flush` makes one write of all changes since
-the last one. A consequence (a message, this replica's own acceptance, fetched slots) is handed to `after`. It may happen
-at once if nothing is being written, else once every change that was made before it is durable. So no caller can send
-anything too early, and no host can forget to wait.
+An acceptor that sends a vote and then loses it in a crash can cause two values to be chosen for one slot. The barrier
+enforces the order "persist, then act" in one place, so that neither a message handler nor the host can get it wrong:
+
+1. `put` and `mark_dirty` record a change that must become durable: an accepted entry or a promise.
+2. `after` registers an action that depends on the changes so far: sending a message, counting this replica's own vote,
+   or applying fetched slots. If everything is already durable, the action may run immediately.
+3. `flush` combines all changes since the last flush into one write for the host (group commit).
+4. `persisted` returns the actions that were waiting for a finished write.
+
+Since the barrier sees every write start and finish, it also detects a stalled disk.
 
 Ref: Lamport 2001 s2.5 (an acceptor records its intended response in stable storage before sending it).
 """
@@ -18,10 +24,11 @@ from ._host import Write
 from ._messages import PaxosMessage, Promise
 
 SLOWDOWN_FACTOR_MAX: Final = 4
-"""How many times as long a disk may take whose last write was slow, and a ballot while the disks of others are."""
+"""Maximum factor by which a timeout is extended: for a disk that was recently slow, and for a ballot while the peers'
+disks are slow."""
 
 WRITES_REMEMBERED: Final = 16
-"""Number of its last writes of which one must have been slow. A disk that others use as well is slow and quick by turns."""
+"""Number of recent writes that are considered when extending the timeout. The latency of a shared disk fluctuates."""
 
 BLOCK_BYTES: Final = 4096
 """Minimum size of a write to the log: smaller ones all take as long."""
@@ -31,7 +38,7 @@ SLOT_BYTES: Final = 1 << 20
 
 
 class Send:
-    """A message for a peer."""
+    """A message that is sent to a peer once the changes before it are durable."""
 
     __slots__ = ("message", "peer")
 
@@ -41,7 +48,7 @@ class Send:
 
 
 class OwnPromise:
-    """This replica's promise of its own ballot. Once it is durable, it counts, and the peers may be asked."""
+    """A candidate's promise to its own ballot. Once the promise is durable, it counts, and Prepares may be sent."""
 
     __slots__ = ("ballot",)
 
@@ -50,7 +57,7 @@ class OwnPromise:
 
 
 class OwnAccepted:
-    """This leader's own acceptance of its proposal. Once it is durable, it counts."""
+    """A leader's acceptance of its own proposal. It counts toward the quorum once it is durable."""
 
     __slots__ = ("ballot", "slot")
 
@@ -72,10 +79,10 @@ DeferredAction = Send | OwnPromise | OwnAccepted | Fetched
 
 
 class DiskTimes:
-    """How long the disk took for its last writes, and for its last write of each size, in classes whose sizes double.
+    """The latencies of recent writes, and of the latest write in each power-of-two size class.
 
-    The last writes alone say too little. On a disk of little throughput a promise is quick, and the large slot that the
-    new leader proposes again is not: each leader would stand down before that slot is chosen.
+    Recent writes alone are not enough. On a disk with low throughput, a promise is fast, but the large slot that a new
+    leader proposes again is slow. Every leader would then step down before that slot is chosen.
     """
 
     __slots__ = ("_by_class", "_last", "_noted")
@@ -86,7 +93,7 @@ class DiskTimes:
         self._by_class: list[Micros] = []
 
     def note(self, size: int, took: Micros) -> None:
-        """Note how long a write took. A smaller one takes no longer."""
+        """Record the latency of a write. It is also an upper bound for smaller writes."""
         self._noted = (self._noted + 1) % WRITES_REMEMBERED
         self._last[self._noted] = took
         own = (size // BLOCK_BYTES).bit_length()
@@ -97,7 +104,7 @@ class DiskTimes:
         self._by_class[own] = took
 
     def allowed(self, size: int, timeout: Micros) -> Micros:
-        """How long a write may take: twice as long as one of the last ones, or as the last one of any size up to its own."""
+        """Return the time limit for a write: twice the latency of a recent write, or of the last one up to its size."""
         allowed = min(2 * max(self._last), SLOWDOWN_FACTOR_MAX * timeout)
         for number, took in enumerate(self._by_class[: (size // BLOCK_BYTES).bit_length() + 1]):
             slots = max(1, (BLOCK_BYTES << number) // SLOT_BYTES)  # rounded up to a power of two
@@ -106,7 +113,7 @@ class DiskTimes:
 
 
 class PendingWrite:
-    """A write that the host was given: when, the size of its values, and the consequences that wait for it, in order."""
+    """A write in progress: its start time, the size of its values, and the actions that wait for it, in order."""
 
     __slots__ = ("begun_at", "id", "size", "waiting")
 
@@ -120,10 +127,10 @@ class PendingWrite:
 
 
 class WriteBarrier:
-    """The next write, the writes under way, and the consequences that wait for them.
+    """The next write, the writes in progress, and the actions that wait for them.
 
-    Invariant: ids of `_writing` rise without a gap up to `_next` - 1: all before them are durable.
-    Invariant: a consequence waits only for changes that were put in before it.
+    Invariant: the ids in `_writing` are consecutive and end at `_next` - 1. All earlier writes are durable.
+    Invariant: an action waits only for changes that were recorded before it.
     """
 
     __slots__ = ("_dirty", "_entries", "_next", "_persisted_at", "_times", "_waiting", "_worked_at", "_writing")
@@ -134,12 +141,12 @@ class WriteBarrier:
         self._entries: dict[Slot, Entry] = {}
         self._waiting: list[DeferredAction] = []  # for the next write
         self._writing: list[PendingWrite] = []
-        self._persisted_at: Micros = 0  # when the disk finished a write last
-        self._worked_at: Micros = 0  # when it finished other work last
+        self._persisted_at: Micros = 0  # when the disk last finished a write
+        self._worked_at: Micros = 0  # when the disk last finished other work
         self._times = DiskTimes()
 
     def mark_dirty(self) -> None:
-        """Note that the promise or the mark has changed: the next write has it."""
+        """Record that the promise or the chosen mark has changed, so that the next flush writes it."""
         self._dirty = True
 
     def put(self, entry: Entry) -> None:
@@ -148,7 +155,7 @@ class WriteBarrier:
         self._dirty = True
 
     def after(self, action: DeferredAction) -> bool:
-        """Return True if every change so far is durable, and the consequence may happen; else `persisted` returns it later."""
+        """Return True if the action may run immediately. Otherwise queue it, and `persisted` returns it later."""
         if self._dirty:
             self._waiting.append(action)
         elif self._writing:
@@ -158,7 +165,7 @@ class WriteBarrier:
         return False
 
     def flush(self, promised: Ballot, mark: Slot, now: Micros) -> Write | None:
-        """Make the next write, if anything has changed."""
+        """Return one write with all changes since the last flush, or None if there are none."""
         if not self._dirty:
             return None
         entries = list(self._entries.values())
@@ -173,7 +180,7 @@ class WriteBarrier:
         return write
 
     def persisted(self, write_id: int, now: Micros) -> list[DeferredAction]:
-        """Note that this write and all before it are durable; returns the consequences that waited for them, in order."""
+        """Record that all writes up to this one are durable, and return the actions that waited for them, in order."""
         invariant(write_id < self._next, "only a write that was handed out can be durable")
         out: list[DeferredAction] = []
         if not self._writing or self._writing[0].id > write_id:
@@ -187,16 +194,16 @@ class WriteBarrier:
         return out
 
     def disk_worked(self, now: Micros) -> None:
-        """Note that the disk has finished other work than a write. A write that has waited behind it begins only now."""
+        """Record that the disk finished other work. A write that was queued behind that work starts only now."""
         self._worked_at = now
 
     def forget(self, peer: ReplicaId) -> None:
-        """Send nothing of what waits for a peer: it belongs to a connection that is lost."""
+        """Drop the queued messages for a peer, because they belong to a closed connection."""
         for waiting in (self._waiting, *(writing.waiting for writing in self._writing)):
             waiting[:] = [c for c in waiting if not isinstance(c, Send) or c.peer != peer]
 
     def drop(self, upto: Slot) -> None:
-        """Write none of the entries up to this slot: a snapshot has their state."""
+        """Drop the unwritten entries up to this slot, because a snapshot covers them."""
         self._entries = {slot: entry for slot, entry in self._entries.items() if slot > upto}
 
     @property
@@ -205,17 +212,17 @@ class WriteBarrier:
         return len(self._writing) + self._dirty
 
     def stalled(self, now: Micros, timeout: Micros) -> bool:
-        """Whether the disk hangs: it has had a write for longer than `timeout`, and has finished nothing in that time.
+        """Whether the disk is stalled: a write is pending, and nothing has finished for longer than `timeout`.
 
-        A disk that was slow before may take longer: see `DiskTimes`. If those of a quorum are, as on one machine with much
-        else to write, then no replica could lead otherwise.
+        A disk that was slow before gets more time; see `DiskTimes`. Otherwise no replica could lead while the disks of
+        a quorum are slow, as on a single machine with heavy I/O.
         """
         if not self._writing:
             return False
         busy_for = min(self._writes_for(now), now - self._worked_at)
         if busy_for <= timeout:
             return False
-        size = sum([writing.size for writing in self._writing])  # the host may sync them all at once
+        size = sum([writing.size for writing in self._writing])  # the host may sync them together
         return busy_for > self._times.allowed(size, timeout)
 
     def _writes_for(self, now: Micros) -> Micros:

@@ -1,7 +1,11 @@
-"""Durable state of a replica: the log, snapshots, and the identity of a data directory.
+"""The durable state of a replica: its log, its snapshots, and the identity of its data directory.
 
-This room stores (slot, ballot, bytes) and knows nothing of Paxos; it imports only `base`. Read `_store` first, then
-`_segment` for the byte layout and for how a torn write is told from a damaged record. docs/FORMATS.md has the formats.
+The package stores (slot, ballot, bytes) entries and the promised ballot. It contains no Paxos logic, and imports only
+`base`. `Store` is the entry point. All file access goes through the `FileSystem` interface, so the simulator runs the
+same code on a `MemoryFileSystem` that injects crashes and disk faults.
+
+Read `_store` first, then `_log`, and then `_segment` for the byte layout and for how a torn write is distinguished from
+a corrupted record. docs/FORMATS.md specifies the file formats.
 """
 
 from __future__ import annotations

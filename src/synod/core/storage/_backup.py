@@ -1,9 +1,9 @@
-"""A backup: one file that holds the state of a whole cell at one slot.
+"""The backup file format: a single file with the state of an entire cell at one slot.
 
-    file := header | a snapshot file, just as it lies in a data directory
+    file := header | a snapshot file, exactly as it is stored in a data directory
 
-The header has what a reader wants to know before it has read the whole snapshot: its length, and the digest that a
-quorum of the replicas computed for that slot. Checksums cover every byte: one of the header, and those of the snapshot.
+The header holds what a reader needs before it has read the snapshot: its length, and the digest that a quorum of the
+replicas computed for that slot. The checksums of the header and the snapshot together cover every byte.
 """
 
 from __future__ import annotations

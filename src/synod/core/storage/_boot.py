@@ -1,17 +1,17 @@
-"""`boot.json`: how often a replica was started, and the floor of its log.
+"""`boot.json`: the number of times a replica has started, and the floor of its log.
 
-The log holds the values that this replica accepted. For a slot, another value may have been chosen. The replica learns
-the chosen values slot by slot, except where it installed a snapshot from a peer: the accepted values below that snapshot
-were never compared with the chosen ones. The *floor* is the slot of the last installed snapshot. Values in the log at
-or below the floor must not be taken for chosen ones.
+The log holds the values that this replica accepted, but a different value may have been chosen for a slot. The replica
+normally learns the chosen values slot by slot and overwrites those that lost. Installing a peer's snapshot skips this:
+the accepted values below that snapshot were never compared with the chosen ones. The *floor* is the slot of the last
+installed snapshot. Log values at or below the floor must not be treated as chosen.
 
-The floor and the snapshot are two files, and power may fail between the two writes. So `installing` announces the new
-floor first, beside the old one, and it takes effect when the snapshot file has its final name. A floor that takes
-effect too early would drop accepted values that no snapshot replaces. One that takes effect too late would let values
-that were not chosen pass for chosen ones.
+The floor and the snapshot are in separate files, and power may fail between the two writes. So `installing` first
+announces the new floor next to the old one, and the new floor takes effect when the snapshot file gets its final name.
+If it took effect too early, accepted values would be dropped with no snapshot to replace them. If it took effect too
+late, values that were not chosen could be mistaken for chosen ones.
 
-Versions that do not know the floor store only the count. So if the floor is missing, such a version ran here last, and
-may have installed a snapshot: see `Boot.floor_of`.
+Versions that predate the floor store only the start count. So a missing floor means that such a version ran last, and
+it may have installed a snapshot; see `Boot.floor_of`.
 """
 
 from __future__ import annotations

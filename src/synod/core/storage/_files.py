@@ -1,4 +1,4 @@
-"""The file-system interface that all durable data goes through, and its implementation by the operating system.
+"""The file system interface for all durable data, and its implementation on the operating system.
 
 The interface is small, so that the simulated implementation (`_memory`) can model the faults of every operation.
 """
@@ -63,7 +63,7 @@ class File(Protocol):
 
 
 class FileSystem(Protocol):
-    """Files by their path; a name is durable only after `sync_dir` of its directory."""
+    """Access to files by path. A new or changed name is durable only after `sync_dir` of its directory."""
 
     def make_dir(self, path: str) -> None:
         """Make a directory with its parents, durably; do nothing if it exists."""
@@ -92,7 +92,7 @@ class FileSystem(Protocol):
     def sync_dir(self, path: str) -> None: ...
 
     def free_bytes(self, path: str) -> int:
-        """Size of the room that is left for the files of a directory; 0 if that is unknown."""
+        """Free disk space for the files of a directory; 0 if that is unknown."""
         ...
 
     def lock(self, path: str) -> File:
@@ -208,9 +208,9 @@ class RealFile:
 
 
 class _Deleter:
-    """Frees the blocks of large deleted files in a thread, one file after the other, in small steps.
+    """A background thread that frees the blocks of large deleted files, one file at a time and in small steps.
 
-    When the process ends, the kernel frees the rest.
+    When the process exits, the kernel frees the rest.
     """
 
     def __init__(self) -> None:
@@ -371,7 +371,7 @@ class RealFileSystem:
     def unlink(self, path: str, *, at_once: bool = False) -> None:
         """See `FileSystem`.
 
-        The name is deleted at once. A thread frees the blocks of a large file, so that the caller need not wait.
+        The name is deleted immediately. A thread frees the blocks of a large file, so that the caller need not wait.
         """
         fd = -1
         try:

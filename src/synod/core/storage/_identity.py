@@ -21,17 +21,17 @@ ROLLED_BACK: Final = "forgetful.json"
 
 
 class DamagedIdentity(DataDirError):
-    """`identity.json` or another small file of the data directory is damaged."""
+    """`identity.json` or another small file in the data directory is corrupted."""
 
 
 @dataclass(frozen=True, slots=True)
 class Identity:
-    """Which replica of which cell a directory belongs to.
+    """The cell and replica that a data directory belongs to.
 
     Args:
-        configuration: the cell's configuration when the directory was formatted; later changes are in the log.
-        disk: random number below 2**63 that tells this directory from every other one.
-        has_log: whether the directory has ever held a log. If it has, and the log is missing, votes are lost. The first
+        configuration: the cell's configuration when the directory was formatted. Later changes are in the log.
+        disk: a random number below 2**63 that distinguishes this directory from every other one.
+        has_log: whether the directory has ever held a log. If so, a missing log means that votes were lost. The first
             release does not write this field.
     """
 

@@ -1,15 +1,17 @@
-"""The durable log: append-only segments of sync groups.
+"""The write-ahead log: append-only segment files that consist of sync groups.
 
-The log holds *votes*: for each slot, the value that this replica accepted at the highest ballot. Another value may have
-been chosen for the slot. So `votes` is for the acceptor alone, and all other readers use `chosen`, which returns only
-values that are known to be chosen.
+A *sync group* is one write: a set of entries together with the promised ballot and the chosen mark.
 
-Each segment's header repeats the promise, so that older segments can be deleted. It also has the number of the last
-good group before it, so that a torn tail stays cut once a recovery has cut it.
+The log holds *votes*: for each slot, the value that this replica accepted with the highest ballot. A different value
+may have been chosen. So only the acceptor may use `votes`. All other readers use `chosen`, which returns only values
+that are known to be chosen.
 
-After a restart a new segment begins. No group is ever written over bytes that an earlier process may have written.
+Each segment header repeats the promise, so that older segments can be deleted. It also records the number of the last
+valid group before it, so that a torn tail stays discarded once a recovery has discarded it.
 
-Read `_recover_segment` for how a torn write is told from a damaged record, and `append` for the hot path.
+Every restart begins a new segment. No group is ever written over bytes that an earlier process may have written.
+
+Read `append` for the hot path, and `_recover_segment` for how a torn write is distinguished from a corrupted record.
 """
 
 from __future__ import annotations
@@ -61,7 +63,7 @@ A log that is kept for a peer can have thousands of segments, and the server res
 
 
 class _Segment:
-    """A segment that holds groups."""
+    """An open or closed segment file, and the slots that it holds."""
 
     __slots__ = ("at", "file", "header", "is_open", "path", "size", "slot_max", "slots", "uncached")
 
@@ -104,7 +106,7 @@ class _Location:
 
 
 class Composed:
-    """An encoded sync group for the caller to write and sync: file descriptor, offset, bytes, and the file's path."""
+    """An encoded sync group that the caller writes and syncs itself, with the file and offset to write it to."""
 
     __slots__ = ("data", "fd", "offset", "path")
 
@@ -116,13 +118,13 @@ class Composed:
 
 
 class Log:
-    """The log of one replica.
+    """The write-ahead log of one replica, with an in-memory index from slots to file locations.
 
     Args:
-        draw_nonce: returns eight bytes, different each time, so that sectors of older segments have other tags.
-        segment_bytes: size of a segment; a longer group gets a segment of its own.
-        damage: collects an error text for each damaged file or record, where a start would raise. With it the log is
-            only checked: nothing on the disk is changed.
+        draw_nonce: returns eight bytes that differ on each call, so that sectors of older segments have different tags.
+        segment_bytes: the size of a segment. A larger group gets a dedicated segment.
+        damage: if given, the log is only verified, and nothing on disk is changed. The list collects an error message
+            for each corrupted file or record that would make startup fail.
     """
 
     def __init__(
@@ -200,9 +202,9 @@ class Log:
             self._segments = found
             return
         if found:
-            # The last groups may be in the kernel's cache alone, and a power loss would take them back after this
-            # replica has acted on them. A sync is not enough: after a failed one the kernel marks the pages as clean.
-            # So the bytes that were just checked are written again. Earlier segments were synced before this one began.
+            # The last groups may exist only in the page cache, and a power loss would undo them after this replica has
+            # acted on them. A sync is not enough, because the kernel marks pages as clean after a failed sync. So
+            # rewrite the bytes that were just verified. Earlier segments were synced before this one was started.
             found[-1].file.pwrite(*unproven)
             found[-1].file.sync()
         self._segments = found
@@ -318,8 +320,8 @@ class Log:
         """Write one sync group. It is durable after `sync`.
 
         Raises:
-            NoSpace: a new segment is needed, and there is no room for it; nothing was written.
-            StorageError: writing to the active segment failed; do not write to this log again.
+            NoSpace: a new segment is needed, and the disk is full. Nothing was written.
+            StorageError: writing to the active segment failed. Do not write to this log again.
         """
         size = group_bytes_max(entries, peers)
         segment = self._active
@@ -330,7 +332,7 @@ class Log:
         try:
             segment.file.pwrite(at, data)
         except NoSpace as full:
-            # Part of the group may be written. A retry with other bytes could leave a mixture that reads as damage.
+            # Part of the group may be on disk. Retrying with other bytes could leave a mix that looks corrupted.
             raise StorageError(f"{full}; this happened in a segment whose space was allocated before") from full
 
     def compose(
@@ -392,8 +394,8 @@ class Log:
             self._durable = self._number
 
     def _begin_segment(self, size: int, promised: Ballot) -> _Segment:
-        """Start a new segment in the prepared file, or in one made now. It gets its name after its header is durable."""
-        # The new header says that the old segment is complete, so that one must be durable first.
+        """Start a new segment, in the prepared file if there is one. It gets its name after its header is durable."""
+        # The new header declares the old segment complete, so the old segment must be durable first.
         self.sync()
         if self._active is not None:
             self._active.file.uncache(self._active.uncached, self._active.size)
@@ -416,7 +418,7 @@ class Log:
             groups_before=self._number,
             configuration=self._configuration,
         )
-        # With this extra sync, a named segment with zeros in place of its header is damaged, and never just unused.
+        # This extra sync ensures that a named segment with a zeroed header is corrupted, never merely unused.
         file.pwrite(0, header.encode())
         _sync(file)
         self._fs.rename(join(self._directory, PREPARED_NAME), path)
@@ -425,7 +427,7 @@ class Log:
         try:
             self._fs.sync_dir(self._directory)
         except NoSpace as full:
-            # After NoSpace callers go on with the old segment, and the header of the new one says that this is complete.
+            # After NoSpace, callers would continue in the old segment, which the new header declares complete.
             file.close()
             raise StorageError(f"{full}; the log cannot go on in {path}") from full
         self._next_index += 1
@@ -445,11 +447,12 @@ class Log:
     def prepare(self) -> None:
         """Prepare the next segment by one step. It is complete once half of the active segment is used.
 
-        The steps are small, so that no write waits for the zeros and the sync of a whole segment. After a NoSpace the
-        whole segment is made at once: a first step alone would fit into the space that the failed attempt has freed.
+        The steps are small, so that no write waits while an entire segment is zeroed and synced. After a NoSpace, the
+        entire segment is created in one call, because a first step alone would fit into the space that the failed
+        attempt freed.
 
         Raises:
-            NoSpace: there is no room; acknowledged writes are safe.
+            NoSpace: the disk is full. Acknowledged writes are safe.
         """
         active, ready = self._active, self._prepared_bytes
         if active is None or self._out_of_space:

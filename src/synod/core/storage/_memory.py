@@ -22,7 +22,7 @@ SECTOR = 512
 
 
 class _Inode:
-    """A file: its bytes as they are read, its bytes on the disk, the writes between the two, and its current name."""
+    """A file's bytes as readers see them, its bytes on disk, the unsynced writes, and its current name."""
 
     __slots__ = ("data", "durable", "path", "unsynced")
 
@@ -223,7 +223,7 @@ class MemoryFileSystem:
                 raise failure
 
     def grow(self, more: int, path: str) -> None:
-        """Raise NoSpace if the device has no room for `more` bytes."""
+        """Raise NoSpace if the device has no space for `more` bytes."""
         if self.bytes_max is not None and self.used_bytes() + more > self.bytes_max:
             raise NoSpace(f"{path}: no space left on the device; free some, acknowledged writes are safe")
 

@@ -1,13 +1,13 @@
-"""Durable writes without a thread, by Linux's io_uring and direct I/O.
+"""Durable writes without a thread, using Linux's io_uring and direct I/O.
 
-One system call hands a write to the kernel, past the page cache, and never blocks. The descriptor of the ring becomes
-readable when the bytes are on the disk and the device has flushed its own cache (`RWF_DSYNC`). This is the same promise
-as pwrite and fdatasync, in half of the time (docs/PERFORMANCE.md has the figures): a thread costs three waits for the
-interpreter lock and two wake-ups per write, and the page cache a copy and a scan for dirty pages.
+One non-blocking system call submits a write that bypasses the page cache. The ring's descriptor becomes readable when
+the bytes are on disk and the device has flushed its cache (`RWF_DSYNC`). This gives the same guarantee as pwrite and
+fdatasync in half the time (see docs/PERFORMANCE.md). A thread costs three waits for the interpreter lock and two
+wakeups per write, and the page cache costs a copy and a scan for dirty pages.
 
-Only one write is in flight at a time. So there is one completion to read, and no memory ordering to consider beyond the
-system calls. `open` tests all of it with a first write. It returns None where something is missing: on another operating
-system, an old kernel, in a container that forbids io_uring, or on a file system without direct I/O. The caller then
+Only one write is in flight at a time. So there is only one completion to read, and the system calls provide all the
+memory ordering that is needed. `open` tests the mechanism with a first write. It returns None on another operating
+system, on an old kernel, in a container that forbids io_uring, or on a file system without direct I/O. The caller then
 writes and syncs in a thread.
 
 Ref: io_uring_setup(2), io_uring_enter(2); Axboe 2019, "Efficient IO with io_uring".
@@ -57,7 +57,7 @@ _TRIES_MAX: Final = 1_000
 
 
 class Ring:
-    """One durable write at a time. Create it with `open`."""
+    """An io_uring that performs one durable write at a time. Create it with `open`."""
 
     def __init__(self) -> None:
         """Ask the kernel for a ring.

@@ -1,25 +1,25 @@
-"""The byte layout of a log segment, and how a reader tells a torn write from a damaged record.
+"""The byte layout of a log segment, and how a reader distinguishes a torn write from a corrupted record.
 
     segment := header block (4 KiB) | group | group | ...          every group starts on a 4 KiB boundary
     group   := head sectors | body sectors | zeros up to the boundary
     head    := fixed part (in the first sector) | entry table | peers | displaced bytes
-    body    := the values, one after the other, from a sector boundary on
+    body    := the concatenated values, starting at a sector boundary
 
-The first four bytes of *every* sector of a group are a tag, derived from the segment's nonce and never zero. The first
-sector has one tag, and all others have another one: they hold bytes of clients, which may look like the start of a
-group. A disk writes whole sectors, and a segment is filled with zeros before its first group. So there are two kinds of
-bad groups:
+The first four bytes of *every* sector of a group are a nonzero tag, derived from the segment's nonce. The first sector
+has a different tag than the others, because the others hold client data that could look like the start of a group. A
+disk writes whole sectors, and a segment is filled with zeros before its first group. So an invalid group is one of two
+kinds:
 
-- *torn*: at least one sector is still zero. The group was never fully written, so the replica has not acted on it.
-- *rotten*: every sector was written. The group may have been durable, and a promise may rest on it.
+- *Torn*: at least one sector is still zero. The group was never fully written, so the replica has not acted on it.
+- *Corrupted*: every sector was written. The group may have been durable, and a promise may depend on it.
 
-The tag makes a written sector differ from an unwritten one even where the value is zeros. The head has the bytes that
-the tags displace in the body.
+The tag makes a written sector differ from an unwritten one even if the value consists of zeros. The head stores the
+body bytes that the tags displace.
 
-Checksums cover the nonce and the offset, so that a stale or misplaced group is never valid. They start from 0, and the
-previous group's checksum is an ordinary field: a CRC that starts from a value and also covers it would cancel it out.
+Checksums cover the nonce and the offset, so a stale or misplaced group is never valid. They are seeded with 0, and the
+previous group's checksum is an ordinary field: a CRC that is seeded with a value and also covers it cancels it out.
 
-Ref: Alagappan et al. 2018 (a torn tail and a rotten record must be told apart, or chosen values are lost).
+Ref: Alagappan et al. 2018 (a torn tail must be distinguished from a corrupted record, or chosen values are lost).
 """
 
 from __future__ import annotations
@@ -185,7 +185,7 @@ class TornGroup(Exception):
 
 
 class CorruptGroup(Exception):
-    """A group was completely written at this offset, and its head is damaged."""
+    """A group was completely written at this offset, but its head is corrupted."""
 
 
 def encode_group(
@@ -349,12 +349,12 @@ def value_crc(header: SegmentHeader, group_offset: int, row: Row, value: bytes) 
 
 
 class GroupValues:
-    """The values of one group, cut out of its bytes.
+    """Extracts the values of one group from its bytes.
 
     Args:
-        header: of the segment.
-        data: the bytes of the group from its start, up to the end of the last value that is wanted, or more.
-        offset: of the group in the segment.
+        header: the header of the segment.
+        data: the bytes of the group, from its start to at least the end of the last value that is needed.
+        offset: the offset of the group in the segment.
     """
 
     __slots__ = ("_body", "_body_at", "_header", "_offset")

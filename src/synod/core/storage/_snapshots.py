@@ -1,7 +1,7 @@
-"""Snapshot files: the state at a slot, in chunks with checksums. A file gets its final name when it is complete.
+"""Snapshot files: the state at one slot, in checksummed chunks. A file gets its final name only when it is complete.
 
 file  := header | chunk* | trailer
-chunk := length u32, CRC u32, bytes          trailer := length 0, 0, blake2b-128 of everything before
+chunk := length u32, CRC u32, bytes          trailer := length 0, 0, blake2b-128 of all earlier bytes
 """
 
 from __future__ import annotations
@@ -44,7 +44,7 @@ SERVED_CHECKS_MAX: Final = 8
 
 
 class ForeignSnapshot(Corruption):
-    """The snapshot is intact, but of another cell or a newer version. An operator must correct this, not a repair."""
+    """An intact snapshot from another cell or a newer version. This needs an operator, not an automatic repair."""
 
 
 class SnapshotWriter:
@@ -174,7 +174,7 @@ class SnapshotCheck:
 
 
 class StreamCheck:
-    """Checks a snapshot file that comes in parts of any size."""
+    """Verifies a snapshot file that arrives in pieces of arbitrary size."""
 
     __slots__ = ("_rest", "check", "path")
 
@@ -297,7 +297,7 @@ class SnapshotTransfer:
 
         Raises:
             Corruption: the bytes are damaged, or belong to another snapshot.
-            NoSpace: there is no room.
+            NoSpace: the disk is full.
         """
         self._stream.feed(data)
         check, path = self._stream.check, self._stream.path
@@ -332,7 +332,7 @@ class SnapshotTransfer:
 
 
 def _discard(fs: FileSystem, path: str, *, at_once: bool) -> None:
-    """Delete an unfinished file. If there is no room even for that, the next file of this name replaces it."""
+    """Delete an unfinished file. If the disk is too full even for that, the next file of this name replaces it."""
     with contextlib.suppress(NoSpace):
         if fs.exists(path):
             fs.unlink(path, at_once=at_once)
@@ -381,10 +381,10 @@ class Snapshots:
     def load_transferred(self, slot: Slot) -> Iterator[bytes]:
         """Yield the chunks of a peer's snapshot that is not installed yet.
 
-        The first chunk is read at once. That opens the file, so the rest can be read even if the file is deleted.
+        The first chunk is read immediately. That opens the file, so the rest can be read even if the file is deleted.
 
         Raises:
-            Corruption: at once if the snapshot is missing or incomplete; at once or later if the file is damaged.
+            Corruption: immediately if the snapshot is missing or incomplete; possibly later if the file is corrupted.
         """
         self.transferred(slot)
         chunks = self._chunks(join(self._directory, PARTIAL), slot)
@@ -455,7 +455,7 @@ class Snapshots:
 
         Raises:
             Corruption: the bytes are damaged, or do not continue the stored part.
-            NoSpace: there is no room.
+            NoSpace: the disk is full.
         """
         if offset == 0:
             self.abort_transfer()
@@ -487,7 +487,7 @@ class Snapshots:
         """Add a peer's complete snapshot to those of this replica; the caller syncs the directory.
 
         Raises:
-            NoSpace: there is no room for its name. Call `abort_transfer` next.
+            NoSpace: there is no disk space for its name. Call `abort_transfer` next.
         """
         transfer = self.transferred(slot)
         self.abort()  # an unfinished snapshot of our own has the state that is replaced

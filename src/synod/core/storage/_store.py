@@ -1,10 +1,13 @@
-"""Everything durable of one replica: identity, log and snapshots, behind one class.
+"""`Store`: a single interface to a replica's identity, log and snapshots.
+
+A write is `append` followed by `sync`. With io_uring it is `compose`, the caller's own write, and `composed`.
 
 Calls block, and only one thread may call at a time. The exceptions are `compose` and `composed`: they do not block, and
-another thread may run `prepare` while they are called.
+another thread may run `prepare` concurrently.
 
-After an error of the active segment the store is dead and refuses every further write. A failed sync may have dropped
-the data, and a retry would report success for it.
+After an I/O error in the active segment, the store is *dead* and rejects all further writes. A failed sync may have
+dropped the data, and a retry would wrongly report success.
+
 Ref: Rebello et al. 2020 (after a failed fsync pages are marked clean).
 """
 
@@ -34,14 +37,14 @@ UNFINISHED: Final = (PREPARED_NAME, TEMPORARY, PARTIAL)
 
 @dataclass(frozen=True, slots=True)
 class StoreOptions:
-    """Sizes in bytes."""
+    """The size settings of a `Store`, in bytes."""
 
     segment_bytes: int = SEGMENT_BYTES
 
 
 @dataclass(frozen=True, slots=True)
 class Recovered:
-    """What the disk held at the start.
+    """The state that was recovered from disk at startup.
 
     Args:
         promised: the highest ballot promised.
@@ -270,9 +273,9 @@ class Store:
         """Write one sync group. It is durable after `sync`.
 
         Raises:
-            NoSpace: there is no room for the next segment, even without what only peers need; nothing was written, and
-                the caller may retry.
-            StorageError: the active segment failed; the store is dead.
+            NoSpace: there is no disk space for the next segment, even after `reclaim`. Nothing was written, and the
+                caller may retry.
+            StorageError: the active segment failed, and the store is dead.
         """
         self._require_alive()
         try:
@@ -307,7 +310,7 @@ class Store:
         )
 
     def composed(self, failure: str | None = None) -> None:
-        """Take the result of the caller's write: every composed group is durable, or the write failed.
+        """Record the result of the caller's write: either every composed group is durable, or the write failed.
 
         Raises:
             StorageError: always with a `failure`; the groups may be lost, and the store is dead.
@@ -347,11 +350,11 @@ class Store:
         return self._log.wants_preparing
 
     def prepare(self) -> None:
-        """Prepare the next segment before it is needed, and drop old log pages from the kernel's cache.
+        """Prepare the next segment before it is needed, and drop old log pages from the page cache.
 
         Raises:
-            NoSpace: there is no room for it; the store still works until the active segment is full. Call `reclaim`, which
-                may make room, and then this again.
+            NoSpace: the disk is full. The store still works until the active segment is full. Call `reclaim`, which may
+                free space, and retry.
         """
         self._require_alive()
         self._log.uncache()
@@ -407,7 +410,7 @@ class Store:
         """Start writing this replica's own snapshot of a slot.
 
         Raises:
-            NoSpace: there is no room, even without what only peers need. So does `snapshot_write`.
+            NoSpace: the disk is full, even after `reclaim`. `snapshot_write` raises it too.
         """
         self._retry_after_reclaim(lambda: self._snapshots.begin(slot))
 
@@ -416,7 +419,7 @@ class Store:
         self._retry_after_reclaim(lambda: self._snapshots.write(chunk))
 
     def _retry_after_reclaim(self, write: Callable[[], None]) -> None:
-        """Write a part of a snapshot, again if it fails for want of room and there is something to delete."""
+        """Write part of a snapshot. If the disk is full and `reclaim` frees space, retry once."""
         try:
             write()
         except NoSpace:
@@ -455,10 +458,10 @@ class Store:
             self._committing = False
 
     def _has_space_for_peers(self) -> bool:
-        """Whether snapshots and log may be kept for peers that catch up.
+        """Whether there is enough disk space to retain snapshots and log segments for peers that are catching up.
 
-        As much room must be free as this replica itself takes, which is more than it needs until it takes the next snapshot
-        and asks again. So a peer that catches up slowly cannot fill this disk.
+        The free space must be at least what this replica itself uses, which is more than it needs until the next
+        snapshot repeats the check. So a slow peer cannot fill this disk.
         """
         return self._fs.free_bytes(self._directory) >= (self.own_bytes() or 0)
 
@@ -470,10 +473,10 @@ class Store:
         return sum(map(self._snapshots.size, own)) + self._log.bytes_past(own[0])
 
     def reclaim(self) -> bool:
-        """Delete what only peers need, because there is no room: older snapshots, and the log before this replica's own.
+        """Free disk space by deleting what only peers need: older snapshots, and the log before this replica's own.
 
-        Returns whether there was any. While a snapshot is committed there is none: the end of that may free room.
-        A file system that needs room to delete may refuse; the files then stay.
+        Returns whether anything was deleted. Nothing is deleted during a snapshot commit, which may free space itself.
+        A file system that needs free space to delete may fail, in which case the files remain.
         """
         if self._committing:
             return False
@@ -499,7 +502,7 @@ class Store:
         Raises:
             Corruption: the bytes are damaged, belong to another cell or slot, or do not continue the stored part; start
                 again at offset 0.
-            NoSpace: there is no room; the stored part was deleted.
+            NoSpace: the disk is full; the stored part was deleted.
         """
         self._snapshots.transfer(slot, offset, data)
 
@@ -507,7 +510,7 @@ class Store:
         """Yield the chunks of a peer's snapshot that was received completely. They are read in the thread of the caller.
 
         Raises:
-            Corruption: at once if the snapshot is incomplete; at once or later if the file is damaged.
+            Corruption: immediately if the snapshot is incomplete; possibly later if the file is corrupted.
         """
         return self._snapshots.load_transferred(slot)
 
@@ -519,7 +522,7 @@ class Store:
 
         Raises:
             Corruption: the snapshot is incomplete; nothing was changed.
-            NoSpace: there is no room; only the promise was stored. Call `transfer_abort` next.
+            NoSpace: the disk is full; only the promise was stored. Call `transfer_abort` next.
             StorageError: the store is dead. The next start continues from the old state or from the new one.
         """
         self._snapshots.transferred(slot)

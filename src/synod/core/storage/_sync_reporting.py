@@ -1,7 +1,7 @@
-"""A file system that reports each finished sync, so that a caller can tell a slow disk from one that hangs.
+"""A file system wrapper that reports each finished sync, to distinguish a slow disk from a stalled one.
 
-One call of the store may sync many times: a new segment takes up to twenty syncs. All files of a store pass through here, so
-no sync can be left out.
+One call to the store may sync many times: a new segment takes up to twenty syncs. All files of a store go through this
+wrapper, so no sync is missed.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from ._files import File, FileSystem
 
 
 class SyncReportingFileSystem:
-    """Passes every call on to another `FileSystem`."""
+    """Delegates to another `FileSystem`, and calls `on_sync` after each sync."""
 
     def __init__(self, fs: FileSystem) -> None:
         self._fs = fs
@@ -73,7 +73,7 @@ class SyncReportingFileSystem:
 
 
 class _SyncReportingFile:
-    """Passes every call on to another `File`."""
+    """Delegates to another `File`, and reports each sync."""
 
     __slots__ = ("_file", "_fs")
 

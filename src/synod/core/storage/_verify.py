@@ -1,7 +1,6 @@
-"""Check a data directory without changing it.
+"""Verifies a data directory without changing it.
 
-The log is read by the code that also reads it at a start. Here that code collects the errors instead of stopping at the
-first.
+The log is read by the same code as at startup, except that it collects all errors instead of stopping at the first.
 """
 
 from __future__ import annotations

@@ -1,10 +1,21 @@
-"""The replicated state machine: znodes, sessions, watches, ACLs, and the layout of a batch.
+"""The replicated state machine: ZooKeeper's tree of znodes, with sessions, watches and ACLs.
 
-It is pure and deterministic: no I/O, clock or randomness. Equal batches in equal order give equal states and equal
-replies on every replica, whatever bytes a client sent.
+Paxos gives every replica the same sequence of log values. Each value is a *batch* of client requests, and `Tree.apply`
+executes it. Applying is deterministic: there is no I/O, clock or randomness, and even the time comes from the batch. So
+the same batches in the same order produce the same state and the same replies on every replica, whatever bytes a client
+sent. `Tree.read` serves reads from the local state, without the log.
 
-Read `_batch` first (the content of a slot of the log), then `_tree` (how it is applied and read) and `_state` (the one
-place through which every change goes).
+| modules                              | subject                                                           |
+|--------------------------------------|-------------------------------------------------------------------|
+| `_batch`                             | the encoding of a batch                                           |
+| `_tree`, `_fast_paths`               | applying a batch: the reference implementation and its fast paths |
+| `_writes`, `_multi`, `_reads`        | ZooKeeper's operations                                            |
+| `_state`, `_znode`, `_session`       | the replicated data                                               |
+| `_acl`, `_quotas`, `_reaper`         | permissions, quotas, and expiry of containers and TTL znodes      |
+| `_watches`, `_lost_locks`            | data that is local to one replica                                 |
+| `_snapshot`, `_digest`               | incremental serialization and hashing of the state                |
+
+Read `_batch` first, then `_tree` and `_state`.
 """
 
 from __future__ import annotations

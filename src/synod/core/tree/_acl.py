@@ -1,7 +1,7 @@
-"""Access control lists: which session may do what with a znode.
+"""Access control lists (ACLs): which identities may do what with a znode.
 
-Nearly every znode has the open ACL, so the usual check is one `and` of two small integers (`acl.world & PERM_...`).
-`permits` does the others. Equal ACLs share one object.
+Nearly every znode has the open ACL, so the usual check is a single bitwise test (`acl.world & PERM_...`). `permits`
+handles all other cases. Equal ACLs share one object.
 """
 
 from __future__ import annotations
@@ -37,12 +37,12 @@ _ENTRY_BYTES: Final = 12  # permissions, and the lengths of scheme and identity
 
 
 class Acl:
-    """An access control list. Immutable; shared by all znodes that have it.
+    """An immutable ACL, shared by all znodes that have it.
 
-    Invariant: `wire` is its encoding, and `world` the permissions that it gives to everyone.
-    Invariant: once `known` is set, `given` has the permissions per identity, and `networks` those of the scheme `ip`.
+    Invariant: `wire` is its encoding, and `world` holds the permissions that it grants to everyone.
+    Invariant: once `known` is set, `given` holds the permissions per identity, and `networks` those of the `ip` scheme.
 
-    The entries are decoded only when a check needs them: as objects they take ten times the memory of their encoding.
+    The entries are decoded only when a check needs them, because as objects they take ten times the memory.
     """
 
     __slots__ = ("given", "known", "networks", "wire", "world")
@@ -104,7 +104,7 @@ OPEN_AS_SENT: Final = list(OPEN_ENTRIES)
 
 
 class AclCache:
-    """The ACLs in use. Equal ones are the same object."""
+    """Interns ACLs, so that equal ones are the same object."""
 
     __slots__ = ("_shared",)
 

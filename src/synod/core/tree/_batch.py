@@ -1,6 +1,10 @@
-"""The layout of a batch: the commands that one slot of the log has for the state machine.
+"""The encoding of a batch: the commands that one log slot holds for the state machine.
 
-    value    := batch | a change of the members, whose first byte is the version of no batch (`synod.base.Change`)
+The replica that a client is connected to is the *origin* of its requests. The origin wraps the request frames of one
+connection in a *slice*, collects slices and other items in a *group*, and forwards the group to the leader. The leader
+combines groups and its own commands into a *batch*.
+
+    value    := batch | a membership change, whose first byte is not a batch version (`synod.base.Change`)
     batch    := version u8, feature level u16, cell time i64 ms, wall stamp i64 ms, count u32,
                 (length u32, command)*
     command  := GROUP | OPENING | EXPIRE | SILENT | AWAKE | DIGEST_NOW | RAISE | ADDRESSES | PROPOSER
@@ -9,13 +13,13 @@
     item     := kind u8, length u32 of what follows, body
     slice    := session i64, attach epoch u32, count u32, frame*            (frames as the client sent them)
 
-All integers are big-endian. The empty batch `b""` is the no-op that fills a gap; `encode_batch` never makes it.
+All integers are big-endian. The empty batch `b""` is the no-op that fills a gap; `encode_batch` never produces it.
 
-A leader writes batches, and replicas write groups. A client can only choose the bytes *inside* the frames of a slice.
-So an unknown kind or level means that this replica is older than the cell, or that the log is damaged. The replica must
-then stop: if it skipped the command, its state would differ from that of its peers.
+A client controls only the bytes *inside* the frames of a slice. So an unknown kind or feature level means that this
+replica is older than the cell, or that the log is corrupted. The replica must then stop: if it skipped the command, its
+state would diverge from its peers.
 
-Read `encode_batch`, `encode_group` and `encode_slice`, then `parse_batch`, which checks the whole layout before
+Read `encode_batch`, `encode_group` and `encode_slice`, then `parse_batch`, which validates the entire layout before
 anything is applied.
 """
 
@@ -42,7 +46,7 @@ FEATURE_LEVEL_FIRST: Final = 1
 FEATURE_LEVEL: Final = 2
 """The highest feature level that `apply` supports.
 
-Every change of its behaviour needs a new level, and takes effect only where `TreeState.feature_level` is at least that
+Every change of its behavior needs a new level, and takes effect only where `TreeState.feature_level` is at least that
 level: see docs/decisions/upgrades.md."""
 
 PASSWORD_HASH_BYTES: Final = 16
@@ -126,7 +130,7 @@ def encode_batch(*, feature_level: int, cell_time_ms: int, wall_ms: int, command
 
 
 def encode_group(origin: int, boot: int, seq: int, items: Sequence[bytes]) -> bytes:
-    """Encode a command: everything that one replica, the origin, forwards at once.
+    """Encode a command: the items that one replica, the origin, forwards together.
 
     The groups of an origin are one ordered stream: seq 1, 2, 3, ... after each start.
     """
@@ -182,11 +186,11 @@ def encode_opening(ballot: Ballot) -> bytes:
 
 
 def encode_proposer(ballot: Ballot) -> bytes:
-    """Encode a command: the whole batch is void unless the leader of this ballot has taken over last.
+    """Encode a command: ignore the whole batch unless the leader of this ballot is the last one that took over.
 
-    A batch that is proposed while earlier slots are open may outlast its leader in one acceptor. The next leader does not
-    hear of it and fills the slots before it, and the leader after that has it chosen. Then its cell time is that of a clock
-    which the log has left, and would count as silence of every session.
+    A batch that is proposed while earlier slots are open may outlive its leader on a single acceptor. The next leader
+    does not see it and fills the slots before it, and the leader after that gets it chosen. Its cell time then comes
+    from a clock that the log no longer follows, and would make every session appear unresponsive.
     """
     return _OPENING.pack(COMMAND_PROPOSER, ballot[0], ballot[1])
 
@@ -241,7 +245,7 @@ def group_header(group: bytes) -> tuple[int, int, int, int]:
 
 
 class Slice:
-    """Client frames of one connection: `batch[start:end]`."""
+    """The request frames of one client connection, at `batch[start:end]`."""
 
     __slots__ = ("attach_epoch", "end", "session", "start")
 
@@ -292,7 +296,7 @@ Item = Slice | CreateSession | Attach | Auth
 
 
 class Group:
-    """Everything that one origin forwarded at once."""
+    """The items that one origin forwarded together."""
 
     __slots__ = ("boot", "items", "origin", "seq")
 
@@ -304,7 +308,7 @@ class Group:
 
 
 class Opening:
-    """The leader of this ballot takes over."""
+    """Marks the point at which the leader of this ballot takes over."""
 
     __slots__ = ("ballot",)
 
@@ -313,7 +317,7 @@ class Opening:
 
 
 class Liveness:
-    """The leader's verdict on a session: expired, silent since `since_cell_ms`, or awake again."""
+    """The leader's decision about a session: expired, unresponsive since `since_cell_ms`, or responsive again."""
 
     __slots__ = ("attach_epoch", "ballot", "kind", "session", "since_cell_ms")
 
@@ -341,7 +345,7 @@ class Raise:
 
 
 class AddressesOf:
-    """Where replicas serve clients and their HTTP."""
+    """The client and HTTP addresses of replicas."""
 
     __slots__ = ("addresses",)
 
@@ -353,7 +357,7 @@ Command = Group | Opening | Liveness | DigestNow | Raise | AddressesOf
 
 
 class Batch:
-    """A parsed batch. The frames of its slices stay in the original bytes. `proposer` is None if it names none."""
+    """A parsed batch. The frames of its slices stay in the original bytes. `proposer` is None if it is absent."""
 
     __slots__ = ("cell_time_ms", "commands", "proposer", "wall_ms")
 

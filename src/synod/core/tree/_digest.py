@@ -1,14 +1,14 @@
-"""The digest of the state, by which replicas check that equal logs gave equal states.
+"""The digest of the state, which replicas compare to verify that equal logs produced equal states.
 
-The digest is the sum modulo 2**128 of one blake2b-128 per znode, per session and for the rest. So it does not depend on
-an order, and a change costs one hash.
+The digest is the sum modulo 2**128 of one blake2b-128 hash per *entity* (a znode or a session), plus one for the
+remaining state. So it is independent of order, and each change costs one hash.
 
-A digest begins with a *freeze*: the entities that have changed since the last freeze are set aside. They are hashed in
-small steps while new batches are applied. If a frozen entity is about to change, it is hashed first, or its old content
-is kept if it is large (`touched`). So the digest does not depend on when the steps run.
+A digest starts with a *freeze*, which sets aside the entities that have changed since the previous freeze. They are
+hashed in small steps while new batches are applied. If a frozen entity is about to change, it is hashed first, or its
+old content is kept if it is large (`touched`). So the result does not depend on when the steps run.
 
-The state counts *eras*, one per freeze. An entity whose era is at least that of the last freeze has changed since then.
-An entity whose era lies between the last two freezes is in the frozen set.
+Each freeze starts a new *era*. An entity whose era is at least that of the last freeze has changed since that freeze.
+An entity whose era is between the last two freezes is in the frozen set.
 """
 
 from __future__ import annotations
@@ -59,12 +59,12 @@ def cost_of(entity: Entity) -> int:
 
 
 class Digest:
-    """The running sum, and the freeze that is being hashed while `pending` is set.
+    """The running sum of hashes, and the frozen entities that are being hashed while `pending` is set.
 
-    `value` and `slot` are those of the last digest that was completed.
+    `value` and `slot` describe the last completed digest.
 
-    Invariant: `_dirty` has every entity whose `era` is at least `_freeze_era`, and every one deleted since then.
-    Invariant: `_frozen` and `_kept` have what is still to be hashed.
+    Invariant: `_dirty` holds every entity whose `era` is at least `_freeze_era`, and every one deleted since then.
+    Invariant: `_frozen` and `_kept` hold the content that remains to be hashed.
     """
 
     __slots__ = (

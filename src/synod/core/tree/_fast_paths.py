@@ -1,6 +1,7 @@
-"""The tree that replicas use: `PlainTree` with fast paths for the requests that make up nearly all load.
+"""The tree that replicas use: `PlainTree` plus fast paths for the requests that make up nearly all load.
 
-A fast path handles a request only if nothing about it is unusual, and must then do exactly what `PlainTree` does.
+A fast path handles a request only in the common case, and must then behave exactly like `PlainTree`. Everything else
+falls back to `PlainTree`.
 """
 
 from __future__ import annotations
@@ -57,7 +58,7 @@ _Z: Final = b"z"[0]
 
 
 class Tree(PlainTree):
-    """The replicated state machine of one replica; see `PlainTree`."""
+    """The replicated state machine of one replica, with fast paths. `PlainTree` defines its behavior."""
 
     __slots__ = ("_ok", "_ok_zxid")
 
@@ -99,8 +100,8 @@ class Tree(PlainTree):
     ) -> i64:
         """See `PlainTree._apply_slice`.
 
-        Applied here, when nothing is unusual: setData, delete, and create(2) of every kind of znode but containers, below
-        parents that are open to the world. Any other request goes to `_apply_frame`.
+        The fast paths cover the common cases of setData, delete and create(2), except for containers, where the ACL is
+        open to the world. Every other request goes to `_apply_frame`.
         """
         work_max = self.work_max
         nodes = self.nodes
@@ -158,7 +159,7 @@ class Tree(PlainTree):
                         if out is not None:
                             xid = int32_at(data, at + 4)
                             if node.is_plain():
-                                # struct takes integers as objects: make those that it gets twice only once.
+                                # struct takes boxed integers, so box those that it gets twice only once.
                                 now: object = zxid
                                 czxid: object = node.czxid
                                 out.append(
@@ -267,7 +268,7 @@ class Tree(PlainTree):
         return super()._multi(scanner, sink, answered=answered) if body is None else body
 
     def read(self, frame: bytes, session: int, conn: int, sink: Outputs) -> bytes:
-        """See `PlainTree.read`: getData, exists and getChildren of a znode that is open to the world are answered here."""
+        """See `PlainTree.read`. The fast paths cover getData, exists and getChildren of a world-readable znode."""
         size: i64 = len(frame)
         if size >= 18:
             xid, op, path_bytes = three_int32_at(frame, 4)

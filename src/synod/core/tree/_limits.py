@@ -1,7 +1,8 @@
-"""All limits of the state machine, with their reasons.
+"""The limits of the state machine, and the reason for each.
 
-They are part of `apply`'s behaviour: another value would make equal batches do different things, and so needs a new
-feature level. The values named `..._WORK` are an exception: they only decide how much is applied at a time.
+The limits are part of the behavior of `apply`. Changing one would make the same batch produce different results on
+different versions, so it requires a new feature level. The `..._WORK` values are an exception: they only determine how
+much is applied in one call.
 """
 
 from __future__ import annotations
@@ -40,8 +41,8 @@ EVENT_WORK: Final = 30
 """Work for each watch that is checked or notified."""
 
 EVENTS_AT_ONCE_MAX: Final = 20_000
-"""Number of changes of a transaction, times the connections with watches, beyond which the watches are told in parts:
-about 20 ms. Applying may then stop between two changes."""
+"""If the changes of a transaction times the watching connections exceed this (about 20 ms of work), the events are sent
+in parts, and `apply` may pause between two changes."""
 
 ENDING_WORK: Final = 200
 """Work for each ephemeral znode that is deleted with its session."""

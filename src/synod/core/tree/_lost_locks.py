@@ -1,8 +1,8 @@
-"""Notes of numbered ephemerals that were deleted against the will of their session: lost places in the queues of locks.
+"""A history of lost locks: sequential ephemeral znodes that were deleted by an expiry or by another session.
 
-They are for people who ask why a lock was lost. Nothing that is replicated depends on them: no reply, digest or snapshot. Each
-replica has those since its start. A client that deletes its own znodes, or closes its session, leaves no note, so an ordinary
-release costs nothing.
+The history helps an operator find out why a lock or a place in its queue was lost. It is local to each replica and
+starts empty after a restart. No reply, digest or snapshot depends on it. Nothing is recorded when a client deletes its
+own znodes or closes its session, so an ordinary release costs nothing.
 """
 
 from __future__ import annotations
@@ -22,22 +22,23 @@ NUMBER_BYTES: Final = 10
 """Length of the number in the name of a sequential znode."""
 
 AHEAD_MAX: Final = 8
-"""Number of siblings among which the first one is looked for. They are kept in the order of their creation, so the first one is
-among the first few, also while some of them are replaced."""
+"""Number of siblings that are searched for the lowest sequence number. Children are stored in order of creation, so the
+lowest is among the first few, even while some of them are being replaced."""
 
 VALUE_BYTES_MAX: Final = 200
 """Maximum part of a znode's value that a note keeps."""
 
 
 class Loss:
-    """One lost znode, with its former attributes.
+    """The record of one lost znode, with the attributes that it had.
 
     Attributes:
-        acl_above: the parent's access list: only a login that may read the parent may know this name. The parent may be deleted later.
-        first: the path of the sibling with the lowest number at that moment, which may be this one.
-        at_ms: the time.
-        timeout_ms: of the session that ended in silence; 0 if another session deleted the znode.
-        by: that other session; 0 if the session ended.
+        acl_above: the parent's ACL, which is copied because the parent may be deleted later. Only a client that may
+            read the parent may see this znode's name.
+        first: the path of the sibling that had the lowest sequence number, which may be this znode.
+        at_ms: when the znode was deleted.
+        timeout_ms: the timeout of the expired session; 0 if another session deleted the znode.
+        by: the session that deleted the znode; 0 if its own session expired.
     """
 
     __slots__ = ("acl", "acl_above", "at_ms", "by", "ctime", "czxid", "data", "first", "owner", "path", "timeout_ms")
@@ -57,7 +58,7 @@ class Loss:
 
 
 class Losses:
-    """The latest notes, the newest last."""
+    """The most recent records of lost znodes, oldest first."""
 
     __slots__ = ("count", "kept")
 
@@ -67,7 +68,7 @@ class Losses:
         """How many there have ever been, so that a reader notices new ones."""
 
     def deleted(self, node: Znode, parent: Znode, at_ms: int, by: int) -> None:
-        """Note that a session deletes an ephemeral of another one for good. Call this before it is gone."""
+        """Record that a session is deleting another session's ephemeral znode. Call this before the deletion."""
         loss = loss_of(node, parent, at_ms, by)
         if loss is not None:
             self.add(loss)

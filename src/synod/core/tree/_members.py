@@ -1,7 +1,7 @@
-"""How clients read the members of the cell, from feature level 2 on.
+"""The values of the reserved znodes that publish the cell's membership, starting at feature level 2.
 
-`/zookeeper/config` has ZooKeeper's form, from which Curator learns the addresses for clients. `/zookeeper/synod` has the
-configuration as JSON, with the feature level and the addresses that the log has.
+`/zookeeper/config` uses ZooKeeper's format, from which Curator discovers the client addresses. `/zookeeper/synod` holds
+the configuration as JSON, with the feature level and the addresses recorded in the log.
 """
 
 from __future__ import annotations

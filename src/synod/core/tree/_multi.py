@@ -1,8 +1,10 @@
-"""Several operations in one request: either all of them are applied, with one zxid, or none is.
+"""Transactions (multi): either all operations of the request are applied, with one zxid, or none is.
 
-The whole request is parsed before the first operation is applied, so a malformed request fails as a whole.
-Ref: section "Multi" of ZooKeeper's protocol. A failed multi is answered by one error result per operation: 0 for those
-before the failed one, the error code for that one, and RUNTIMEINCONSISTENCY for those after it.
+The entire request is parsed before the first operation is applied, so a malformed request fails as a whole. The reply
+to a failed multi has one error result per operation: 0 for those before the failed one, the error code for the failed
+one, and RUNTIMEINCONSISTENCY for those after it.
+
+Ref: section "Multi" of ZooKeeper's protocol.
 """
 
 from __future__ import annotations

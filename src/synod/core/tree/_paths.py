@@ -1,4 +1,4 @@
-"""Paths as bytes: which are valid, and what their parents are."""
+"""Validates znode paths, given as bytes, and finds their parents."""
 
 from __future__ import annotations
 

@@ -1,12 +1,13 @@
-"""Quotas: how many znodes there may be at and below a path, and how many bytes their values may have.
+"""Quotas: limits on the number of znodes at and below a path, and on the total size of their values.
 
-As with ZooKeeper, the quota of `/app` is the znode `/zookeeper/quota/app/zookeeper_limits`, whose value is its limits,
-as in `count=-1,bytes=-1=;countHardLimit=1000`. Its neighbour `zookeeper_stats` shows what there is.
+As in ZooKeeper, the quota of `/app` is the znode `/zookeeper/quota/app/zookeeper_limits`. Its value holds the limits,
+as in `count=-1,bytes=-1=;countHardLimit=1000`. Its sibling `zookeeper_stats` shows the current usage.
 
-The statistics are no part of the state, since they follow from the znodes: they are counted when a quota begins and
-when a snapshot is loaded, and each write below a quota keeps them. The value that clients read is made from them.
+Usage is not part of the replicated state, since it can be derived from the znodes. It is counted when a quota is
+created and when a snapshot is loaded, and each write below a quota updates it. The value that clients read is generated
+from it.
 
-A znode counts for one quota only: the deepest one. Read `Quotas.above` first.
+A znode counts only toward the deepest quota above it. Read `Quotas.above` first.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ def limits_in(value: bytes | None) -> dict[bytes, int]:
 
 
 class Quota:
-    """The quota of one path, and what counts for it."""
+    """The limits of one path, and its current usage."""
 
     __slots__ = ("is_over", "limits", "path", "size", "znodes")
 
@@ -92,12 +93,9 @@ class Quota:
 
 
 class Quotas:
-    """The quotas of a tree.
+    """All quotas of a tree.
 
-    Args:
-        nodes: the table of all znodes.
-
-    Invariant: `table` has a quota for each znode that gives one, from feature level 2 on.
+    Invariant: starting at feature level 2, `table` has an entry for each znode that defines a quota.
     """
 
     __slots__ = ("_nodes", "notices", "table")

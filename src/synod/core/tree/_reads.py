@@ -1,9 +1,9 @@
-"""All reads, one simple method each. `Tree.read` has a fast path for the most frequent ones.
+"""The read operations, one method each. `Tree.read` has fast paths for the most frequent ones.
 
-A read that asks for a watch registers it in the same step. Each method returns the body of the reply, or an error code
-(a negative int).
+A read that sets a watch registers it in the same step, so no change can fall between the two. Each method returns the
+body of the reply, or an error code (a negative int).
 
-Read `Reader.answer` and `_body` first: they dispatch the operations.
+Read `Reader.answer` and `_body` first, which dispatch the operations.
 """
 
 from __future__ import annotations
@@ -68,7 +68,7 @@ WATCHED_BYTES: Final = 8_000
 """Effort of setting one watch again."""
 
 READ_BYTES: Final = 1_600
-"""Minimum effort of a read, also of one in a multi-read: 3 microseconds. A turn has room for 30 ms of reads
+"""Minimum effort of a read, also of one in a multi-read: 3 microseconds. A turn allows 30 ms of reads
 (measured)."""
 
 MASKED_BYTES: Final = 25
@@ -84,7 +84,7 @@ _KIND_OF_MODE: Final = {0: PERSISTENT, 1: RECURSIVE}
 
 
 class Reader:
-    """Answers reads from the state, and registers watches."""
+    """Serves reads from the state, and registers watches."""
 
     __slots__ = ("_handlers", "_state", "_watches")
 
@@ -321,7 +321,7 @@ class Reader:
         return b"" if find(conn, path, kinds) else ERR_NO_WATCHER
 
     def _set_watches(self, scanner: Scanner, op: int, session: int, conn: int, sink: Outputs) -> bytes | int:
-        """Set the watches of a reconnected client again. Those that have missed an event fire at once."""
+        """Set the watches of a reconnected client again. Those that have missed an event fire immediately."""
         since = scanner.int64()
         if since < self._state.nodes[FEATURES].czxid:
             # A client that only reads comes from the cell before a restore, which may have undone any change.

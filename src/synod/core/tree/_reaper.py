@@ -1,6 +1,7 @@
-"""What the cell deletes by itself as time passes: empty containers, and znodes whose time to live is over.
+"""Finds the znodes that the cell deletes automatically: empty containers, and znodes whose TTL has expired.
 
-Read `due` first: it follows from the replicated state alone, so that every replica deletes the same at the same slot.
+Read `due` first. Its result depends only on the replicated state, so every replica deletes the same znodes in the same
+slot.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ if TYPE_CHECKING:
 
 
 def due(state: TreeState, since_ms: int, now_ms: int) -> list[Znode]:
-    """The znodes that are deleted when the cell time goes on from `since_ms` to `now_ms`, in the order of deletion."""
+    """The znodes that are deleted when the cell time advances from `since_ms` to `now_ms`, in the order of deletion."""
     found: list[Znode] = []
     if state.idle:
         interval = CONTAINER_REAP_FIRST_MS if state.feature_level < ZOOKEEPER_LEVEL else CONTAINER_REAP_MS
@@ -52,12 +53,11 @@ def _is_reapable(container: Znode, level: int) -> bool:
 
 
 class TtlIndex:
-    """The znodes with a time to live, by the second of cell time in which each may be due.
+    """The TTL znodes, indexed by the earliest second of cell time in which each may expire.
 
-    A write makes its znode due later. The znode is moved here only when its second comes, so that the write does not
-    have to.
+    A write postpones the expiry of its znode. To keep writes cheap, the index entry moves only when its second arrives.
 
-    Invariant: `count` znodes are in `_waiting`, each at `second`, which is not after it is due, or in `_ready`.
+    Invariant: there are `count` znodes. Each is in `_ready`, or in `_waiting` at a `second` no later than its expiry.
     """
 
     __slots__ = ("_ready", "_seconds", "_waiting", "count")

@@ -1,6 +1,6 @@
-"""Read the fields of a client's frame without reading past its end, and without exceptions.
+"""Parses the fields of a client's frame without reading past its end and without raising exceptions.
 
-After a `Scanner` ran out of bytes, it returns harmless values and sets `bad`, which the caller checks once at the end.
+When a `Scanner` runs out of bytes, it returns harmless values and sets `bad`, which the caller checks once at the end.
 """
 
 from __future__ import annotations

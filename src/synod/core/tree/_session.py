@@ -12,12 +12,12 @@ _LENGTHS: Final = struct.Struct(">II")
 
 
 class Session:
-    """A session. It outlives its connections; only the last attached connection may use it.
+    """A client session. It outlives its connections, and only the most recently attached connection may use it.
 
-    Invariant: `ephemerals` has exactly the paths of the znodes that this session owns.
-    Invariant: `attach_epoch` rises with every attachment; slices of an earlier one are refused.
+    Invariant: `ephemerals` holds exactly the paths of the znodes that this session owns.
+    Invariant: `attach_epoch` increases with every attachment, and slices with an earlier epoch are rejected.
 
-    `era`, `snap` and `hash` are as in `Znode`.
+    `era`, `snap` and `hash` have the same meaning as in `Znode`.
     """
 
     __slots__ = (

@@ -1,20 +1,21 @@
-"""A snapshot: the state at one slot as bytes, written in small steps while new batches are applied.
+"""Serializes the state at one slot, in small steps, while new batches continue to be applied.
 
     snapshot := magic, layout u16, feature level u16, record*, END record
     record   := kind u8, length u32, bytes
-    kinds    := HEAD (everything besides the entities), SESSION, ZNODE, END (counts, blake2b-128 of all before)
+    kinds    := HEAD (everything except the entities), SESSION, ZNODE, END (counts, blake2b-128 of all earlier bytes)
 
-The walk goes down the *current* tree. It has no list of the znodes at the beginning, since making one for a million
-znodes would delay every request. Two rules make the result the state at the beginning:
+The walk traverses the *live* tree. It does not list the znodes up front, since listing a million znodes would delay
+every request. Two copy-on-write rules make the result equal to the state at the start of the walk:
 
-- Before an entity changes or is deleted, `pre_image` writes it, if the walk has not yet done so.
-- An entity that was created later has the epoch of the walk, and is skipped.
+- Before an entity is changed or deleted, `pre_image` writes it, unless the walk has already done so.
+- An entity that is created later gets the epoch of the walk, and is skipped.
 
-No znode is missed: the parent of a znode that existed at the beginning existed then, too, and cannot be deleted before
-it. The order of the records has no meaning: a parent may come after its children. The many children of one znode are
-listed in slices. Just before a child is added or removed, the rest of them is listed at once.
+No znode is missed: if a znode existed at the start, so did its parent, and the parent cannot be deleted first. The
+children of a large directory are listed in slices. Just before a child is added or removed, all remaining children are
+listed.
 
-The boundaries of the chunks have no meaning either: a reader may join and split them.
+Records are in no particular order, so a parent may come after its children. Chunk boundaries are arbitrary too, and a
+reader may join or split chunks.
 """
 
 from __future__ import annotations
@@ -61,7 +62,7 @@ _ORIGIN: Final = struct.Struct(">HQQ")
 
 
 class Head:
-    """The part of the state besides sessions and znodes."""
+    """The part of the state other than sessions and znodes."""
 
     __slots__ = ("cell_time_ms", "configuration", "level", "opening", "origins", "slot", "zxid")
 
@@ -129,18 +130,19 @@ class Head:
 
 
 class SnapshotWalk:
-    """A snapshot that is being written.
+    """A snapshot in progress.
 
     Args:
-        epoch: marks entities that are written, or were created after the beginning.
-        level: the cell's feature level at the beginning.
-        head: the rest of the state, encoded at the beginning.
-        roots: the znodes without a parent, the last one first.
-        nodes: the table of all znodes; it changes during the walk.
-        sessions: the sessions that were open at the beginning, the last one first.
+        epoch: marks the entities that are already written, or that were created after the start.
+        level: the cell's feature level at the start.
+        head: the encoded `Head` at the start.
+        roots: the znodes without a parent, in reverse order.
+        nodes: the live table of all znodes.
+        sessions: the sessions that were open at the start, in reverse order.
 
-    Invariant: each znode that is still to be written has itself or an ancestor in `_paths` or among the remaining
-    children in `_wide`. No child of a znode in `_wide` was added or removed since it was put there.
+    Invariant: for each unwritten znode, the znode or an ancestor is in `_paths` or among the remaining children in
+        `_wide`.
+    Invariant: no child of a znode in `_wide` has been added or removed since the znode was put there.
     """
 
     __slots__ = (
@@ -342,9 +344,9 @@ def _is_damaged(stream: _Stream) -> bool:
 
 
 class _Stream:
-    """Returns the bytes of consecutive chunks in other pieces, and hashes them in large ones to save calls.
+    """Reads arbitrary byte ranges from consecutive chunks, and hashes them in large blocks to save calls.
 
-    Invariant: the bytes before `_hashed` are hashed, and those from `_at` on are not yet taken.
+    Invariant: the bytes before `_hashed` are hashed, and those from `_at` on are not consumed yet.
     """
 
     __slots__ = ("_at", "_buffer", "_chunks", "_hash", "_hashed")

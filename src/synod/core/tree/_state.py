@@ -1,9 +1,13 @@
-"""The replicated state, and the one place through which every change goes.
+"""The replicated data, and the primitives through which every change to it goes.
 
-Read `TreeState.touch` first: every caller must call it *before* it changes a znode. It drops the cached encodings of the
-znode, and lets the snapshot and the digest use its old content.
+`TreeState` is the layer below the operations. `Writer`, `Reader` and the reaper receive only this type, and it knows
+nothing about requests, batches or watches. `PlainTree` builds those on top. It inherits the state instead of holding
+it, which saves an attribute lookup for every field on the path of a request.
 
-Only `attach` and `detach` add and remove znodes. They also update everything that must agree with the set of znodes:
+Read `TreeState.touch` first. Every caller must call it *before* changing a znode. It drops the znode's cached
+encodings, and lets a running snapshot or digest capture the old content.
+
+Only `attach` and `detach` add and remove znodes. They also update the indexes that depend on the set of znodes:
 children, ephemerals, containers and counts.
 """
 
@@ -48,24 +52,24 @@ NO_PASSWORD: Final = bytes(PASSWORD_HASH_BYTES)
 """A hash that no known password has."""
 
 ZXID_MAX: Final = 1 << 62
-"""Maximum first zxid. It leaves room for every write in the life of a cell."""
+"""Upper bound for the initial zxid. It leaves enough zxids for every write in the life of a cell."""
 
 UNLIMITED_WORK: Final = 1 << 60
 """More work than any slot has, so that `apply` does not stop before its end."""
 
 
 class TreeState:
-    """Znodes, sessions, and the counters that are equal on every replica.
+    """The znodes, sessions and counters that are identical on every replica.
 
     Args:
-        zxid: first value of the zxid counter. A new cell in memory and a restored cell start above every zxid that a
-            client can have seen.
-        configuration: the cell's first members, as canonical bytes. Applied changes replace them.
-        supported_level: the highest feature level that this replica supports; only tests set another one.
+        zxid: the initial zxid. A new in-memory cell and a restored cell start above every zxid that a client may have
+            seen.
+        configuration: the cell's initial membership, as canonical bytes. Membership changes replace it.
+        supported_level: the highest feature level that this replica supports. Only tests override it.
 
-    Invariant: `nodes` has the parent of every znode except the root.
-    Invariant: `containers` has exactly the paths of the containers, and `ttls` the znodes with a time to live.
-    Invariant: `idle` has every container that has lost its last child, and no container that has one.
+    Invariant: `nodes` contains the parent of every znode except the root.
+    Invariant: `containers` holds exactly the paths of the containers, and `ttls` the TTL znodes.
+    Invariant: `idle` holds every container that has lost its last child, and no container that has a child.
     """
 
     __slots__ = (
@@ -111,7 +115,7 @@ class TreeState:
         self.feature_level = FEATURE_LEVEL_FIRST
         self.nodes: dict[bytes, Znode] = {}
         self.sessions: dict[int, Session] = {}
-        self.visitors: dict[int, list[Identity]] = {}  # identities of sessions that only this replica knows
+        self.visitors: dict[int, list[Identity]] = {}  # identities of sessions that are local to this replica
         self.containers: dict[bytes, None] = {}
         self.idle: dict[bytes, None] = {}
         self.ttls = TtlIndex()
@@ -121,10 +125,10 @@ class TreeState:
         self.era = 1
         self._acls = AclCache()
         self.losses = Losses()
-        self.effort = 0  # effort of the reads, beyond the bytes that `read` returned; the replica resets it
-        self.work = 0  # work of `apply`, beyond the bytes of the requests; see `Tree.apply`
+        self.effort = 0  # cost of reads beyond the bytes that `read` returned; the replica resets it
+        self.work = 0  # cost of `apply` beyond the bytes of the requests; see `Tree.apply`
         self.work_max = UNLIMITED_WORK  # where `apply` stops
-        self.shares = False  # whether `read` may leave the large parts of an answer in `rest`
+        self.shares = False  # whether `read` may leave the large parts of a reply in `rest`
         self.rest: tuple[bytes, ...] = ()
         self._digest = Digest()
         self._snapshot_epoch = 1
@@ -150,7 +154,7 @@ class TreeState:
 
     @property
     def addresses(self) -> Addresses:
-        """Where the replicas serve clients, as far as the log has it."""
+        """The replicas' client and HTTP addresses, as recorded in the log."""
         return {} if self.feature_level < ZOOKEEPER_LEVEL else addresses_in(self.nodes[FEATURES].data or b"{}")
 
     def config(self, addresses: Addresses, zxid: int) -> bytes:
@@ -187,7 +191,7 @@ class TreeState:
     # -- adding and removing znodes --------------------------------------------------------------------
 
     def new_znode(self, path: bytes, data: bytes | None, acl: Acl, zxid: int, wall_ms: int, owner: int) -> Znode:
-        """Make a znode without adding it to the tree."""
+        """Create a znode without adding it to the tree."""
         if ttl_of(owner):
             written_ms = self.cell_time_ms
             return TtlZnode(path, data, acl, zxid, wall_ms, owner, self.era, self._snapshot_epoch, written_ms)
@@ -265,7 +269,7 @@ class TreeState:
         self.begin_quota_if_defined(node)
 
     def begin_quota_if_defined(self, node: Znode) -> None:
-        """Begin the quota that a new znode gives, if it gives one."""
+        """Start enforcing the quota that a new znode defines, if any."""
         if self.feature_level >= ZOOKEEPER_LEVEL and limited_by(node.path):
             self.quotas.begin(node)
 
@@ -422,14 +426,14 @@ class TreeState:
             yield from self.quotas.begin_all()
 
     def _check_addresses(self) -> None:
-        """Refuse a loaded state whose addresses cannot be read: each start would end at their first use."""
+        """Reject a loaded state with unreadable addresses, which would crash the replica after every start."""
         try:
             addresses_in(self.nodes[FEATURES].data or b"{}")
         except (ValueError, TypeError, AttributeError, RecursionError) as broken:
             raise _corruption(f"the addresses of its members cannot be read: {broken}") from broken
 
     def free_in_steps(self) -> Iterator[None]:
-        """Free the memory of a state that is not used any more, in steps of about a third of a millisecond.
+        """Free the memory of a state that is no longer used, in steps of about a third of a millisecond.
 
         Freeing a million znodes at once takes half a second.
         """
@@ -449,11 +453,11 @@ class TreeState:
                 yield
 
     def start_new_cell(self, configuration: bytes) -> None:
-        """Turn this restored state into the first state of a new cell.
+        """Turn this restored state into the initial state of a new cell.
 
-        This drops everything that belongs to the replicas of the old cell. The sessions stay until they time out, since
-        the holder of a lock may still rely on its lease. But no client can resume its session: it would not learn that
-        its last writes may be undone. When the first leader takes over, the zxid rises: see `Tree.apply`.
+        This drops everything that belongs to the replicas of the old cell. Sessions remain until they expire, since a
+        lock holder may still rely on its lease. But no client can resume its session, because it would not notice that
+        its last writes may have been lost. The zxid jumps forward when the first leader takes over; see `Tree.apply`.
         """
         self.era += 1
         # The first leader would not raise 0, and the old cell may have had its first writes after the backup.
@@ -468,7 +472,7 @@ class TreeState:
             self.touch_session(session)
             session.password_hash = NO_PASSWORD
             session.identities = []
-            session.silent_since_ms = None  # the client may have been heard after the backup
+            session.silent_since_ms = None  # the client may have been active after the backup
 
     def set_reserved_value(self, path: bytes, value: bytes) -> None:
         """Replace the value of a reserved znode. Its version stays."""

@@ -1,11 +1,19 @@
-"""The state machine: it applies the batches of the log, and answers reads.
+"""The reference implementation of the state machine: applies batches from the log, and serves reads.
 
-`PlainTree` does everything in the simplest way. `PlainTree.apply` walks through a batch, `_apply_frame` applies one request
-(with `_writes` and `_multi`), and `PlainTree.read` answers one read (with `_read`). Replicas use its subclass `Tree` in
-`_fast`, which has shorter ways for the most frequent requests. Both must always give the same results: a property test runs
-them side by side.
+`PlainTree` does everything in the simplest way. A write passes through these methods:
 
-Nothing here raises because of bytes that a client sent. After `UnknownCommand` or `InvariantViolation` the replica must
+    `apply`          parses a batch, advances the cell time, and runs its commands
+    `_apply_group`   skips duplicate groups, and checks that each slice's session is still attached to its sender
+    `_apply_frame`   assigns a zxid to one request, and encodes the reply
+    `_write`         parses the request, and calls `_writes` or `_multi`, which change the state and fire watches
+
+Every replica applies every write, but only the replica that the client is connected to builds a reply. Replies and
+session events reach the host through a `Sink`. `PlainTree.read` serves one read, using `_reads`.
+
+Replicas use the subclass `Tree` in `_fast_paths`. The two must always produce the same results, which a property test
+checks by running them side by side.
+
+No bytes from a client can cause an exception here. After `UnknownCommand` or `InvariantViolation`, the replica must
 stop.
 """
 
@@ -93,12 +101,11 @@ if TYPE_CHECKING:
 
 
 _CONNECTION_SCHEMES: Final = frozenset((IP, SUPER, X509))
-"""Identity schemes that the origin states from what the connection shows; a client proves identities of the others
-itself."""
+"""Identity schemes that the origin derives from the connection. The client itself authenticates with all other schemes."""
 
 
 class Sink(Protocol):
-    """Results that the state machine passes to its host while it applies and reads."""
+    """The callbacks through which the state machine passes replies, events and session changes to its host."""
 
     origin: int
     boot: int
@@ -123,19 +130,19 @@ class Sink(Protocol):
         ...
 
     def group_skipped(self, origin: int, boot: int, seq: int) -> None:
-        """Report that a group had no effect: it was a repeat, came after a gap, or is from before a restart."""
+        """Report that a group had no effect: it was a duplicate, came after a gap, or predates a restart."""
         ...
 
     def session_opened(self, session: int, timeout_ms: int) -> None:
-        """Report a new session, of whichever replica."""
+        """Report a new session, on any replica."""
         ...
 
     def sessions_touched(self, sessions: list[int]) -> None:
-        """Report that the log shows signs of life from these sessions. Called once per group, to save calls."""
+        """Report that these sessions have activity in the log. Called once per group, to save calls."""
         ...
 
     def session_awake(self, session: int) -> None:
-        """Report that a session is no longer marked as silent; its client was heard before."""
+        """Report that a session is no longer marked as unresponsive."""
         ...
 
     def session_moved(self, session: int, attach_epoch: int) -> None:
@@ -161,9 +168,9 @@ _WRITES: Final = WRITE_OPS - {OP_CHECK, OP_CLOSE_SESSION}
 
 
 class _ResumePoint:
-    """The position at which `apply` has stopped, and the part of the old state that the next call needs.
+    """The position at which `apply` paused, and the values from before the batch that the next call needs.
 
-    `command` is the number of the next command. `item` and `at` are the position in a group, and 0 at its start.
+    `command` is the index of the next command. `item` and `at` are the position within a group, and 0 at its start.
     """
 
     __slots__ = ("at", "ballot", "command", "item", "touched", "zxid")
@@ -178,20 +185,14 @@ class _ResumePoint:
 
 
 class PlainTree(TreeState):
-    """The replicated state machine of one replica, without fast paths.
-
-    Args:
-        zxid: first zxid of a new cell; see `TreeState`.
-        configuration: the cell's configuration as its canonical bytes; readable at `/zookeeper/config`.
-        supported_level: see `TreeState`.
-    """
+    """The replicated state machine of one replica, without fast paths. `TreeState` describes the arguments."""
 
     __slots__ = ("_reader", "_reply", "_resume_point", "_writer", "watches")
 
     def __init__(self, *, zxid: int = 0, configuration: bytes = b"", supported_level: int = FEATURE_LEVEL) -> None:
         super().__init__(zxid=zxid, configuration=configuration, supported_level=supported_level)
         self._resume_point: _ResumePoint | None = None
-        self._reply = b""  # to the request whose changes are told in parts: its client hears of them first
+        self._reply = b""  # a reply that is held back until the events of its request have been sent
         self.watches = Watches(self)
         self._writer = Writer(self, self.watches)
         self._reader = Reader(self, self.watches)
@@ -215,20 +216,20 @@ class PlainTree(TreeState):
 
     @property
     def is_applying(self) -> bool:
-        """Whether only a part of the next slot is applied, so that this is not the state at any slot."""
+        """Whether the next slot is only partly applied, so that the state does not correspond to any slot."""
         return self._resume_point is not None
 
     def apply(self, slot: int, batch: bytes, sink: Sink, work_max: int = UNLIMITED_WORK) -> bool:
-        """Apply the value of one slot. Returns False if it must be called again with the same value.
+        """Apply the value of one slot. Return False if the call must be repeated with the same value.
 
-        A short request may be much work: it may have a long ACL, many operations or many watchers. `work` counts this
-        in addition to the bytes of the requests. When it reaches `work_max`, `apply` stops between two requests, or
-        between two events of a large transaction, and `slot` stays at the previous slot. The final state does not depend
-        on where a replica stops.
+        A short request can be expensive: it may have a long ACL, many operations or many watchers. `work` counts this
+        cost, in addition to the bytes of the requests. When it reaches `work_max`, `apply` pauses between two requests,
+        or between two events of a large transaction, and `slot` stays at the previous slot. The final state does not
+        depend on where a replica pauses.
 
         Raises:
-            UnknownCommand: this version does not know a part of the batch; nothing was applied.
-            InvariantViolation: this is not the next slot, or the state contradicts itself.
+            UnknownCommand: this version does not support part of the batch. Nothing was applied.
+            InvariantViolation: this is not the next slot, or the state is inconsistent.
         """
         if slot != self.slot + 1:
             raise InvariantViolation(f"slot {slot} is applied right after slot {slot - 1}, not {self.slot}")
@@ -255,7 +256,7 @@ class PlainTree(TreeState):
             if resume is not None:
                 done, zxid_before, ballot_before = resume.command, resume.zxid, resume.ballot
             elif parsed.proposer is not None and parsed.proposer != self.opening_ballot:
-                parsed.commands = []  # its origins have sent their groups to a later leader
+                parsed.commands = []  # the origins have resent these groups to a later leader
             else:
                 self._advance_time(parsed, sink)
                 if self._writer.unnotified:
@@ -292,8 +293,8 @@ class PlainTree(TreeState):
                     self._stop_at(left, following, zxid_before, ballot_before)
                     return False
         self.slot = slot
-        # If much of an earlier digest is still to be hashed, as after a start, this replica skips this one. The other
-        # replicas compute it, and this one takes part in the next.
+        # Skip this digest if much of the previous one is still unhashed, as after a restart. The other replicas compute
+        # it, and this replica joins in for the next one.
         if digest_now and not self._digest.backlogged:
             self.freeze()
         return True
@@ -306,13 +307,13 @@ class PlainTree(TreeState):
             node.czxid = node.mzxid = self.zxid
 
     def _stop_at(self, resume: _ResumePoint, command: int, zxid_before: int, ballot_before: Ballot) -> None:
-        """Remember where the next call of `apply` goes on: at this command, or at a position in it."""
+        """Record where the next call of `apply` resumes: at this command, or at a position within it."""
         resume.command, resume.zxid, resume.ballot = command, zxid_before, ballot_before
         self._resume_point = resume
         self.slot -= 1
 
     def _apply_change(self, slot: int, value: bytes, sink: Sink) -> None:
-        """Apply a change of the members. It has no effect unless it follows the current configuration."""
+        """Apply a membership change. It has no effect unless it is based on the current configuration."""
         try:
             before = Configuration.decode(self.configuration)
             after = before.after(value)
@@ -327,14 +328,14 @@ class PlainTree(TreeState):
             self._publish_members(addresses, sink)
 
     def _publish_members(self, addresses: Addresses, sink: Sink) -> None:
-        """Show other members, or other addresses, in the reserved znodes."""
+        """Publish changed members or addresses in the reserved znodes."""
         self._writer.configure(CONFIG, self.config(addresses, self.zxid))
         if self.feature_level >= ZOOKEEPER_LEVEL:
             self._writer.configure(FEATURES, self.features(addresses))
         self._writer.commit(sink)
 
     def _apply_addresses(self, told: Addresses, sink: Sink) -> None:
-        """Note where members serve clients. Without an effect it is no write."""
+        """Record the addresses of members. This consumes a zxid only if an address has changed."""
         members = [member.id for member in Configuration.decode(self.configuration).members]
         known = self.addresses
         after = {**known, **{id_: addresses for id_, addresses in told.items() if id_ in members}}
@@ -344,7 +345,7 @@ class PlainTree(TreeState):
             self._publish_members(after, sink)
 
     def _advance_time(self, batch: Batch, sink: Sink) -> None:
-        """Advance the cell time, which never goes back, and delete what is due."""
+        """Advance the cell time, which never decreases, and delete the containers and TTL znodes that are due."""
         writer = self._writer
         writer.wall_ms = batch.wall_ms
         before = self.cell_time_ms
@@ -358,9 +359,9 @@ class PlainTree(TreeState):
             writer.commit(sink)
 
     def would_reap(self, since_ms: int, now_ms: int) -> bool:
-        """Whether something is deleted when a batch advances the cell time to `now_ms`.
+        """Whether a batch that advances the cell time to `now_ms` would delete any znode.
 
-        `since_ms` is the time of the last such question: until then nothing was due.
+        `since_ms` is the time of the previous check, up to which nothing was due.
         """
         return bool(due(self, max(since_ms, self.cell_time_ms), now_ms))
 
@@ -391,9 +392,9 @@ class PlainTree(TreeState):
             pass
 
     def _apply_group(self, group: Group, batch: bytes, resume: _ResumePoint | None, sink: Sink) -> _ResumePoint | None:
-        """Apply the items that an origin forwarded, or skip them all if the group is out of order or a repeat.
+        """Apply the items that an origin forwarded, or skip all of them if the group is out of order or a duplicate.
 
-        Returns the position at which it stopped, if there was too much work; else None.
+        Returns the position at which it paused if the work limit was reached, and otherwise None.
         """
         boot, seq = group.boot, group.seq
         items = group.items
@@ -424,7 +425,7 @@ class PlainTree(TreeState):
                         self._reply = b""
                     at = self._apply_slice(session, batch, item.start, item.end, out, sink)
                     if self._writer.unnotified and session.id not in self.sessions:
-                        return _ResumePoint(group.items.index(item) + 1, 0, touched)  # it has closed itself
+                        return _ResumePoint(group.items.index(item) + 1, 0, touched)  # the session was closed
                     if at < item.end or self._writer.unnotified:
                         if out is not None:
                             sink.interrupted(item.session, item.attach_epoch)
@@ -447,7 +448,7 @@ class PlainTree(TreeState):
     # -- sessions --------------------------------------------------------------------------------------
 
     def _revive(self, session: Session) -> None:
-        """Clear the mark of a silent session: a request of its client is in the log."""
+        """Clear a session's unresponsive mark, because the log has a request from its client."""
         if session.silent_since_ms is not None:
             self.touch_session(session)
             session.silent_since_ms = None
@@ -483,7 +484,7 @@ class PlainTree(TreeState):
 
     def _authenticate(self, item: Auth, local: bool, touched: list[int], sink: Sink) -> None:
         out = sink.output(item.session, item.attach_epoch) if local else None
-        if item.scheme in _CONNECTION_SCHEMES:  # stated by the origin, so there is no request to answer
+        if item.scheme in _CONNECTION_SCHEMES:  # supplied by the origin, so there is no request to reply to
             out = None
         session = self.sessions.get(item.session)
         if session is None or session.attach_epoch != item.attach_epoch:
@@ -491,7 +492,7 @@ class PlainTree(TreeState):
                 code = ERR_SESSION_EXPIRED if session is None else ERR_SESSION_MOVED
                 out.append(reply(item.xid, 0, code))
             return
-        if item.scheme not in _CONNECTION_SCHEMES:  # a statement by the origin is no sign of life from the client
+        if item.scheme not in _CONNECTION_SCHEMES:  # an identity from the origin does not show client activity
             self._revive(session)
             touched.append(session.id)
         elif self.feature_level < SILENCE_STAYS_LEVEL:
@@ -514,9 +515,9 @@ class PlainTree(TreeState):
             out.append(reply(item.xid, 0, err))
 
     def _apply_liveness(self, command: Liveness, sink: Sink) -> None:
-        """Apply a leader's verdict on a session.
+        """Apply a leader's decision about a session's liveness.
 
-        It is void if another leader has taken over, or the session was attached again.
+        The decision is ignored if another leader has taken over, or if the session has been attached again.
         """
         session = self.sessions.get(command.session)
         if session is None or session.attach_epoch != command.attach_epoch or command.ballot != self.opening_ballot:
@@ -650,7 +651,7 @@ class PlainTree(TreeState):
         return run_multi(operations, self._writer, sink, answered=answered)
 
     def _refuse_slice(self, err: int, data: bytes, item: Slice, out: list[bytes]) -> None:
-        """Answer every frame of a slice whose session has ended or moved. This uses no zxid."""
+        """Reply with an error to every frame of a slice whose session has ended or moved. This consumes no zxid."""
         at, end = item.start, item.end
         while at + 12 <= end:
             length, xid = int32_at(data, at), int32_at(data, at + 4)
@@ -662,22 +663,22 @@ class PlainTree(TreeState):
     # -- reading ---------------------------------------------------------------------------------------
 
     def read(self, frame: bytes, session: int, conn: int, sink: Outputs) -> bytes:
-        """Answer a read: returns the whole reply frame, and registers the watch in the same step.
+        """Serve a read: return the complete reply frame, and register any watch in the same step.
 
-        It never fails, whatever the frame holds. If `shares` is set and the frame has more than `SHARED_BYTES`, its last
-        parts are in `rest` instead: these are the state's own bytes, so that a thousand unsent replies with one large
-        value need no memory for copies.
+        This never raises, whatever the frame contains. If `shares` is set and the reply exceeds `SHARED_BYTES`, its
+        last parts are left in `rest` instead. They are the state's own bytes objects, so a thousand unsent replies with
+        the same large value need no copies.
 
         Args:
-            frame: one frame of a client, with its length.
-            session: the session of the client; its identities decide what it may read.
-            conn: the connection that gets the events of the watch.
-            sink: takes the events that setWatches finds missed.
+            frame: one frame from a client, including its length.
+            session: the client's session, whose identities determine what it may read.
+            conn: the connection that receives the watch events.
+            sink: receives the missed events that setWatches finds.
         """
         return self._reader.answer(frame, session, conn, sink)
 
     def weigh(self, frame: bytes) -> int:
-        """Estimate the effort of a read, in bytes of an answer; see `effort`."""
+        """Estimate the cost of a read, in reply bytes; see `effort`."""
         return self._reader.weigh(frame)
 
     def forget(self, conn: int) -> int:

@@ -1,14 +1,14 @@
-"""Watches: which connection of this replica waits for events of which path.
+"""Watches: tracks which connections of this replica wait for events on which paths.
 
-Watches are local to a replica and not part of the state. One table has all kinds, `path -> {connection: kinds}`, so
-that a write needs one lookup to find that there is no watch. A connection gets one event per change, even if several of
-its watches match.
+Watches are local to a replica, and are not part of the replicated state. A single table, `path -> {connection: kinds}`,
+holds all kinds of watches, so a write needs only one lookup to find that a path is not watched. A connection gets one
+event per change, even if several of its watches match.
 
-Read `Watches.changed`, `created` and `deleted`: they say which change triggers which watch.
+Read `Watches.changed`, `created` and `deleted`, which define the watches that each change triggers.
 
 Ref: Hunt 2010 s2.2; ZooKeeper's Programmer's Guide, "Semantics of Watches".
-Differs: if a client may not read the znode, ZooKeeper withholds the event but uses up the one-shot watch, so the client
-never gets another event. Here the watch stays, and fires once the client may read the znode (`revealed`).
+Differs: if a client may not read the znode, ZooKeeper withholds the event but consumes the one-shot watch, so the
+client never gets another event. Here the watch remains, and fires once the client may read the znode (`revealed`).
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ _NO_ZXID_BYTES: Final = b"\xff" * 8
 
 
 class Outputs(Protocol):
-    """The part of the sink that events need."""
+    """The part of the `Sink` that is needed to deliver watch events."""
 
     def watcher(self, conn: int) -> list[bytes] | None:
         """The output of a connection; None when it is closed."""
@@ -83,14 +83,14 @@ class _Watcher:
 class Watches:
     """The watches of all connections of one replica.
 
-    Invariant: `table[path]` has `conn` exactly when the paths of that connection include `path`. The table has no empty
-    dict and no kind 0.
+    Invariant: `table[path]` contains `conn` exactly when that connection's paths include `path`. The table has no empty
+        dict and no kind 0.
     Invariant: `recursive` is the number of recursive watches.
-    Invariant: `_missed` has each connection with a watch whose event was withheld.
+    Invariant: `_missed` contains each connection with a watch whose event was withheld.
 
     Attributes:
-        audience: while the changes of a large transaction are told in parts, the connections that hear of them. A watch
-            that another connection sets meanwhile has seen them already.
+        audience: while the events of a large transaction are sent in parts, the connections that receive them. A
+            connection that sets a watch in the meantime has already seen the changes.
     """
 
     __slots__ = ("_missed", "_watchers", "_who", "audience", "recursive", "table")
@@ -113,7 +113,7 @@ class Watches:
         return len(self._watchers)
 
     def begin_parts(self) -> None:
-        """Tell the next changes in parts: `audience` hears of them."""
+        """Start sending the next events in parts, to the connections in `audience`."""
         self.audience = frozenset(self._watchers)
 
     def listed(self) -> list[tuple[int, list[bytes]]]:

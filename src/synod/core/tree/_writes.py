@@ -1,8 +1,8 @@
-"""All writes, one simple method each. `_tree` has a fast path for the most frequent ones.
+"""The write operations, one method each. `_fast_paths` has fast paths for the most frequent ones.
 
-A method checks in ZooKeeper's order. It returns an error code (a negative int) or the data for the reply, and it
-changes nothing unless every check passes. The changes of one request are recorded until they are settled. So if an
-operation of a multi fails, those before it can be undone.
+Each method runs its checks in the same order as ZooKeeper, and changes nothing unless all of them pass. It returns an
+error code (a negative int) or the data for the reply. The changes of a request are recorded until `commit`, which fires
+the watches. If an operation of a multi fails, `roll_back` undoes the earlier ones instead.
 
 Read `Writer.create` first.
 """
@@ -94,11 +94,11 @@ class _Change:
 
 
 class Writer:
-    """Applies single operations to the state. `zxid`, `wall_ms` and `session` are those of the request.
+    """Applies single operations to the state. `zxid`, `wall_ms` and `session` describe the current request.
 
-    Invariant: between requests `_changes` and `_losses` are empty.
-    Invariant: `unnotified` has the changes, in reverse order, that the watches are still to be told of. While there are any,
-        `work` has reached its limit, and nothing else is applied.
+    Invariant: `_changes` and `_losses` are empty between requests.
+    Invariant: `unnotified` holds, in reverse order, the changes whose watch events are still pending. While there are
+        any, `work` is at its limit, and nothing else is applied.
     """
 
     __slots__ = (
@@ -124,7 +124,7 @@ class Writer:
         self.zxid = 0
         self.wall_ms = 0
         self._changes: list[_Change] = []
-        self._losses: list[Loss] = []  # they count when the request is not refused
+        self._losses: list[Loss] = []  # recorded only if the request succeeds
         self.unnotified: list[_Change] = []
         self.forget_acl()
 
@@ -286,7 +286,7 @@ class Writer:
             return ERR_BAD_VERSION
         if path.startswith(RESERVED) and state.feature_level >= ZOOKEEPER_LEVEL:
             if path in (CONFIG, FEATURES):
-                return ERR_BAD_ARGUMENTS  # whoever asks: the state machine reads them
+                return ERR_BAD_ARGUMENTS  # for every client: the state machine parses these values
             if described_by(path):
                 data = None  # as in `create`
         self.replace(node, data)
@@ -314,7 +314,7 @@ class Writer:
             state.quotas.grown(node, growth)
 
     def configure(self, path: bytes, data: bytes) -> None:
-        """Show new members in a reserved znode. The mtime stays, since a change of the members has no wall stamp."""
+        """Publish a new membership in a reserved znode. The mtime is unchanged: a membership change has no timestamp."""
         node = self.state.nodes[path]
         self._record(_CHANGED, node, None)
         self.state.set_reserved_value(path, data)
@@ -420,9 +420,9 @@ class Writer:
         self.resume_notifying(sink)
 
     def resume_notifying(self, sink: Outputs) -> None:
-        """Notify the watches of the changes in `unnotified`, until the work has reached its limit.
+        """Send the watch events for the changes in `unnotified`, until the work limit is reached.
 
-        These events have no zxid. A client takes that of an event for what it has seen, and more may follow.
+        These events carry no zxid. A client treats an event's zxid as fully seen, but more events for it may follow.
         """
         unnotified, state = self.unnotified, self.state
         while unnotified and state.work < state.work_max:

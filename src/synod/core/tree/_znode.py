@@ -1,6 +1,6 @@
-"""A znode, and the stat that clients see of it.
+"""A znode, and the encoding of its stat for clients.
 
-Read `Znode` first; `stat_bytes` encodes its fields as the 68 bytes of a stat.
+Read `Znode` first. `stat_bytes` encodes its fields as the 68 bytes of a stat.
 """
 
 from __future__ import annotations
@@ -151,13 +151,12 @@ class Znode:
 
 
 class TtlZnode(Znode):
-    """A znode that is deleted when it has no children, and its value was not written for its time to live.
+    """A znode that is deleted once it has no children and its value has not been written for its time to live.
 
     Args:
-        written_ms: cell time of the last write of the value. Time without a quorum does not count, nor does a wall clock
-            that jumps.
+        written_ms: the cell time of the last write. Cell time ignores periods without a quorum and wall clock jumps.
 
-    `second` is for `TtlIndex`.
+    `second` is the znode's position in the `TtlIndex`.
     """
 
     __slots__ = ("second", "written_ms")
@@ -219,7 +218,7 @@ def stat_bytes(node: Znode) -> bytes:
 
 
 def birth(node: Znode) -> tuple[bytes, bytes]:
-    """Encode the czxid and the ctime. They are cached for good, since they never change."""
+    """Encode the czxid and the ctime. They are cached permanently, since they never change."""
     known = node.birth
     if known is None:
         known = node.birth = (node.czxid.to_bytes(8, "big"), node.ctime.to_bytes(8, "big", signed=True))
