@@ -1,15 +1,16 @@
-"""The disk of a replica: a thread does the blocking work, and io_uring writes the log without it where the kernel can.
+"""Disk I/O of a replica: a thread does the blocking work, and io_uring writes the log without it where the kernel supports that.
 
-The thread takes jobs from a queue and reports on the event loop. Writes that are queued together share one sync: group
-commit. An error of the active segment is reported once and ends the thread; the process stops.
+The thread takes jobs from a queue and reports their results on the event loop. Log writes that are queued together share one sync
+(group commit). All other jobs run through `core.disk_jobs.JobRunner`. An error in the active segment is reported once and ends the
+thread; the process then stops.
 
-With a `Ring` the event loop hands log writes straight to the kernel. Either the loop or the thread owns the store. The
-thread owns it from its first job until it reports that all its jobs are done. Jobs that arrive in between wait, so that
-all are done in the order in which they were queued. Only the preparation of the next segment runs beside the loop's writes,
-because it does not touch the active segment.
+With a `Ring`, the event loop submits log writes directly to the kernel. Either the loop or the thread owns the store. The thread
+owns it from its first job until it reports that all its jobs are done. Jobs that arrive in between wait, so that all run in the
+order in which they were queued. Only the preparation of the next segment runs concurrently with the loop's writes, because it does
+not touch the active segment.
 
-A write may wait behind many syncs of other files. Each finished one is reported, so that the core does not take the wait
-for a hung disk.
+A write may wait behind many syncs of other files. Each finished sync is reported, so that the core does not mistake the wait for a
+hung disk.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ class _Prepare:
 
 
 class _Reclaim:
-    """A job for the thread: make room for the next segment."""
+    """A job for the thread: free disk space for the next segment."""
 
     __slots__ = ()
 
@@ -53,8 +54,8 @@ PREPARE: Final = _Prepare()
 RECLAIM: Final = _Reclaim()
 
 
-class _UnderWay:
-    """The write that the ring is doing: `writes` log writes, up to the id `last`, in one write of `bytes` bytes to `path`."""
+class _RingWrite:
+    """The ring's write in flight: `writes` log writes, up to the id `last`, joined into `bytes` bytes for `path`."""
 
     __slots__ = ("began", "bytes", "last", "path", "writes")
 
@@ -67,7 +68,7 @@ class _UnderWay:
 
 
 class DiskEvents(JobResults, Protocol):
-    """Receives the results of disk jobs. All methods are called on the event loop."""
+    """Receives the results of log writes and other jobs, and the state of the disk. All methods are called on the event loop."""
 
     def persisted(self, write_id: int, seconds: float, writes: int) -> None:
         """All writes up to this one are durable. The sync took `seconds` for `writes` writes."""
@@ -78,11 +79,11 @@ class DiskEvents(JobResults, Protocol):
         ...
 
     def room(self, has_room: bool, reason: str) -> None:
-        """The disk is full, or has room again."""
+        """The disk is full, or has space again."""
         ...
 
     def failed(self, reason: str) -> None:
-        """The disk failed: the replica must stop at once."""
+        """The disk failed: the replica must stop immediately."""
         ...
 
 
@@ -104,7 +105,7 @@ class LogWriter(Protocol):
 
 
 class Disk:
-    """Runs a `Store`.
+    """Runs a replica's log writes and other disk jobs on its `Store`, without blocking the event loop.
 
     Args:
         store: an open store. From `start` on only this object may use it.
@@ -125,7 +126,7 @@ class Disk:
         self._handed = 0
         self._preparing = False
         self._waiting: deque[DiskWrite | Other] = deque()
-        self._under_way: _UnderWay | None = None
+        self._in_flight: _RingWrite | None = None
         # Used by the thread: jobs finished while a snapshot is committed. They are reported when the commit ends.
         self._done = 0
         self._worker = threading.Thread(target=self._run, name="synod-disk", daemon=True)
@@ -133,7 +134,7 @@ class Disk:
         self._full = False
         self._reclaimed = False  # since there was no room for the next segment
         self._runner = JobRunner(store, events, self._snapshot_dropped, call)
-        self._ends_write = False  # whether `persisted` follows the sync that is under way
+        self._ends_write = False  # whether `persisted` follows the sync in progress
         self.log_bytes = store.log_bytes
         store.watch_syncs(self._synced)
 
@@ -144,19 +145,19 @@ class Disk:
     def submit(self, job: DiskWrite | Other) -> None:
         """Queue a job. Writes become durable in the order in which they were queued."""
         if self._ring is None:
-            self._hand(job)
+            self._enqueue(job)
             return
         self._waiting.append(job)
-        self._go_on()
+        self._dispatch()
 
     def stop(self) -> None:
         """Finish the queued jobs and end the thread; wait at most `STOP_S` for a disk that hangs."""
         self._stopping = True
         ring, self._ring = self._ring, None
         if ring is not None:
-            result = 0 if self._under_way is None else ring.wait(STOP_S)
-            if result is not None and (self._under_way is None or self._settle(self._under_way, result)):
-                self._hand_all()
+            result = 0 if self._in_flight is None else ring.wait(STOP_S)
+            if result is not None and (self._in_flight is None or self._complete(self._in_flight, result)):
+                self._enqueue_waiting()
         self._queue.put(None)
         if self._worker.is_alive():
             self._worker.join(timeout=STOP_S)
@@ -165,14 +166,14 @@ class Disk:
 
     # -- on the event loop -----------------------------------------------------------------------------------
 
-    def _hand(self, job: DiskWrite | Other) -> None:
+    def _enqueue(self, job: DiskWrite | Other) -> None:
         self._handed += 1
         self._queue.put(job)
 
-    def _go_on(self) -> None:
+    def _dispatch(self) -> None:
         """If the store is free, start a single write of the waiting jobs, or hand them all to the thread."""
         ring = self._ring
-        if ring is None or self._handed or self._under_way is not None or not self._waiting:
+        if ring is None or self._handed or self._in_flight is not None or not self._waiting:
             return
         try:
             started = self._start(ring)
@@ -182,14 +183,14 @@ class Disk:
             self._events.failed(str(failure))
             return
         if not started:
-            self._hand_all()
+            self._enqueue_waiting()
         elif self._store.wants_preparing and not self._preparing:
             self._preparing = True
             self._queue.put(PREPARE)
 
-    def _hand_all(self) -> None:
+    def _enqueue_waiting(self) -> None:
         while self._waiting:
-            self._hand(self._waiting.popleft())
+            self._enqueue(self._waiting.popleft())
 
     def _start(self, ring: LogWriter) -> bool:
         """Group commit without the thread: join the waiting writes that are adjacent in a segment into one write.
@@ -219,21 +220,21 @@ class Disk:
         if first is None:
             return False
         ring.start(first.fd, first.offset)
-        self._under_way = _UnderWay(last, writes, size, first.path)
+        self._in_flight = _RingWrite(last, writes, size, first.path)
         return True
 
     def written(self) -> None:
         """Handle the result of the ring's write; called when the ring is readable."""
-        ring, under_way = self._ring, self._under_way
-        if ring is None or under_way is None:
+        ring, in_flight = self._ring, self._in_flight
+        if ring is None or in_flight is None:
             return
         result = ring.result()
-        if result is not None and self._settle(under_way, result):
-            self._go_on()
+        if result is not None and self._complete(in_flight, result):
+            self._dispatch()
 
-    def _settle(self, written: _UnderWay, result: int) -> bool:
+    def _complete(self, written: _RingWrite, result: int) -> bool:
         """Report the result of the ring's write. Returns False if the write failed."""
-        self._under_way = None
+        self._in_flight = None
         failure = None
         if result < 0:
             failure = f"writing {written.path}: {os.strerror(-result)}; writes since the last sync may be lost"
@@ -250,30 +251,30 @@ class Disk:
     def _persisted(self, last: int, seconds: float, writes: int, done: int) -> None:
         self._handed -= done
         self._events.persisted(last, seconds, writes)
-        self._go_on()
+        self._dispatch()
 
     def _returned(self, done: int) -> None:
-        """Note that the thread has finished `done` jobs, and go on with those that wait.
+        """Note that the thread has finished `done` jobs, and start the waiting ones.
 
         While the thread commits a snapshot it reports 0 and keeps the store. The waiting jobs then go to the thread, which
         writes the log between the steps of the commit.
         """
         self._handed -= done
         if done:
-            self._go_on()
+            self._dispatch()
         else:
-            self._hand_all()
+            self._enqueue_waiting()
 
     def _worked(self) -> None:
-        """Report a sync of the thread, except beside a write of the ring: that one did not wait for it, and may hang."""
-        if self._under_way is None:
+        """Report a sync of the thread, unless the ring has a write in flight: that write did not wait for the sync, and may hang."""
+        if self._in_flight is None:
             self._events.disk_worked()
 
     def _prepared(self) -> None:
         self._preparing = False
 
     def _reclaim(self) -> None:
-        """Have the thread make room. Only a job may: beside the loop's writes the thread must not touch the log."""
+        """Have the thread free disk space. This must be a job, because the thread must not touch the log during the loop's writes."""
         if not self._stopping:
             self.submit(RECLAIM)
 
@@ -284,7 +285,7 @@ class Disk:
             self._serve()
         except StorageError as failure:
             self._call(self._events.failed, str(failure))
-        except BaseException as failure:  # a replica must not go on without its disk thread
+        except BaseException as failure:  # a replica must not continue without its disk thread
             self._call(self._events.failed, f"the disk thread died: {failure!r}")
             raise
 
@@ -314,7 +315,7 @@ class Disk:
                     return
                 self._other(job)
             self._done += len(jobs) - prepares
-            self._write(writes, at_last=True)
+            self._write(writes, is_last=True)
             self._runner.commit_step()
             if self._done:
                 self._call(self._returned, self._take_done())
@@ -333,8 +334,8 @@ class Disk:
         done, self._done = self._done, 0
         return done
 
-    def _write(self, writes: list[DiskWrite], *, at_last: bool = False) -> None:
-        """Append all writes and sync once. `at_last`: no other job follows in this round."""
+    def _write(self, writes: list[DiskWrite], *, is_last: bool = False) -> None:
+        """Append all writes and sync once. `is_last`: no other job follows in this round."""
         if not writes:
             return
         began = time.perf_counter()
@@ -344,7 +345,7 @@ class Disk:
         self._store.sync()
         self._ends_write = False
         # Report both in one call, so that the loop owns the store again when it handles the result.
-        done = self._take_done() if at_last else 0
+        done = self._take_done() if is_last else 0
         self._call(self._persisted, writes[-1].id, time.perf_counter() - began, len(writes), done)
 
     def _append(self, write: DiskWrite) -> None:
@@ -356,8 +357,8 @@ class Disk:
             except NoSpace as full:
                 if self._runner.free_space(full):
                     continue
-                # Nothing was written, and no message that depends on this write was sent: wait for room.
-                self._say_room(has_room=False, reason=str(full))
+                # Nothing was written, and no message that depends on this write was sent: wait for space.
+                self._report_space(has_room=False, reason=str(full))
                 if self._stopping:
                     raise
                 time.sleep(ROOM_RETRY_S)
@@ -374,19 +375,19 @@ class Disk:
                 self._reclaimed = True
                 self._call(self._reclaim)  # preparing is retried after it
                 return
-            self._say_room(has_room=False, reason=str(full))
+            self._report_space(has_room=False, reason=str(full))
         else:
             self._reclaimed = False
-            self._say_room(has_room=True, reason="")
+            self._report_space(has_room=True, reason="")
         self.log_bytes = self._store.log_bytes
 
-    def _say_room(self, *, has_room: bool, reason: str) -> None:
+    def _report_space(self, *, has_room: bool, reason: str) -> None:
         if self._full == has_room:
             self._full = not has_room
             self._call(self._events.room, has_room, reason)
 
     def _snapshot_dropped(self, full: NoSpace) -> None:
-        self._say_room(has_room=False, reason=str(full))
+        self._report_space(has_room=False, reason=str(full))
 
     def _other(self, job: Other) -> None:
         if isinstance(job, _Reclaim):

@@ -1,7 +1,18 @@
-"""The simulator: whole cells, their disks, networks and clients under one virtual clock, from one seed.
+"""The deterministic simulator: a whole cell, with its disks, network and clients, in one thread on virtual time.
 
-It hosts the very same replica, storage and tree as the server. `run_seed` is the whole of it; the checkers are
-pure functions that work on your histories as well. Read `_world.run_seed` first.
+It runs the server's own `Replica`, `Store`, `Tree` and disk jobs. A seed decides every delay and fault, so any failure can be
+replayed exactly. Start with `_world.run_seed`.
+
+    the run            _world (event queue and phases), _plan, _outcome, _command
+    the cell           _machine, _disk_thread, _network, _disk_checks, _client_links, _restored
+    clients            _clients, _workloads, _quota_workload, _forged_records
+    faults             _faults, _data_loss, _scenarios, _operator
+    checks per step    _oracles, _durability
+    checks at the end  _history_checks, _recovery_checks
+    history checkers   _linearizability, _serializability, _lock_watch_checkers, _acl_checker
+    application code   _processes, _loop, _app_threads, _app_sockets
+
+The history checkers are pure functions. `synod torment` uses them too, and they also work on your own histories.
 """
 
 from __future__ import annotations

@@ -1,9 +1,7 @@
-"""A judge of access control lists: which requests were allowed, and which had to be.
+"""Checks that access control lists (ACLs) were enforced: each request was allowed or denied as the ACL required.
 
-One znode whose list clients change. Its version (`aversion`) numbers the lists, and every answer names a zxid, so
-that what was in force where an answer stands is known: exactly, or up to changes whose outcome is unknown.
-
-Read `admitted`.
+Clients change the ACL of one znode. The znode's `aversion` numbers the ACLs, and every response carries a zxid. So the ACL in
+force at each response is known: exactly, or up to the changes whose outcome is unknown. Start with `admitted`.
 """
 
 from __future__ import annotations
@@ -19,7 +17,7 @@ from synod.wire import PERM_ADMIN, PERM_ALL, PERM_READ, PERM_WRITE
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """A list: its owner may do everything, and all others what `others` says. Owner 0 is no client."""
+    """An ACL: its owner may do everything, and all other clients what `others` allows. Owner 0 means no client."""
 
     owner: int
     others: int
@@ -42,14 +40,13 @@ class Access:
     """One request for the znode, and its outcome.
 
     Args:
-        client: the one that sent it.
-        identified: whether its connection had authenticated.
-        kind: a `change` is one of the list; an `event` is what a watch told.
-        outcome: `unknown` matters of changes only.
-        zxid: where the answer stands, as in `Transaction`.
-        aversion: the version of the list in the answer; -1 where there is none.
-        expected: the version that a change demands.
-        rule: that a change sets, or that a read of the list has shown.
+        identified: whether the client's connection had authenticated.
+        kind: a `change` sets the ACL; an `event` is a watch notification.
+        outcome: `unknown` matters only for changes.
+        zxid: the position of the response in the cell's order, as in `Transaction`.
+        aversion: the ACL version in the response; -1 if it has none.
+        expected: the ACL version that a change requires.
+        rule: the ACL that a change sets, or that a read of the ACL returned.
     """
 
     client: int
@@ -69,6 +66,8 @@ def admitted(accesses: Sequence[Access], initial: Rule = OPEN) -> str | None:
 
 
 class _Checker:
+    """Reconstructs the sequence of ACL versions from the responses, and checks each request against it."""
+
     def __init__(self, accesses: Sequence[Access], initial: Rule) -> None:
         self._accesses = accesses
         self._known: dict[int, Rule] = {0: initial}

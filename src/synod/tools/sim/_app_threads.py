@@ -1,9 +1,9 @@
-"""The threads of a simulated process: real threads that take turns with the simulator, so that a seed decides their order.
+"""The threads of a simulated process: real threads that take turns with the simulator, so that the seed decides their order.
 
 Exactly one of them, or the simulator, runs at any time. A thread runs until it returns or calls `sleep`, and its process's event
 loop resumes it after that much simulated time. So it stops while the process is paused, and forever when the process is killed.
 
-Read `AppThread.resume`.
+Start with `AppThread.resume`.
 """
 
 from __future__ import annotations
@@ -23,12 +23,7 @@ _here: Final = threading.local()
 
 
 class AppThread:
-    """One call of `run_in_executor`. It uses a real executor, because `synod.Service` observes those.
-
-    Args:
-        loop: of the process.
-        function: what the thread does.
-    """
+    """One call of `run_in_executor`. It uses a real executor, because `synod.Service` observes those."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop, function: Callable[[], object]) -> None:
         self._loop = loop

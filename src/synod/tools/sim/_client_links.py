@@ -1,7 +1,7 @@
-"""The connections of clients to replicas: in order until they break.
+"""Simulated TCP connections between clients and replicas: bytes arrive in order until the connection breaks.
 
-While a client is cut off from a machine, everything that they send gets lost, and neither is told. A connection on which
-something was lost breaks when the cut ends.
+While a client is partitioned from a machine, everything that either sends is lost, and neither is notified. A connection that lost
+data breaks when the partition ends.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ class Endpoint(Protocol):
 
 
 class ClientLinks:
-    """All connections between clients and replicas in one world."""
+    """All connections between clients and replicas in one run."""
 
     def __init__(self, world: World) -> None:
         self._world = world

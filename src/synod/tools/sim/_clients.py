@@ -1,8 +1,7 @@
-"""Simulated clients that speak the protocol's bytes, move between replicas, and keep a history for the judges.
+"""Simulated clients that speak the wire protocol, move between replicas, and record a history for the checkers.
 
-A client does one thing at a time: it reads or writes a register, takes a lock and writes under it, or watches a znode.
-`_workloads` has transactions, access control lists and lasting watches. Values are unique, so that a read shows which write it
-has seen.
+A client does one operation at a time: it reads or writes a register, takes a lock and writes under it, or watches a znode.
+`_workloads` adds transactions, ACLs and persistent watches. Values are unique, so that a read identifies the write that it saw.
 """
 
 from __future__ import annotations
@@ -226,7 +225,7 @@ class Client:
         response = decode_connect_response(reply)
         self._greeted = True
         if response.session_id == 0:
-            # Clocks that drift may judge a lease this much longer than the cell's.
+            # Clocks that drift may measure a lease as this much longer than the cell's.
             drift = self.timeout_ms * self.world.plan.drift // 1_000 + 1
             self.world.oracles.session_ended(self.id, self.session, early=self.lease_until - drift - self.world.now)
             self._session_over()
@@ -331,7 +330,7 @@ class Client:
         self._send(frame(xid, op, record))
 
     def make(self, path: str) -> None:
-        """Create a znode with an empty value, if it is not there yet. No judge looks at the outcome."""
+        """Create a znode with an empty value, if it is not there yet. No checker uses the outcome."""
         self.ask(Create(path, b"", with_stat=True), lambda _h, _r: None)
 
     # -- work ----------------------------------------------------------------------------------------------
@@ -400,11 +399,11 @@ class Client:
         return f"{name}:{base64.b64encode(hashlib.sha1(f'{name}:secret'.encode(), usedforsecurity=False).digest()).decode()}"
 
     def transacted(self, transaction: Transaction) -> None:
-        """Keep a transaction for its judge."""
+        """Record a transaction for its checker."""
         self.world.transactions.append(transaction)
 
     def record(self, path: str, kind: Literal["read", "write"], value: str, called: Micros, stat: Stat | None) -> None:
-        """Keep the outcome of a read or a write of a register for its judges."""
+        """Record the outcome of a read or a write of a register for its checkers."""
         version, zxid, returned = (-1, 0, NEVER) if stat is None else (stat.version, stat.mzxid, self.world.now)
         self._attempts += 1
         self.histories.setdefault(path, []).append(

@@ -1,4 +1,4 @@
-"""`synod sim`: many seeds on several processes, with progress; or one seed and its trace hash."""
+"""The `synod sim` command: runs many seeds in parallel processes, or one seed and prints its trace hash."""
 
 from __future__ import annotations
 
@@ -44,9 +44,9 @@ def command(*, seeds: int | None, jobs: int, start: int, seed: int | None, json:
 
 
 class _Progress:
-    """Shows the progress on stderr: one line that is rewritten on a terminal, else a line now and then.
+    """Shows progress on stderr: one updated line on a terminal, otherwise a new line periodically.
 
-    A violation is shown at once, so that it can be looked at during a long run.
+    A violation is shown immediately, so that it can be investigated during a long run.
     """
 
     def __init__(self, seeds: int) -> None:

@@ -1,6 +1,6 @@
-"""Faults that take something durable away: damaged, emptied and rolled-back disks.
+"""Faults that destroy durable data: corrupted, wiped and rolled-back disks.
 
-The cell bears them on a minority of its disks only, so this module also decides which machine may be hit.
+A cell tolerates these on only a minority of its disks, so this module also decides which machines may be hit.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ PUT_BACK_PAUSE: Final[Micros] = 100_000
 
 
 class DataLoss:
-    """Decides which disks may lose something, and takes it away."""
+    """Decides which disks may lose data, and injects the loss."""
 
     def __init__(self, world: World) -> None:
         self._world = world

@@ -1,7 +1,8 @@
-"""Hellos on connections of their own, by which a peer judges a disk as it does by the main connection.
+"""Simulates the extra handshakes in which a peer checks whether a replica's disk was rolled back.
 
-A server sends them when it asks a peer to check its disk, and when both peers call at once. The hello and its answer take
-their time, so the main connection may overtake either, and show more in the meantime.
+A server sends a `Hello` on a separate connection when it asks a peer to check its disk, and when two peers connect to each other
+simultaneously. The `Hello` and its response can be delayed, so the main connection may overtake either with newer information.
+Plans and events call such a handshake a `look`.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ FIRST_SHARE: Final = 0.3
 
 
 class DiskChecks:
-    """The hellos of one world that travel beside the main connections."""
+    """The handshakes of one run that do not use a main connection."""
 
     def __init__(self, world: World) -> None:
         self._world = world

@@ -1,4 +1,4 @@
-"""The disk thread of a simulated server: it does what the core asks of the disk, as the real one does."""
+"""Simulates the timing of a server's disk thread. The jobs run through the server's own `JobRunner`."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ DISK_FULL_RETRY: Final[Micros] = 500_000
 
 
 class PowerLost(BaseException):
-    """The machine has no power any more, between two operations of its disk."""
+    """The machine lost power between two disk operations."""
 
 
 def _bytes_written(job: DiskWrite | Job) -> int:
@@ -31,10 +31,10 @@ def _bytes_written(job: DiskWrite | Job) -> int:
 
 
 class DiskThread:
-    """The jobs for the disk in one life of a process.
+    """The disk jobs of one process, from its start until it exits.
 
-    All jobs that wait are begun at once; after a while they are done, and durable. On a disk with `sync_takes` they
-    first wait for each sync that the store has made beside those of the log's writes.
+    All queued jobs start together, and become durable after a random latency. On a disk with `sync_takes`, they first wait for each
+    sync that the store made for files other than the log.
     """
 
     def __init__(self, machine: Machine, store: Store) -> None:
@@ -59,7 +59,7 @@ class DiskThread:
         return self._machine.sync_takes if syncs else 0
 
     def take(self, ready: Ready) -> bool:
-        """Take the jobs that the core asks for; False when the disk fails at once."""
+        """Queue the replica's disk jobs. Returns False if the disk fails immediately."""
         for jobs in (
             ready.writes,
             ready.log_reads,
@@ -80,7 +80,7 @@ class DiskThread:
         return self._machine.replica is not None
 
     def _begin(self) -> None:
-        """Begin all jobs that wait."""
+        """Start all queued jobs."""
         machine, world = self._machine, self._machine.world
         if self._busy or self.waits_for_room or not self._waiting or machine.store is None:
             return
@@ -119,12 +119,12 @@ class DiskThread:
         world.after(latency, "disk", machine.id, machine.life)
 
     def retry(self) -> None:
-        """Try again to write what had no room."""
+        """Retry the write that failed for lack of disk space."""
         self.waits_for_room = False
         self._begin()
 
     def done(self) -> None:
-        """Finish the jobs that were begun, and tell the core."""
+        """Finish the started jobs, and report their results to the replica."""
         machine, store, jobs = self._machine, self._store, self._busy
         if machine.replica is None:
             return
@@ -165,7 +165,7 @@ class DiskThread:
         self._begin()
 
     def _prepare(self) -> None:
-        """Prepare the next segment, in the room of what only peers need if there is no other."""
+        """Prepare the next segment. If the disk is full, first delete what only peers need."""
         try:
             self._store.prepare()
         except NoSpace:
@@ -175,7 +175,7 @@ class DiskThread:
             self._store.prepare()
 
     def check_free_space(self) -> None:
-        """The disk was full: see whether there is room again."""
+        """Check whether a full disk has space again."""
         if self._machine.replica is None:
             return
         machine = self._machine

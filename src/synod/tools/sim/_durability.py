@@ -1,6 +1,6 @@
-"""What a machine tells its peers, compared with what is durable there: durable before visible, seen from outside.
+"""Checks that a replica sends a vote only after it is durable on the replica's disk.
 
-It stands at the door of the network, and knows of the disk only what was synced or found at a start.
+The checker sees every vote that a machine sends. Of the disk it knows only what was synced, or found at a start.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ CHECKED: Final = _VOTES | {_SLOTS}
 
 
 class DurabilityChecker:
-    """What one machine has made durable, and the checks of its votes and lessons against that."""
+    """Tracks what one machine has made durable, and checks the machine's outgoing votes and chosen values."""
 
     def __init__(self, machine: Machine) -> None:
         self._machine = machine

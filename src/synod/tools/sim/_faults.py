@@ -1,9 +1,7 @@
-"""Faults of processes, networks, clocks and clients, drawn one at a time.
+"""Injects random faults into processes, the network, clocks and clients, one at a time.
 
-A plan switches classes on; every `fault_every` or so one of them strikes a machine. Faults that take something durable
-away are in `_data_loss`, and whole histories in `_scenarios`.
-
-Read `on_fault`.
+The plan enables fault classes. About every `fault_every`, one of them hits a machine. Faults that destroy durable data are in
+`_data_loss`, and scripted sequences of faults in `_scenarios`. Start with `on_fault`.
 """
 
 from __future__ import annotations
@@ -28,7 +26,7 @@ BLACKOUTS_MAX: Final[tuple[Micros, ...]] = (50_000, 500_000, 3 * SECOND)
 
 
 class Faults:
-    """Draws the faults of one world, and carries them out."""
+    """Chooses and injects the faults of one run."""
 
     def __init__(self, world: World) -> None:
         self._world = world

@@ -1,7 +1,7 @@
-"""Values that look like records of a replica's log.
+"""A workload whose values look like records of a replica's log.
 
-A client may store any bytes, also those of a log file. What a start reads after a power cut must not depend on them. The
-layout is that of docs/FORMATS.md.
+A client may store any bytes, including a copy of a log file. Recovery after a power cut must not mistake them for records. The
+record layout is described in docs/FORMATS.md.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ _TAG: Final = 4
 
 
 class ForgedRecords:
-    """Stores values that hold, in the log of one replica, what looks like a later record."""
+    """Stores values that look like a later record of one replica's log."""
 
     def __init__(self, client: Client) -> None:
         self._client = client

@@ -1,7 +1,7 @@
-"""The judges of a world's whole histories, asked once at its end.
+"""Runs the history checkers once, at the end of a run.
 
-Each of them takes what clients did and saw, and the state on which the replicas agree. The judges themselves are pure
-functions, in `_lock_watch_checkers`, `_linearizability`, `_serializability` and `_acl_checker`.
+Each check combines what the clients did and saw with the final state on which the replicas agree. The checkers themselves are pure
+functions in `_linearizability`, `_serializability`, `_lock_watch_checkers` and `_acl_checker`.
 """
 
 from __future__ import annotations
@@ -21,10 +21,10 @@ if TYPE_CHECKING:
 
 
 def check_histories(world: World) -> None:
-    """Ask the judges of whole histories.
+    """Check the histories of all clients.
 
     Raises:
-        Violation: one of them finds something.
+        Violation: a history breaks a guarantee.
     """
     for client in world.clients.values():
         client.finish()
@@ -59,7 +59,7 @@ def _check_watches(world: World) -> None:
 
 
 def _at_rest(world: World) -> Tree:
-    """The state of a sound replica."""
+    """The final state of a healthy replica."""
     return next(machine.replica.tree for machine in world.sound() if machine.replica is not None)
 
 
@@ -93,7 +93,7 @@ def _check_registers(world: World) -> None:
 
 
 def _check_workloads(world: World) -> None:
-    """Judge transactions, access control lists, and lasting watches."""
+    """Check transactions, ACLs and persistent watches."""
     tree = _at_rest(world)
     wrong = serializable(_with_the_end(world, tree), timely=not world.plan.sequential)
     if wrong is not None:

@@ -1,12 +1,12 @@
-"""Is there an order of the operations on one register that explains every answer?
+"""Checks linearizability: whether some order of the operations on one register explains every response.
 
-A register is a znode that is never deleted: a value and a version. Two judges, which know different things:
+A register is a znode that is never deleted: a value and a version. There are two checkers, which use different information:
 
-* `linearizable` knows only what clients asked, what they were told, and when. It is Wing & Gong's search with Lowe's
-  memo on (set of linearized operations, state), one key at a time, as keys are independent objects. An operation
-  whose outcome is unknown may have taken effect at any time after its call, or never.
-* `witnessed` takes the cell at its word: the zxid in each answer names the order, and it remains to see that this
-  order agrees with time and with every answer. It is linear, and its sentence says which answer is wrong.
+* `linearizable` knows only the requests, the responses and their times. It is Wing & Gong's search with Lowe's memoization of
+  (set of linearized operations, state), one key at a time, because keys are independent objects. An operation whose outcome is
+  unknown may have taken effect at any time after its call, or never.
+* `witnessed` takes the order from the zxids in the responses, and verifies that it agrees with real time and with every
+  response. It runs in linear time, and its message identifies the wrong response.
 
 Ref: Wing & Gong 1993; Lowe 2017 (memo); Herlihy & Wing 1990 s3.2 (locality); Gibbons & Korach 1997 (read-mapping:
 unique values make it easy).
@@ -33,16 +33,16 @@ class Attempt:
     """One operation on one register.
 
     Args:
-        id: of the attempt.
-        client: the one that sent it.
-        kind: a `cas` writes if the version is the one `expected`.
-        value: written, or read; every value is written once.
-        version: in the answer; -1 where there is none. Of a `cas` that was refused, too.
-        zxid: of the last change, in the answer; 0 where there is none.
-        expected: by a `cas`.
-        called: microseconds.
-        returned: microseconds; NEVER when no answer came.
-        refused: a `cas` of the wrong version: nothing was changed.
+        id: identifies the attempt.
+        client: the client that sent it.
+        kind: a `cas` writes only if the register's version is `expected`.
+        value: the value written or read; every value is written only once.
+        version: the version in the response; -1 if there is none, as for a rejected `cas`.
+        zxid: the zxid of the register's last change, from the response; 0 if there is none.
+        expected: the version that a `cas` requires.
+        called: when the request was sent, in microseconds.
+        returned: when the response arrived, in microseconds; NEVER if none did.
+        refused: a `cas` was rejected because of its version, and changed nothing.
     """
 
     id: int
@@ -68,7 +68,7 @@ class Attempt:
 
 
 def linearizable(attempts: Sequence[Attempt], initial: State = (0, ""), *, steps_max: int = STEPS_MAX) -> bool:
-    """Whether an order of the operations on one register explains every answer.
+    """Return whether some order of the operations on one register explains every response.
 
     Raises:
         TimeoutError: `steps_max` was reached without a verdict.
@@ -77,7 +77,7 @@ def linearizable(attempts: Sequence[Attempt], initial: State = (0, ""), *, steps
 
 
 def explain(attempts: Sequence[Attempt], initial: State = (0, ""), *, steps_max: int = STEPS_MAX) -> str | None:
-    """As `linearizable`, but a sentence about the operation at which every order ends; None when one explains all.
+    """Like `linearizable`, but describe the operation at which every order fails. Returns None if one order succeeds.
 
     Raises:
         TimeoutError: `steps_max` was reached without a verdict.
@@ -93,10 +93,10 @@ def explain(attempts: Sequence[Attempt], initial: State = (0, ""), *, steps_max:
 
 
 class _Search:
-    """Depth first over partial orders.
+    """A depth-first search over partial linearizations.
 
-    A position is (base, mask, used, state): all answered operations below `base` are linearized, and those above it
-    in `mask`; `used` are the unanswered ones that took effect.
+    A position is (base, mask, used, state). All completed operations below `base` are linearized, and so are the later ones in
+    `mask`. `used` holds the operations without a response that took effect.
     """
 
     def __init__(self, attempts: Sequence[Attempt], initial: State, steps_max: int) -> None:
@@ -205,11 +205,13 @@ class _Search:
 
 
 def witnessed(attempts: Sequence[Attempt], initial: State = (0, "")) -> str | None:
-    """Whether the order that the answers name agrees with time and with every answer; else what is wrong."""
+    """Check that the order of the zxids agrees with real time and with every response. Returns the violation, or None."""
     return _Witness(attempts, initial).run()
 
 
 class _Witness:
+    """Verifies the order that the zxids of the responses specify."""
+
     def __init__(self, attempts: Sequence[Attempt], initial: State) -> None:
         self._attempts = sorted(attempts, key=lambda a: (a.called, a.returned, a.id))
         self._initial = initial

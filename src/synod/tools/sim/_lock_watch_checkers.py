@@ -1,6 +1,6 @@
-"""Judges of locks and watches, pure: they work on the simulator's histories, on recorded ones, and on yours.
+"""Checkers for locks and watches: pure functions that work on simulated histories, recorded ones and your own.
 
-Registers have judges of their own, in `_linearizability`.
+The checkers for registers are in `_linearizability`.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from synod.wire import EVENT_CHILDREN_CHANGED, EVENT_DATA_CHANGED
 
 @dataclass(frozen=True, slots=True)
 class Holding:
-    """A time during which a client was entitled to believe that it held a lock."""
+    """An interval during which a client was entitled to believe that it held a lock."""
 
     lock: str
     client: int
@@ -27,7 +27,7 @@ class Holding:
 
 
 def exclusive(holdings: Sequence[Holding]) -> str | None:
-    """Whether no two clients held one lock at once, with tokens that rise; else what is wrong."""
+    """Check that no two clients held a lock concurrently, and that fencing tokens increase. Returns the violation, or None."""
     by_lock: dict[str, list[Holding]] = {}
     for holding in holdings:
         by_lock.setdefault(holding.lock, []).append(holding)
@@ -48,7 +48,7 @@ def exclusive(holdings: Sequence[Holding]) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """What one connection saw, in order: an event of a zxid, or a reply that shows a znode's mzxid."""
+    """One observation of a connection: a watch event with its zxid, or a response that shows a znode's mzxid."""
 
     kind: Literal["armed", "event", "reply"]
     path: str
@@ -56,7 +56,7 @@ class Seen:
 
 
 def watches_ordered(seen: Sequence[Seen]) -> str | None:
-    """Whether the event of an armed watch came before any reply that shows the change; else what is wrong."""
+    """Check that each watch event arrived before any response that shows its change. Returns the violation, or None."""
     armed: dict[str, int] = {}
     for item in seen:
         if item.kind == "armed":
@@ -72,7 +72,7 @@ def watches_ordered(seen: Sequence[Seen]) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class Event:
-    """Something that happened, as a watch tells it: when, what and where."""
+    """A change as a watch reports it: its zxid, type and path."""
 
     zxid: int
     type: int
@@ -81,14 +81,12 @@ class Event:
 
 @dataclass(slots=True)
 class Span:
-    """A time during which a connection had a watch that stays.
+    """An interval during which a connection had a persistent watch.
 
     Args:
-        client: whose.
-        path: that it watches.
-        recursive: with all below, and without the children's comings and goings told of the parent.
-        since: the zxid of the answer that set it.
-        until: all up to this zxid has reached the client.
+        recursive: whether the watch covers all descendants. A recursive watch reports no changes of a list of children.
+        since: the zxid of the response that set the watch.
+        until: all events up to this zxid have reached the client.
         told: the events, in the order of their arrival.
     """
 
@@ -110,15 +108,15 @@ class Span:
 def watches_complete(
     spans: Sequence[Span], known: Collection[Event], *, spare: Mapping[str, int], secret: Collection[str] = ()
 ) -> str | None:
-    """Whether lasting watches told everything, once, in order, and nothing else; else what is wrong.
+    """Check that persistent watches reported every change once, in order, and nothing else. Returns the violation, or None.
 
     The changes are known from what clients did and saw, and from the events of all watches. All of these must agree.
 
     Args:
-        spans: of all clients.
+        spans: the watches of all clients.
         known: changes that certainly happened.
-        spare: how many more changes of value each of these paths can have seen, by writes without an answer.
-        secret: paths that some clients may not see.
+        spare: for each path, how many more changes of its value are possible because of writes without a response.
+        secret: paths that some clients may not read.
     """
     happened = set(known)
     for span in spans:

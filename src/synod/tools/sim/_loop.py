@@ -1,13 +1,12 @@
-"""An asyncio event loop on simulated time, and connections from it to simulated replicas.
+"""An asyncio event loop on simulated time, and its connections to simulated replicas.
 
-Every simulated process has a loop of its own, so that one of them can stand still or die while the others go on. The
-world gives it its turns; nothing in it waits for anything real. The client, the recipes and your own coroutines run on
-it as they are. `_app_threads` runs its threads, and `_app_sockets` connects it to other processes. Subprocesses, files and
-TLS are not implemented.
+Every simulated process has a separate loop, so that one can pause or die while the others keep running. The `World` schedules each
+iteration; nothing waits for real time or I/O. The client, the recipes and your own coroutines run on it unchanged. `_app_threads`
+runs its threads, and `_app_sockets` connects it to other processes. Subprocesses, files and TLS are not implemented.
 
-Tasks and futures hash to their number: where asyncio keeps them in sets, their order is the same in every run.
+Tasks and futures hash to their serial number, so that asyncio's sets of them have the same order in every run.
 
-Read `turn`.
+Start with `SimulatedLoop.turn`.
 """
 
 from __future__ import annotations
@@ -43,11 +42,11 @@ CLOSES_MAX: Final = 100
 
 
 class ProcessKilled(BaseException):
-    """Ends what a dead process was doing. Unlike `close` it may be thrown again where a `finally` awaits something."""
+    """Unwinds a dead process's coroutines. Unlike `close`, it can be thrown again if a `finally` block awaits."""
 
 
 class SimulatedTask(asyncio.Task[T]):
-    """A task whose place in a set does not depend on its address."""
+    """A task whose position in a set does not depend on its memory address."""
 
     def __init__(self, coro: Coroutine[Any, Any, T], *, loop: SimulatedLoop, **options: Any) -> None:  # noqa: ANN401 -- as asyncio has it
         self._number = next(loop.numbers)
@@ -58,7 +57,7 @@ class SimulatedTask(asyncio.Task[T]):
 
 
 class SimulatedFuture(asyncio.Future[T]):
-    """A future whose place in a set does not depend on its address."""
+    """A future whose position in a set does not depend on its memory address."""
 
     def __init__(self, *, loop: SimulatedLoop) -> None:
         self._number = next(loop.numbers)
@@ -69,7 +68,7 @@ class SimulatedFuture(asyncio.Future[T]):
 
 
 class SimulatedClock:
-    """The clock of a simulated process: it starts somewhere, and runs as the world's time does."""
+    """The monotonic clock of a simulated process: virtual time plus an arbitrary offset."""
 
     def __init__(self, world: World, process: Process, offset: Micros) -> None:
         self._world = world
@@ -86,7 +85,7 @@ class SimulatedClock:
 
 
 class SimulatedLoop(asyncio.AbstractEventLoop):
-    """The event loop of one life of a simulated process."""
+    """The event loop of a simulated process, from its start until it exits."""
 
     def __init__(self, world: World, process: Process, rng: random.Random) -> None:
         self.numbers = itertools.count(1)

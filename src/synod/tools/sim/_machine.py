@@ -1,6 +1,7 @@
-"""A simulated machine: a disk that survives, and a process on it that comes and goes.
+"""A simulated machine: clocks, a disk that can fail, and a replica process that can crash and restart.
 
-Hosts the very same `Replica`, `Store` and `Tree` as the server does.
+`Machine` does the job of the server's `Host`: it feeds inputs to the same `Replica`, and carries out each `Ready`. Start with
+`start`, then `drain`.
 """
 
 from __future__ import annotations
@@ -65,7 +66,10 @@ LOOSE_KERNEL: Final = 0.2
 
 
 class Machine:
-    """One machine of the cell."""
+    """One machine of the cell. Its disk outlives its processes.
+
+    Faults set the `..._until` fields: the virtual time until which the machine is paused, or its disk is slow, full or failing.
+    """
 
     def __init__(self, world: World, id_: int, configuration: Configuration, incarnation: int = 1) -> None:
         self.world = world
@@ -318,7 +322,7 @@ class Machine:
     # -- what goes wrong with the disk ---------------------------------------------------------------------
 
     def mend_disk(self) -> None:
-        """End all faults of the disk. If it was crowded once, it has room for this replica's own data, and no more."""
+        """End all disk faults. A disk that was crowded keeps only enough space for this replica's own data."""
         self.full_until = 0
         self.slow_until = 0
         self.sync_takes = 0
@@ -359,7 +363,7 @@ class Machine:
             self.world.count("rot in a snapshot")
 
     def light_fuse(self) -> None:
-        """Draw whether power fails between two operations of what the disk does next."""
+        """Decide randomly whether power fails between two of the next disk operations."""
         share = 0.0 if self.world.healed else self.world.plan.fuses
         self.fuse = self._disk_rng.randrange(1, FUSE_MAX) if share and self._disk_rng.random() < share else 0
         self.fs.after = self._burn_fuse if self.fuse else None
@@ -404,7 +408,7 @@ class Machine:
         return None
 
     def make_room(self) -> None:
-        """Leave a replica on a crowded disk the room that it needs for itself."""
+        """On a crowded disk, leave the replica the space that it needs for its own data."""
         if self.fs.bytes_max is None:
             return
         own = None if self.store is None else self.store.own_bytes()
@@ -440,7 +444,7 @@ class Machine:
         self.world.forgotten(self)
 
     def put_back(self, image: MemoryFileSystem) -> None:
-        """Put an older state of the disk back, as from a backup of the machine."""
+        """Roll the disk back to an older state, as a restored VM snapshot does."""
         if self.replica is not None:
             self.kill(power_cut=True)
         self.fs = image.copy()
@@ -473,7 +477,7 @@ class Machine:
     # -- inputs --------------------------------------------------------------------------------------------
 
     def wake(self) -> None:
-        """Let the core do what is due."""
+        """Fire the replica's timers that are due."""
         if self.replica is not None and self.running and self.now() >= self.replica.next_deadline():
             self.replica.tick(self.now(), self.wall_ms())
             self.drain()
@@ -486,10 +490,9 @@ class Machine:
         self.world.wake_at(self, due)
 
     def drain(self) -> None:
-        """Do what the core asks for, until it asks for nothing.
+        """Carry out the replica's `Ready`s until it has no more work.
 
-        If the core has more to do, the server looks at its sockets between two turns. Messages may arrive then, and the core
-        is not called for them.
+        Between two turns of a busy replica, the server polls its sockets. Messages may arrive then, without starting another turn.
         """
         if self._more_to_do:
             return
@@ -511,7 +514,7 @@ class Machine:
         invariant(False, "the core comes to rest")
 
     def next_turn(self) -> None:
-        """Give the core its next turn, as it had more to do."""
+        """Give a busy replica its next turn."""
         self._more_to_do = False
         self.drain()
 
@@ -562,20 +565,20 @@ class Machine:
             self.disk_thread.done()
 
     def retry(self) -> None:
-        """Try again to write what had no room."""
+        """Retry the write that failed for lack of disk space."""
         if self.world.healed:
             self.make_room()  # its own log has grown in that time, as when it catches up
         if self.disk_thread is not None:
             self.disk_thread.retry()
 
     def check_free_space(self) -> None:
-        """See whether a disk that was full has room again."""
+        """Check whether a full disk has space again."""
         if self.world.healed:
             self.make_room()
         if self.store is not None and self.disk_thread is not None:
             self.disk_thread.check_free_space()
 
     def die(self) -> None:
-        """Stop the process at once, because the disk failed, and start it again later."""
+        """Stop the process immediately because the disk failed, and restart it later."""
         self.kill(power_cut=self._disk_rng.random() < 0.5)
         self.world.after(self.rng.randrange(100_000, 1_000_000), "restart", self.id)

@@ -1,13 +1,13 @@
-"""Links between machines as TCP gives them: in order until the connection breaks, and then not at all.
+"""Simulated TCP connections between replicas: messages arrive in order until the connection breaks.
 
-Messages of an earlier connection never arrive. On a cut link, messages get lost without a notice, as on a real one; whether
-the connection is also closed is a fault of its own.
+Messages of an earlier connection never arrive. During a partition, messages are lost without notice, as on a real network. Whether
+the connection also closes is a separate fault.
 
-Parts of snapshots, and what asks for them, have a second connection in the server. In some worlds they have one here as
-well, which comes, goes and is cut without regard to the first.
+The server sends snapshot chunks, and the requests for them, on a second connection. Some plans simulate that connection too; it
+opens, closes and is partitioned independently of the first.
 
-A packet that gets lost is sent again after a while that doubles, and what was sent behind it waits; after some
-times the connection breaks, with everything on it. So a share of lost packets is delays and broken connections.
+A lost packet is retransmitted with exponential backoff, and later messages wait behind it. After several losses the connection
+breaks, with everything in flight. So packet loss appears as delays and broken connections.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ CUT_AT_ASK_SHARE: Final = 0.2
 
 
 class Network:
-    """All links of one world."""
+    """All connections between the replicas of one run."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -267,7 +267,7 @@ class Network:
     def _connect_second(self, a: int, b: int) -> tuple[int, int] | None:
         """The lives of the two processes, lower id first, that the second connection of a pair connects; None without one.
 
-        It is made when it is needed, and each side judges the other's hello as on the first one.
+        It is made when it is needed, and each side checks the other's hello as on the first one.
         """
         pair = self._pair(a, b)
         one, two = (self._world.machines[id_] for id_ in pair)

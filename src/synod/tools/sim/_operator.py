@@ -1,7 +1,7 @@
-"""An operator who changes the members of the cell, and the machines that follow.
+"""A simulated operator who requests membership changes, and sets up machines to match.
 
-Requests go to any replica that thinks it leads, sometimes to two at once, and many of them are wrong: the cell must
-refuse those.
+Requests go to any replica that believes it is the leader, sometimes to two concurrently. Many requests are invalid, and the cell
+must reject those.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ MOVES: Final = 0.2
 
 
 class Operator:
-    """Asks for changes of members, and installs and replaces machines as the cell decides."""
+    """Requests membership changes, and installs and replaces machines when the cell commits them."""
 
     def __init__(self, world: World) -> None:
         self._world = world

@@ -1,8 +1,10 @@
-"""What must hold at every step, looked at from outside the replicas.
+"""Safety invariants that are checked at every step, from outside the replicas.
 
-Each method is told one thing that a replica or a client did, and speaks through `violated` when it contradicts
-anything that was told before. The judges of whole histories are in `_lock_watch_checkers` and `_linearizability`. Nothing here asks a
-replica what it believes: what two of them say is compared.
+Each method receives one action of a replica or a client, and calls `violated` if it contradicts an earlier one. The oracles never
+rely on what one replica believes: they compare replicas with each other. `_history_checks` checks whole histories at the end.
+
+A disk may be wiped, rolled back or corrupted, and then the replica or its peers must notice. So the oracles remember the votes of
+each incarnation of a member, whatever happens to its disk.
 """
 
 from __future__ import annotations
@@ -28,7 +30,7 @@ DRIFT_MAX: Final = 500
 
 
 class VoteRecord:
-    """What one incarnation of a member has promised, and accepted behind its chosen slots."""
+    """What one incarnation of a member has promised, and what it has accepted beyond its chosen slots."""
 
     __slots__ = ("accepted", "disk", "promised")
 
@@ -39,10 +41,10 @@ class VoteRecord:
 
 
 class Oracles:
-    """The memory of one world's judges; what replicas tell each other is judged in `_votes`.
+    """Remembers the votes, chosen values, leaders and sessions of one run, and checks each new one against them.
 
     Args:
-        violated: is called with a sentence; it raises.
+        violated: called with a description of a violation; it must raise.
     """
 
     def __init__(self, violated: Callable[[str], None]) -> None:

@@ -8,21 +8,21 @@ from synod.base import Micros
 
 
 class Violation(Exception):
-    """An oracle's verdict: the system did what it must not do."""
+    """A checker found that the system broke a guarantee."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """The outcome of a seed.
+    """The result of running one seed.
 
     Args:
         violation: what went wrong, or None.
-        trace: hash of everything that happened, in order.
-        faults: how often each fault fired, and each thing worth counting happened.
-        virtual: simulated microseconds.
-        seconds: of one core.
-        operations: client operations that were answered.
-        slots: slots that were applied.
+        trace: a hash of all events, in order.
+        faults: how often each fault, and each other counted event, occurred.
+        virtual: the simulated time, in microseconds.
+        seconds: the CPU time of the run.
+        operations: the number of client operations that got a response.
+        slots: the number of log slots that were applied.
     """
 
     seed: int

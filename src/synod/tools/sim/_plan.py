@@ -1,4 +1,4 @@
-"""The faults of one seed: fault classes are switched on and off, and sizes varied, swarm style.
+"""The fault plan of one seed. As in swarm testing, each seed enables a random subset of fault classes, and varies sizes.
 
 Ref: Groce et al. 2012 (swarm testing: leaving features out finds more than using all of them always).
 """
@@ -104,65 +104,64 @@ DISK_SHARES: Final = (0.005, 0.02, 0.1)
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The faults of one seed; a class that is off is False or 0. Times in microseconds.
+    """The faults of one seed. A disabled class is False or 0. Times are in microseconds.
 
     Args:
         crashes: processes die.
-        power_cuts: this share of crashes takes the power along: unsynced sectors are torn, lost and reordered.
-        pauses: a process stands still, its clock does not.
-        suspends: a whole machine stands still, its monotonic clock with it, and does not know when it wakes.
-        partitions: replicas cut off from each other, both ways.
+        power_cuts: the share of crashes that are power cuts: unsynced sectors are torn, lost and reordered.
+        pauses: a process freezes while its clock keeps running.
+        suspends: a whole machine freezes, including its monotonic clock, and does not notice when it resumes.
+        partitions: network partitions between replicas, in both directions.
         long_cuts: partitions outlast sessions.
         one_way: partitions that let one direction through.
-        resets: connections close and open again.
-        slow_disks: syncs take up to a second, or do not come back for seconds.
-        disk_errors: for a while this share of a machine's syncs fails; each time its process stops and starts again.
-        write_errors: for a while this share of writes fails; the same.
-        disk_full: no room for a segment for a while.
-        drift: clocks run at different speeds, up to this many parts per million.
+        resets: connections close and reopen.
+        slow_disks: syncs take up to a second, or hang for seconds.
+        disk_errors: for a while, this share of a machine's syncs fails; each failure stops and restarts its process.
+        write_errors: like `disk_errors`, for writes.
+        disk_full: for a while, there is no disk space for a log segment.
+        drift: clocks run at different speeds, by up to this many parts per million.
         wall_jumps: wall clocks jump by minutes.
-        client_crashes: clients die and start again, and their old sessions are not closed.
-        client_cuts: clients lose their connections, or are cut off without being told.
-        client_pauses: clients fall silent, long enough to lose their sessions.
-        snapshots: snapshots are taken all the time, and logs trimmed behind them.
-        hand_overs: leaders are asked to hand over.
-        loss: for a while, up to this share of packets is lost. A stream does not lose a message: its packet is
-            sent again, everything behind it waits, and when it is lost too often the connection breaks.
-        replay: this share of messages between replicas arrives a second time, later, in the same connection.
-            A stream does not do that, but a replica that sends again whenever it is in doubt does.
+        client_crashes: clients die and restart without closing their old sessions.
+        client_cuts: clients lose their connections, or are partitioned without notice.
+        client_pauses: clients freeze for long enough to lose their sessions.
+        snapshots: replicas take snapshots constantly, and trim their logs.
+        hand_overs: leaders are asked to transfer leadership.
+        loss: for a while, up to this share of packets is lost. TCP does not lose a message: the packet is retransmitted,
+            later messages wait, and the connection breaks after too many losses.
+        replay: this share of messages between replicas arrives a second time, later, on the same connection. TCP does not
+            duplicate messages, but a replica resends them when in doubt.
         slow_ways: one direction of some links is many times slower than the other.
-        read_errors: for a while this share of reads fails, or all of them; the same.
-        rot: bits flip in what was durable, in the logs and snapshots of a minority.
-        misdirected: on a minority, for a while, this share of writes lands somewhere else in their files.
-        wipes: the disks of a minority are replaced by new ones, and formatted as if nothing had been, or lose their logs.
-        versions: machines begin with an old version and are upgraded one by one, some of them rolled back first;
-            the new version applies the log by other rules once the cell's feature level allows it.
-        members: replicas are added, promoted, removed, and replaced on an empty disk, by any replica that thinks it leads.
-        builds: replicas are stopped cleanly, and come back as builds with other bounds and sizes than their peers.
-        blackouts: all replicas lose power at once.
-        crash_loops: a replica is started again and again, and dies each time; in the end a client dies beside one.
-        old_disks: an older state of a disk is put back, while all other replicas run.
-        late_starts: some of the first members start late, or are formatted once more at once.
-        emptied: in the end a majority of the disks is emptied; they must not begin a new cell.
-        restores: the cell begins with the backup of an earlier one. An emptied first member is restored from it again.
-        looks: hellos by which a disk is judged travel beside the main connection, and they and their answers come late.
+        read_errors: like `disk_errors`, for reads; sometimes all reads fail.
+        rot: bits flip in the durable logs and snapshots of a minority.
+        misdirected: on a minority, for a while, this share of writes lands at the wrong offset of the file.
+        wipes: the disks of a minority are replaced and formatted like new ones, or lose their logs.
+        versions: machines start with an old version and are upgraded one by one, some after a rollback. The new version
+            applies the log by other rules once the cell's feature level allows it.
+        members: replicas are added, promoted, removed and replaced, through any replica that believes it is the leader.
+        builds: replicas stop cleanly, and return as builds with other limits and sizes than their peers.
+        blackouts: all replicas lose power simultaneously.
+        crash_loops: a replica dies soon after each restart. At the end, a client's session must expire during such a loop.
+        old_disks: a disk is rolled back to an older state while all other replicas run.
+        late_starts: some initial members start late, or are reformatted right after their start.
+        emptied: at the end, a majority of the disks is wiped; they must not bootstrap a new cell.
+        restores: the cell starts from the backup of an earlier one. A wiped initial member is restored from it again.
+        looks: the handshakes in which peers check a disk use separate connections, and they and their responses are delayed.
         one_sided: nearly all clients connect to one replica.
-        stories: whole histories of several steps, see `_scenarios`.
-        turns: the maximum pause of a core that has more to do, in which messages may arrive.
-        bulk: the maximum delay of a part of a snapshot, in addition to that of a message.
-        crowded_disks: other files take nearly all room of a disk for a while, and then leave as much as a replica needs for
-            itself. What the cell writes can fill the rest.
-        forged_values: the share of client operations that store a value which looks like records of a replica's log.
-        throttled: disks write so many bytes a second until the faults end, so that a sync takes longer the more it writes.
-        unwritten: a replica abstains once so many bytes wait for its disk.
-        apart: snapshots travel on a second connection that is down for a while, and outlives cuts and ends of the first one.
-        fuses: in this share of a disk's jobs, and of starts, power fails between two operations.
-        long_logs: some replicas keep more log than lies between two snapshots.
-        big_state: so many znodes more than clients need: a snapshot is loaded in several steps.
-        narrow: in this share of the answers a client's socket is full afterwards, and replicas take a few requests at
-            once only.
-        heartbeat: of the leader; the election timeout is `election_beats` of it.
-        small: batches, caches and files are so small that every bound is met.
+        stories: scripted sequences of faults; see `_scenarios`.
+        turns: the maximum pause between two turns of a busy replica, during which messages may arrive.
+        bulk: the maximum additional delay of a snapshot chunk.
+        crowded_disks: other files fill nearly all of a disk for a while, and then leave only what the replica needs for its
+            own data. The cell's writes can fill the rest.
+        forged_values: the share of client operations whose value looks like records of a replica's log.
+        throttled: disks write this many bytes per second until the faults end, so that larger syncs take longer.
+        unwritten: a replica stops voting once this many bytes are waiting for its disk.
+        apart: snapshots use a second connection, which fails and survives independently of the first.
+        fuses: in this share of disk jobs and process starts, power fails between two disk operations.
+        long_logs: some replicas keep more log than one snapshot interval.
+        big_state: the number of extra znodes, so that loading a snapshot takes several steps.
+        narrow: after this share of responses the client's socket is full, and replicas accept only a few requests at a time.
+        heartbeat: the leader's heartbeat interval; the election timeout is `election_beats` intervals.
+        small: batches, caches and files are so small that every limit is reached.
     """
 
     replicas: int
@@ -320,7 +319,7 @@ class Plan:
         return plan
 
     def _for_scenarios(self, rng: random.Random) -> Plan:
-        """Leave the world to its stories: other faults are off but for a few, and what stories need is there."""
+        """Adapt the plan to scripted scenarios: disable most other faults, and enable what the scenarios need."""
         kept = rng.sample([name for name in FAULTS if name not in DRAWN_LAST], 3)
         off = {name: type(getattr(self, name))(0) for name in (*STRIKES, "versions") if name not in kept}
         delay = min(self.delay, 5_000)

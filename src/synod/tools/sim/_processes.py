@@ -1,4 +1,4 @@
-"""Your own code in a simulated world: processes with a client of the cell each, faults around them, and a verdict.
+"""Runs your own code in the simulator: processes that use the cell's client while faults are injected.
 
     def scenario(world: Simulation) -> None:
         for name in ("a", "b", "c"):
@@ -7,11 +7,11 @@
 
     check(scenario, seeds=range(100))
 
-`worker` is a coroutine function as you would run it anywhere: it calls `synod.connect(hosts)`, takes locks, stands for
-election, watches. While it does, its process is paused, cut off and killed, and so are the replicas, as the seed says.
-Then everything heals, every process must finish, and the checks are called.
+`worker` is an ordinary coroutine function: it calls `synod.connect(hosts)`, takes locks, joins elections and sets watches.
+Meanwhile its process and the replicas are paused, partitioned and killed, as the seed decides. Then all faults heal, every process
+must finish, and the checks are called.
 
-Read `Simulation.process`, then `run`.
+Start with `Simulation.process`, then `run`.
 """
 
 from __future__ import annotations
@@ -42,10 +42,10 @@ Main = Callable[..., Coroutine[Any, Any, object]]
 
 
 class Process:
-    """A simulated process, that runs one coroutine; made by `Simulation.process`.
+    """A simulated process that runs one coroutine. Create it with `Simulation.process`.
 
-    When it is killed, or ends with one of synod's errors (its lock was lost, the cell was unavailable), it is started
-    again after a moment, as a supervisor would do. Any other exception is a finding.
+    If it is killed, or raises one of synod's errors (its lock was lost, the cell was unavailable), it restarts after a moment, as it
+    would under a supervisor. Any other exception is a violation.
     """
 
     def __init__(self, world: World, id_: int, name: str, main: Main, args: tuple[Any, ...], *, waited: bool) -> None:
@@ -104,7 +104,7 @@ class Process:
         self._loops[-1].turn()
 
     def kill(self) -> None:
-        """End it in the middle of whatever it does; it is started again after a moment."""
+        """Kill the process wherever it is; it restarts after a moment."""
         if self.alive:
             self._end_life()
             self._world.after(self._rng.randrange(RESTART_AFTER // 3, RESTART_AFTER * 3), "process", self.id)
@@ -114,12 +114,12 @@ class Process:
         self.paused_until = max(self.paused_until, self._world.now + round(seconds * SECOND))
 
     def cut(self, seconds: float) -> None:
-        """Cut it off from all replicas for this time."""
+        """Partition the process from all replicas for this time."""
         for machine in self._world.machines:
             self._world.links.cut(self.id, machine, round(seconds * SECOND))
 
     def isolate(self, seconds: float) -> None:
-        """Cut it off from all other simulated processes for this time. It still reaches the replicas: see `cut`."""
+        """Partition the process from all other simulated processes for this time. It still reaches the replicas: see `cut`."""
         self.isolated_until = max(self.isolated_until, self._world.now + round(seconds * SECOND))
 
     def set_wall_clock(self, seconds: float) -> None:
@@ -133,7 +133,7 @@ class Process:
 
 
 class Simulation:
-    """One simulated world, as your scenario sees it."""
+    """One simulation run, as your scenario sees it."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -175,11 +175,11 @@ class Simulation:
         sleep(seconds)
 
     def at_end(self, check: Callable[[], None]) -> None:
-        """Call this when everything has come to rest; it raises when something is wrong."""
+        """Register a check to call at the end of the run. The check raises if something is wrong."""
         self._world.checks.append(check)
 
     def violated(self, text: str) -> None:
-        """Something is wrong.
+        """Report a violation.
 
         Raises:
             Violation: always; the run ends here.
@@ -192,7 +192,7 @@ Scenario = Callable[[Simulation], None]
 
 
 class Found(AssertionError):
-    """A seed for which a scenario goes wrong."""
+    """Raised by `check` for a seed with which the scenario fails."""
 
     def __init__(self, outcome: Outcome) -> None:
         self.outcome = outcome
@@ -209,14 +209,14 @@ class Found(AssertionError):
 def run(
     scenario: Scenario, *, seed: int, plan: Plan | None = None, seconds: float = 15.0, patience: float = 60.0
 ) -> Outcome:
-    """Run a scenario once, faults first, then to its end in a world that has healed.
+    """Run a scenario once: first with faults, then on a healed cell until its processes finish.
 
     Args:
-        scenario: makes processes and checks.
-        seed: the same one gives the same run, in every process and on every machine.
+        scenario: creates the processes and registers the checks.
+        seed: the same seed gives the same run, in every process and on every machine.
         plan: the faults; drawn from the seed if None.
-        seconds: how long things go wrong, in simulated time.
-        patience: once everything is healed, all processes must finish within so many simulated seconds.
+        seconds: how long faults are injected, in simulated time.
+        patience: after the faults have healed, all processes must finish within this many simulated seconds.
     """
     from ._world import World, run_world
 

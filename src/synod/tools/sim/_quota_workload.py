@@ -1,7 +1,7 @@
-"""What simulated clients do with rules that come with a feature level: times to live, containers and quotas.
+"""A workload for the features that depend on the feature level: quotas, TTL znodes and containers.
 
-No judge follows these znodes. The replicas must agree on them whatever level is in force, through crashes, snapshots and
-the raise itself: that is in the comparison of their states, and in the invariants of each.
+No history checker covers these znodes. The replicas must agree on them at every level, through crashes, snapshots and the raise of
+the level itself. The comparison of their states and each tree's invariants check that.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ NAMES: Final = 4
 
 
 class QuotaWorkload:
-    """Makes, writes and deletes such znodes, and sets quotas."""
+    """Creates, writes and deletes TTL znodes and containers, and sets quotas."""
 
     def __init__(self, client: Client) -> None:
         self._client = client

@@ -1,6 +1,6 @@
-"""Demands on a cell that is in order again, each with one thing that an operator or a supervisor may do to it.
+"""Checks on a healed cell, each of which simulates one action of an operator or a process supervisor.
 
-A trial has the world for itself: it lets time pass on its own.
+These checks advance virtual time themselves.
 """
 
 from __future__ import annotations
@@ -26,17 +26,17 @@ MAJORITY_TIME: Final[Micros] = 5 * SECOND
 
 
 class RecoveryChecks:
-    """The trials of one world."""
+    """The checks that run after the faults have healed."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._rng = world.stream("trials")
 
     def expiry_beside_a_crash_loop(self) -> None:
-        """Have a client die with its replica, which is then started again and again: its session must end in time.
+        """Kill a client and put its replica into a crash loop. The client's session must still expire in time.
 
         Raises:
-            Violation: it lives on.
+            Violation: the session does not expire.
         """
         world, rng = self._world, self._rng
         world.run(world.now + 3 * SECOND)
@@ -74,7 +74,7 @@ class RecoveryChecks:
         return 2 * len(there) > len(world.members.voters)
 
     def emptied_majority(self) -> None:
-        """Empty a majority of the disks: they must not begin a new cell beside the members that have the old one.
+        """Wipe a majority of the disks. They must not bootstrap a second cell next to the members that have the old one.
 
         Raises:
             Violation: an oracle sees two cells.

@@ -1,4 +1,4 @@
-"""A cell that begins with the backup of an earlier one, and the judge of what a restore promises."""
+"""Starts a cell from the backup of an earlier one, and checks the guarantees of a restore."""
 
 from __future__ import annotations
 
@@ -26,11 +26,11 @@ CHUNK_BYTES: Final = 500
 
 
 class Restored:
-    """The first state of a new cell: what one client has left in an earlier cell, with its session.
+    """The initial state of a restored cell: what one client, with its session, left in an earlier cell.
 
     Args:
-        earlier: a world with one replica and one client that has not begun. It is used up.
-        members: those of the new cell.
+        earlier: a `World` with one replica and one client that has not started. It is run here, and cannot be reused.
+        members: the members of the new cell.
         level: the feature level of the earlier cell.
     """
 

@@ -1,10 +1,10 @@
-"""Whole histories that single faults do not write by chance: each is a row of steps, with everything in them drawn.
+"""Scripted sequences of faults that independent random faults are unlikely to produce. Their details are still random.
 
-The steps are general: split the network, write where nothing can be chosen, let a replica fall behind, hold up its
-snapshot, change the leader, restart, damage. A story puts some of them in an order in which a replica could take
-something for chosen that was not, or forget what it told. No other fault strikes during a story.
+The steps are generic: partition the network, write where nothing can be chosen, let a replica fall behind, delay its snapshot,
+change the leader, restart, corrupt a disk. A scenario orders them so that a faulty replica would treat an unchosen value as chosen,
+or forget a vote. No other fault is injected during a scenario. Plans and reports call these scenarios `stories`.
 
-Read `on_step`, then `_lost_write`.
+Start with `on_step`, then `_lost_write`.
 """
 
 from __future__ import annotations
@@ -21,26 +21,26 @@ if TYPE_CHECKING:
     from ._world import World
 
 Steps = Generator[Micros, None, None]
-"""What a story is: it yields how long the world goes on before the next step."""
+"""A scenario: it yields the virtual time to wait before its next step."""
 
 STEP: Final[Micros] = 3 * MILLISECOND
 """Time between two checks whether a condition holds."""
 
 WAIT_MAX: Final[Micros] = 4 * SECOND
-"""Maximum time that a story waits for a condition; then it goes on without it."""
+"""Maximum time that a scenario waits for a condition; then it continues without it."""
 
 CATCH_UP_MAX: Final[Micros] = 3 * SECOND
 """Maximum time in which a replica catches up, in addition to the time that its snapshot takes."""
 
 ROLLED_BACK_SHARE: Final = 0.12
-"""The share of stories in which a disk is rolled back. It is low, as such a replica is out for the rest of the run."""
+"""The share of scenarios in which a disk is rolled back. It is low, as such a replica is out for the rest of the run."""
 
 TRANSFERS_MAX: Final = 2
-"""Number of transfers for which a story waits under each leader: one may begin again, and the snapshot grows."""
+"""Number of transfers for which a scenario waits under each leader: one may begin again, and the snapshot grows."""
 
 
 class Scenarios:
-    """Tells one story after the other."""
+    """Runs one randomly chosen scenario after another."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -48,7 +48,7 @@ class Scenarios:
         self._steps: Steps | None = None
 
     def on_step(self) -> None:
-        """Take the next step; begin another story when one is over."""
+        """Run the next step of the current scenario, or start a new scenario."""
         world, rng = self._world, self._rng
         if self._steps is None:
             told = [self._lost_write, self._lost_write, self._late_snapshot, self._overtaken_read]
@@ -116,7 +116,7 @@ class Scenarios:
         return len(voters) == len(self._world.members.voters) and self._serves(voters[0])
 
     def _split(self, *groups: Iterable[Machine]) -> None:
-        """Let each of these groups, and all other machines together, hear only each other."""
+        """Partition the network into these groups, and one group of all other machines."""
         world, network = self._world, self._world.network
         group_of = {machine.id: number for number, group in enumerate(groups, 1) for machine in group}
         told = self._rng.random() < 0.7  # else the connections stand, and what is sent there gets lost
@@ -133,11 +133,11 @@ class Scenarios:
                     network.disconnect(a, b)
 
     def _join(self) -> None:
-        """Let all machines hear each other."""
+        """Heal the partition."""
         self._split()
 
     def _silence(self, length: Micros = 60 * SECOND) -> None:
-        """Clients ask for nothing new: so a slot that was lost may have chosen ones right behind it."""
+        """Stop new client requests, so that a lost slot may be directly followed by chosen ones."""
         self._world.idle_until = self._world.now + length
 
     def _speak(self) -> None:
@@ -170,7 +170,7 @@ class Scenarios:
         machine.start()
 
     def _make_lead(self, wanted: Machine) -> Steps:
-        """Have leaders hand over until this one leads."""
+        """Transfer leadership until this machine is the leader."""
         for _ in range(12):
             leader = self._voters()[:1]
             if not leader or self._serves(wanted):
@@ -179,7 +179,7 @@ class Scenarios:
                 self._world.faults.hand_over(leader[0])
             yield 5 * self._world.plan.delay + 20 * MILLISECOND
 
-    # -- stories ---------------------------------------------------------------------------------------------
+    # -- scenarios -------------------------------------------------------------------------------------------
 
     def _lost_write(self) -> Steps:
         """A leader is cut off with less than a quorum, and writes. The others choose another value in that slot.

@@ -1,11 +1,10 @@
-"""Is there one order of all operations, on all registers, that explains every answer?
+"""Checks strict serializability: whether one order of all operations, on all registers, explains every response.
 
-Registers judged one by one, as in `_linearizability`, say nothing of a transaction: each half of it may be in order, and the
-two at different times. Here the order is the one that the cell names: every answer has a zxid, its own for what
-changed something, and that of the last change which the replica had applied for all else. It remains to see that
-no client could have known of another order, and that no transaction was seen in halves.
+Checking each register separately, as `_linearizability` does, misses a transaction whose parts took effect at different times. Here
+the order comes from the cell. Every response has a zxid: a write's own, or otherwise the last one that the replica had applied. The
+checker verifies that no client observed a different order, and that no transaction was seen partially.
 
-Read `serializable`. Ref: Papadimitriou 1979; Herlihy & Wing 1990 s2 (strict: an order that agrees with time).
+Start with `serializable`. Ref: Papadimitriou 1979; Herlihy & Wing 1990 s2 (strict: an order that agrees with time).
 """
 
 from __future__ import annotations
@@ -19,19 +18,18 @@ from ._linearizability import NEVER
 
 @dataclass(frozen=True, slots=True)
 class Transaction:
-    """One request of a client: reads and writes of any number of registers, at one place in the order.
+    """One request: reads and writes of any number of registers, at one position in the order.
 
     Args:
-        client: the one that sent it.
-        zxid: the place, from the answer; 0 where there is none.
-        called: microseconds.
-        returned: microseconds; NEVER when no answer came.
+        zxid: the position, from the response; 0 if there is none.
+        called: when the request was sent, in microseconds.
+        returned: when the response arrived, in microseconds; NEVER if none did.
         reads: (path, version, zxid of its last change) of each register that was read.
-        writes: (path, version, value) of each that was written; version -1 where no answer says it. Every value is
-            written once.
-        demands: (path, version) of each condition. Any that does not hold, and nothing is written.
-        refused: by a condition.
-        values: of the registers in `reads`, in the same order.
+        writes: (path, version, value) of each register that was written. The version is -1 if no response states it. Every
+            value is written only once.
+        demands: (path, version) of each condition. If one does not hold, nothing is written.
+        refused: whether a condition failed.
+        values: the values of the registers in `reads`, in the same order.
     """
 
     client: int
@@ -63,7 +61,7 @@ def serializable(transactions: Sequence[Transaction], *, timely: bool = True) ->
 
 
 class _Checker:
-    """The writes of each register, as far as answers show them: `_written[path]` has the zxids, in order, and the versions."""
+    """Orders the known writes of each register, in `_written[path]`, and checks all transactions against them."""
 
     def __init__(self, transactions: Sequence[Transaction]) -> None:
         self._answered = [t for t in transactions if not t.open]

@@ -1,9 +1,7 @@
-"""What simulated clients do besides single registers, locks and watches that fire once.
+"""Client workloads beyond single registers, locks and one-shot watches: transactions, ACLs and persistent watches.
 
-Transactions over several registers, a znode whose access control list they change, and watches that stay. Each keeps
-what its judge needs: `_serializability.serializable`, `_acl_checker.admitted`, `_lock_watch_checkers.watches_complete`.
-
-Chance is each load's own, so that one more draw here changes nothing elsewhere.
+Each records the history that its checker needs: `_serializability.serializable`, `_acl_checker.admitted` and
+`_lock_watch_checkers.watches_complete`. Each has a separate random stream, so that changing one does not affect the others.
 """
 
 from __future__ import annotations
@@ -62,7 +60,7 @@ NO_SUCH_VERSION: Final = 1_000_000
 
 
 class TransactionWorkload:
-    """Several registers at once: written together, written if another has a version, read together."""
+    """Reads and writes several registers atomically, sometimes conditional on the version of another."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -179,7 +177,7 @@ class TransactionWorkload:
 
 
 class AclWorkload:
-    """A znode whose access control list clients change, while all of them try to read and write it."""
+    """Changes the ACL of one znode, while all clients try to read and write it."""
 
     def __init__(self, client: Client) -> None:
         self._client = client
@@ -338,7 +336,7 @@ def _rule(entries: tuple[ACL, ...]) -> Rule:
 
 
 class PersistentWatchWorkload:
-    """Watches that stay: on a register, on the lock, or on everything."""
+    """Sets persistent watches on a register, on the lock, or on the whole tree."""
 
     def __init__(self, client: Client) -> None:
         self._client = client

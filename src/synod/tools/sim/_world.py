@@ -1,10 +1,13 @@
-"""A whole cell with its clients under one virtual clock, from one seed.
+"""One simulation run: a cell and its clients on virtual time, determined by one seed.
 
-Safety first: faults of the plan's classes, with every step judged. Then liveness: everything heals, and all
-replicas and clients must get on within a bounded time. The same seed gives the same run, and the same trace
-hash, in every process on every machine.
+A run has two phases. The safety phase injects the plan's faults, and the oracles check every step. The liveness phase heals all
+faults, and every replica and client must make progress within a bounded time. Then the recorded histories are checked.
 
-Read `run_seed`, then `World.run`.
+Time advances from one event to the next in a priority queue. An event is a kind and its arguments, and `World._table` maps each kind
+to its handler. Every event is hashed into the trace. Kinds are strings, so the same seed gives the same trace in every process on
+every machine; renaming a kind or a random stream changes the traces.
+
+Start with `run_world`, then `World.run`.
 """
 
 from __future__ import annotations
@@ -88,7 +91,7 @@ CELL_ID: Final = "5e" * 16
 
 
 class World:
-    """Machines, links, clients, faults and judges of one seed."""
+    """The virtual clock, machines, network, clients, faults and checkers of one run."""
 
     def __init__(self, seed: int, plan: Plan | None = None) -> None:
         # Virtual time.
@@ -105,13 +108,13 @@ class World:
         self.quiet = False
         self.healed = False
         self.calm_until: Micros = 0
-        """No fault is drawn until then, so that a running story is not disturbed."""
+        """No fault is drawn until then, so that a running scenario is not disturbed."""
         self.idle_until: Micros = 0
         """Clients ask for nothing new until then."""
         self.counts: dict[str, int] = {}
         self._wakes: dict[int, Micros] = {}
         self.chance = self.stream("faults")
-        # Judges.
+        # Checkers.
         self.oracles = Oracles(self.violated)
         self.holdings: list[Holding] = []
         self.seen: list[list[Seen]] = []
@@ -137,7 +140,7 @@ class World:
         self._reported: str | None = None
         self.favourite = self.stream("load").choice(list(self.machines)) if self.plan.one_sided else 0
         """The replica to which most clients connect; 0 is none."""
-        # Faults, and the trials at the end.
+        # Faults, and the checks after healing.
         self.faults = Faults(self)
         self.operator = Operator(self)
         self.fault_scenarios = Scenarios(self)
@@ -151,27 +154,27 @@ class World:
         return Restored(World(self.seed, Plan.calm(replicas=1, clients=1)), members, level)
 
     def stream(self, name: str) -> random.Random:
-        """Chance of its own for one concern, so that one more draw here changes nothing there."""
+        """Return a separate random stream, so that an extra draw for one purpose does not affect the others."""
         return random.Random(f"{self.seed}/{name}")
 
     # -- virtual time --------------------------------------------------------------------------------------
 
     def at(self, when: Micros, kind: str, *what: object) -> None:
-        """Have something happen at a time."""
+        """Schedule an event at a virtual time."""
         self._count += 1
         heapq.heappush(self._events, (when, self._count, kind, what))
 
     def after(self, delay: Micros, kind: str, *what: object) -> None:
-        """Have something happen after a while."""
+        """Schedule an event after a delay."""
         self.at(self.now + delay, kind, *what)
 
     def drop_events(self, *kinds: str) -> None:
-        """Have none of the pending events of these kinds happen."""
+        """Cancel all pending events of these kinds."""
         self._events[:] = [event for event in self._events if event[2] not in kinds]  # `run` holds this very list
         heapq.heapify(self._events)
 
     def run(self, until: Micros) -> None:
-        """Let time pass."""
+        """Handle all events up to a virtual time."""
         events, handlers, untraced, pop = self._events, self._handlers, self._untraced, heapq.heappop
         while events and events[0][0] <= until:
             when, _, kind, what = pop(events)
@@ -233,7 +236,7 @@ class World:
             self._reported = text
 
     def _table(self) -> dict[str, Handler]:
-        """What each kind of event calls."""
+        """Map each kind of event to its handler."""
         faults, links, losses, network = self.faults, self.links, self.faults.losses, self.network
         return {
             # Between machines.
@@ -446,7 +449,7 @@ class World:
     # -- the two phases --------------------------------------------------------------------------------------
 
     def begin(self) -> None:
-        """Start everything."""
+        """Start the replicas, the clients and the faults."""
         for machine in self.machines.values():
             # Not if members change: a member that stops before it has written that it was admitted must then be replaced.
             if self.plan.late_starts and not self.plan.members and self.chance.random() < LATE_SHARE:
@@ -505,10 +508,10 @@ class World:
             client.finished = 0
 
     def demand_progress(self) -> None:
-        """Healed, every client must get things done, and the replicas must agree.
+        """Require that, after healing, every client makes progress and the replicas converge.
 
         Raises:
-            Violation: they do not, in a time that is many times an election timeout.
+            Violation: they do not within many election timeouts.
         """
         if self.plan.crash_loops:
             self.recovery_checks.expiry_beside_a_crash_loop()
@@ -560,7 +563,7 @@ class World:
         return stuck + [f"process {p.name}" for p in self.processes.values() if p.waited and not p.finished]
 
     def sound(self) -> list[Machine]:
-        """The machines that must be in order in the end: all but those that lost so much that they may not start or vote."""
+        """The machines that must be healthy at the end: all except those that lost too much data to start or vote."""
         return [
             m
             for m in self.machines.values()
@@ -585,10 +588,10 @@ class World:
         return len(slots) == 1 and marks == slots and repaired
 
     def check_histories(self) -> None:
-        """Ask the judges of whole histories.
+        """Check the histories of all clients.
 
         Raises:
-            Violation: one of them finds something.
+            Violation: a history breaks a guarantee.
         """
         check_histories(self)
 
@@ -608,12 +611,12 @@ class World:
 
 
 def run_seed(seed: int, plan: Plan | None = None) -> Outcome:
-    """Run one seed, both phases and all judges."""
+    """Run one seed through both phases and all checkers."""
     return run_world(World(seed, plan), SAFETY_TIME)
 
 
 def run_world(world: World, safety_time: Micros) -> Outcome:
-    """Run a world through both phases and past all judges."""
+    """Run a `World` through both phases and all checkers."""
     began = time.process_time()
     violation = None
     try:

@@ -1,16 +1,16 @@
-"""`synod torment`: inject faults into real processes, and check what clients saw.
+"""`synod torment`: injects faults into real processes, and checks what the clients saw.
 
-It starts a cell of real replicas in its own network and lets clients work. A seed decides which replicas are killed,
-paused, partitioned, delayed or refused by their disks. At the end all faults are healed, and the recorded history is
-checked against the guarantees of the cell.
+It starts a cell of real replicas on a private network and runs client workloads against it. A seed decides which replicas are
+killed, paused, partitioned, delayed or given disk errors. At the end all faults are healed, and the recorded history is checked
+against the cell's guarantees.
 
-Read `_run` first: one run from an empty directory to the verdict.
+Start with `_run`: one run from an empty directory to the verdict.
 
 - `_plan` draws the faults, and `_nemesis` injects them into the `_replicas` and the `_network`, which is a proxy
-  (`_fault_proxy`) or network namespaces (`_namespaces`).
-- `_launch` starts a replica with its own clocks (`_clocks`) and with notes for a simulated power cut (`_power_cut`).
-- `_workloads` is the clients, `_history` their log, `_checker` checks it (with checkers that the simulator uses as well), and
-  `_report` prints the verdict. The judge knows only the history: `synod torment --check FILE` checks it again.
+  (`_fault_proxy`) or network namespaces (`_namespaces`). `_operator` changes the membership, and `_renewals` the certificates.
+- `_launch` starts a replica with private `_clocks` and `_hostnames`, and with an undo log for a simulated `_power_cut`.
+- `_workloads` has the clients, and `_history` their log. `_checker` checks it, partly with the simulator's checkers, and `_report`
+  prints the verdict. The checker needs only the history, so `synod torment --check FILE` can repeat the check.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The certificates of a run with `--tls`, which are replaced again and again during the run.
+"""The certificates of a run with `--tls`, which are rotated repeatedly during the run.
 
 `Certificates` holds the CA, and writes the files of each replica and of the clients; `_renewals` decides when.
 """
@@ -30,9 +30,7 @@ class Certificates:
     """The CA of a run, and the files that it has issued.
 
     Args:
-        directory: of the run.
-        cell_id: of its cell.
-        hosts: for each replica, the addresses by which clients reach it.
+        hosts: for each replica, the addresses at which clients reach it.
     """
 
     def __init__(self, directory: Path, cell_id: str, hosts: Mapping[int, Sequence[str]]) -> None:

@@ -1,6 +1,6 @@
-"""Check a history against the guarantees of a cell, from its records alone.
+"""Checks a recorded history against the cell's guarantees.
 
-Read `check_history`. Each promise is checked by one function, which returns a sentence for each violation.
+Start with `check_history`. Each guarantee has one function, which returns a message for each violation.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ KEPT_MAX: Final = 20
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """A violation of a promise."""
+    """A violation of a guarantee."""
 
     promise: str
     what: str
@@ -38,11 +38,11 @@ class Finding:
 
 @dataclass(slots=True)
 class Verdict:
-    """The result of a check.
+    """The result of checking a history.
 
     Args:
-        examined: the number of facts that were checked for each promise.
-        findings: the violations; empty if all promises hold.
+        examined: the number of facts that were checked for each guarantee.
+        findings: the violations; empty if all guarantees hold.
     """
 
     examined: dict[str, int] = field(default_factory=dict)
@@ -56,7 +56,7 @@ class Verdict:
 
 @dataclass(frozen=True, slots=True)
 class Attempted:
-    """A call with its answer."""
+    """A request with its response."""
 
     id: int
     client: int
@@ -109,7 +109,7 @@ Checker = Callable[[Facts], tuple[int, list[str]]]
 
 
 def check_history(records: Sequence[Record], *, steps_max: int = STEPS_MAX) -> Verdict:
-    """Check a history against every promise."""
+    """Check a history against every guarantee."""
     facts = Facts(records)
     promises: dict[str, Checker] = {
         "each register is linearizable, by the order that answers name": _witnessed,

@@ -1,4 +1,4 @@
-"""Give a process its own clocks.
+"""Gives a process private wall and monotonic clocks.
 
 The kernel cannot set the clock of one process, and the replica's code has no hook for it. But the replica reads the
 time only through the module `time`, whose functions are replaced here before the replica is loaded. The file CLOCK

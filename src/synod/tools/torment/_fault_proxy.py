@@ -1,14 +1,13 @@
-"""A TCP proxy in front of every replica that can block, delay and lose data. It runs in its own thread.
+"""A TCP proxy in front of every replica that can block, delay and lose data. It runs in a dedicated thread.
 
-A wire is one direction between two replicas, or between the clients (`CLIENTS`) and a replica. All replicas connect to
-the same address of a peer, so the proxy reads the caller from the Hello, the first message on a peer connection. Over
-TLS it cannot read that; there each caller connects to an address of its own, which it finds by a name.
+A wire is one direction between two replicas, or between the clients (`CLIENTS`) and a replica. All replicas connect to the same
+address of a peer, so the proxy identifies the caller by the Hello, the first message on a peer connection. Over TLS it cannot read
+the Hello, so each caller resolves the peer's name to a separate address.
 
-A cut wire holds the data, as a network does that loses packets for a while. When the cut ends, the data continues, or
-the connections are reset, as after a timeout of TCP. A lossy wire now and then holds some data, and everything behind
-it, for as long as TCP would take to send it again.
+A cut wire buffers the data, as TCP does during a partition. When the cut ends, the data is delivered, or the connections are reset
+as after a TCP timeout. A lossy wire occasionally delays some data, and everything behind it, for the time of a retransmission.
 
-Read `FaultProxy`, then `_Pair`: the two connections that the proxy joins.
+Start with `FaultProxy`, then `_Pair`: the two connections that the proxy joins.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ _LENGTH: Final = struct.Struct(">I")
 
 
 class FaultProxy:
-    """The proxy, a `Network`. Its methods are called from other threads than its own.
+    """The `Network` implemented by a proxy. Its methods are called from outside the proxy's thread.
 
     Args:
         seed: for the jitter of delays, and for losses.
@@ -231,7 +230,7 @@ class FaultProxy:
 
 
 class _Pair:
-    """A connection from a caller, and the one to the replica called.
+    """A caller's connection to the proxy, and the proxy's connection to the target replica.
 
     Args:
         wires: the proxy.
@@ -321,6 +320,8 @@ class _Pair:
 
 
 class _End(asyncio.Protocol):
+    """One of the two sockets of a `_Pair`."""
+
     def __init__(self, pair: _Pair, side: int) -> None:
         self._pair = pair
         self._side = side
@@ -354,7 +355,7 @@ class _End(asyncio.Protocol):
 
 
 class _Way:
-    """One direction of a pair: a queue of data, each piece with its earliest time of arrival."""
+    """One direction of a pair: a queue of data, each chunk with its earliest delivery time."""
 
     def __init__(self, pair: _Pair, source: int) -> None:
         self._pair = pair

@@ -1,10 +1,9 @@
-"""The history of a run as JSON lines: clients write their requests and answers, and the judge reads them.
+"""The history of a run as JSON lines: clients write their requests and responses, and the checker reads them.
 
-Each line has `at`: microseconds since the start of the run, of one monotonic clock. An attempt has a line with `call`,
-written before the request is sent. When its answer arrives, a second line with the same `id` follows: `ok` (with the
-answer), `refused` (not applied, and never will be) or `unknown` (it may have been applied, or may be later). An attempt
-without a second line was in progress at the end of the run. All other lines have `event`; a complete history ends with
-`end`.
+Each line has `at`: microseconds since the start of the run, on one monotonic clock. An attempt has a line with `call`, written
+before the request is sent. When the response arrives, a second line with the same `id` follows: `ok` (with the result), `refused`
+(not applied, and never will be) or `unknown` (it may have been applied, or may be later). An attempt without a second line was in
+flight at the end of the run. All other lines have `event`; a complete history ends with `end`.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""Give a process its own host names, as from a private `/etc/hosts`.
+"""Gives a process private host names, like its own `/etc/hosts`.
 
-Over TLS, the proxy between replicas cannot read which replica connects. So each replica gets its own set of addresses
-for its peers, and the proxy knows the caller by the address. The file HOSTS has an address and a name on each line.
+Over TLS, the proxy between replicas cannot read which replica is connecting. So each replica gets separate addresses for its peers,
+and the proxy identifies the caller by the address. The file HOSTS has an address and a name on each line.
 """
 
 from __future__ import annotations

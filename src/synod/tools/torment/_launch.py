@@ -1,8 +1,8 @@
-"""Start a replica with its own clocks and names: `python -P _launch.py CLOCK HOSTS DATA NOTES ARGUMENTS...`.
+"""Starts a replica with private clocks and host names: `python -P _launch.py CLOCK HOSTS DATA NOTES ARGUMENTS...`.
 
-This runs `synod ARGUMENTS...`, after `_clocks` has replaced the functions of `time`, `_hostnames` the lookup of names, and
-`_power_cut` the functions of `os` that change files. These modules are loaded by path, because importing the package
-`synod.tools.torment` would load much of synod before the clocks are replaced.
+This runs `synod ARGUMENTS...`, after `_clocks` has replaced the functions of `time`, `_hostnames` name resolution, and `_power_cut`
+the functions of `os` that change files. These modules are loaded by path, because importing the package `synod.tools.torment`
+would load much of synod before the clocks are replaced.
 """
 
 from __future__ import annotations

@@ -1,11 +1,10 @@
-"""A network of namespaces: each replica has its own network stack, and packets are really lost.
+"""A network of Linux namespaces: each replica has its own network stack, and packets are really dropped.
 
-This shows effects that a proxy cannot: TCP retransmits with growing pauses, connections are half open, and connection
-attempts get no answer. The clients and the nemesis are in another namespace, the hub, which has the bridge between all
-others. Without TLS, replicas accept only loopback addresses, so they use 127.77.0.0/24, which each namespace is
-configured to route.
+This shows effects that a proxy cannot: TCP retransmits with exponential backoff, connections are half open, and connection attempts
+time out. The clients and the nemesis are in another namespace, the hub, which bridges all others. Without TLS, replicas accept only
+loopback addresses, so they use 127.77.0.0/24, which each namespace is configured to route.
 
-The namespaces have no names, so they disappear with the processes in them. Read `NetworkNamespaces.lay`, then `_rules`.
+The namespaces are anonymous, so they disappear with their processes. Start with `NetworkNamespaces.lay`, then `_rules`.
 """
 
 from __future__ import annotations
@@ -46,7 +45,7 @@ def why_no_namespaces() -> str | None:
 
 
 class NetworkNamespaces:
-    """The namespaces, a `Network`. Only the main thread may use it, and it is in the hub from `lay` to `stop`."""
+    """The `Network` implemented by namespaces. Only the main thread may use it; that thread is in the hub from `lay` to `stop`."""
 
     missing: Mapping[str, str] = {"delay": NO_DELAY}
 

@@ -1,6 +1,6 @@
-"""Inject the planned faults into running replicas, and undo them.
+"""Injects the planned faults into running replicas, and undoes them. The name comes from Jepsen.
 
-Read `run`, then `_fault` and the methods below it, one for each class of faults.
+Start with `run`, then `_fault` and the methods below it, one for each fault class.
 """
 
 from __future__ import annotations
@@ -118,12 +118,9 @@ def chosen(wanted: str | None, missing: Mapping[str, str]) -> tuple[list[str], d
 
 
 class Nemesis:
-    """Injects the faults of a plan.
+    """Injects the faults of a plan, and records each in the history.
 
     Args:
-        replicas: running.
-        network: of the replicas.
-        history: records each fault.
         plan: the faults, ordered by time.
         scratch: a directory for the output of strace.
     """
@@ -643,7 +640,7 @@ class Nemesis:
             await asyncio.sleep(0.05)
         self._history.event("forgetful", disk=disk, replicas=forgetful, beside=others, voted=led)
         if led:
-            await self._wait_for_answers()  # these may conflict with earlier answers, which the judge finds
+            await self._wait_for_answers()  # these may conflict with earlier responses, which the checker finds
 
     async def _wait_for_answers(self) -> None:
         """Wait until clients have received some more answers."""

@@ -1,4 +1,4 @@
-"""The network between replicas, and between replicas and clients: the faults that the nemesis can inject.
+"""The interface for network faults between replicas, and between replicas and clients.
 
 There are two implementations. `_fault_proxy` is a TCP proxy that needs no privileges. `_namespaces` uses network
 namespaces, where packets are really lost and TCP sends them again; it needs root.

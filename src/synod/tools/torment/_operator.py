@@ -1,8 +1,7 @@
-"""Changes the members of the cell under faults, as `synod member` does.
+"""Changes the cell's membership during faults, as `synod member` does.
 
-The operator knows which members the cell should have (`goal`) and which disks are lost. It asks the leader for the
-present members, takes the next step, and asks again. So it does not matter which of its requests got an answer. Read
-`_next`.
+The operator knows which members the cell should have (`goal`) and which disks are lost. It fetches the current members from the
+leader, takes the next step, and repeats. So it does not matter which of its requests got a response. Start with `_next`.
 """
 
 from __future__ import annotations
@@ -21,10 +20,9 @@ Member = dict[str, Any]
 
 
 class MemberChanger:
-    """Changes the members one at a time.
+    """Makes one membership change at a time.
 
-    Args:
-        replicas: of the cell; all of `ids` are voters, and the spare one is not a member.
+    Initially all of `replicas.ids` are voters, and the spare replica is not a member.
     """
 
     def __init__(self, replicas: Replicas) -> None:

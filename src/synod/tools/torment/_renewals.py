@@ -1,6 +1,6 @@
-"""Replace the CA of a cell again and again while other faults are injected.
+"""Rotates the cell's CA repeatedly while other faults are injected.
 
-It takes the steps of `synod certs new-ca`, which need neither a restart of a replica nor a new login of a client.
+It follows the steps of `synod certs new-ca`, which need neither a restart of a replica nor a new login of a client.
 """
 
 from __future__ import annotations
@@ -24,13 +24,10 @@ TOLD: Final = 0.5
 
 
 class Renewals:
-    """Replaces the certificates and the CA of a running cell.
+    """Replaces the certificates and the CA of a running cell, and records each step in the history.
 
     Args:
-        replicas: of the cell.
-        certificates: of the replicas and clients.
-        history: records each step.
-        seed: decides which replicas are told of their new certificates, and when.
+        seed: decides which replicas are told to reload their certificates, and when.
     """
 
     def __init__(self, replicas: Replicas, certificates: Certificates, history: History, seed: int) -> None:

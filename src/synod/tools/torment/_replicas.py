@@ -1,4 +1,4 @@
-"""The replicas of a run, each in its own process, and the operations on them."""
+"""The replica processes of a run: their configs, signals, disks and admin ports."""
 
 from __future__ import annotations
 
@@ -79,11 +79,10 @@ class Replicas:
     """The processes of a cell.
 
     Args:
-        directory: for all their files; empty at first.
-        count: the number of replicas.
-        network: between them; not started yet.
-        seed: of the replicas' clocks.
-        small_disks: replicas whose data is in a file system that can be made full (needs root).
+        directory: holds all their files; initially empty.
+        network: connects the replicas; not started yet.
+        seed: determines the replicas' clocks.
+        small_disks: replicas whose data is on a file system that can be filled (needs root).
         python: the command that runs the replicas.
         tls: whether all connections use TLS.
     """

@@ -1,4 +1,4 @@
-"""Print the figures of a history and the verdict, as text or JSON."""
+"""Prints the statistics of a history and the verdict, as text or JSON."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ def report(recorded: Recorded, verdict: Verdict, *, as_json: bool, path: str | N
 
     Args:
         recorded: the history.
-        verdict: of the judge.
+        verdict: the result of the check.
         as_json: print one line of JSON.
         path: of the history's file, if it is kept.
     """

@@ -1,4 +1,4 @@
-"""Do one run, from an empty directory to the verdict, or check a recorded one."""
+"""The `synod torment` command: performs one run from an empty directory to the verdict, or checks a recorded one."""
 
 from __future__ import annotations
 
@@ -166,13 +166,10 @@ class Run:
     """One run: the cell, its clients and the faults.
 
     Args:
-        options: of the command.
-        directory: for all files.
-        path: of the history.
-        seed: of the plan and of the clients.
-        faults: classes of faults.
-        missing: classes that cannot be injected here, with the reason.
-        network: between the replicas.
+        path: the history file.
+        seed: determines the plan and the clients' choices.
+        faults: the fault classes to inject.
+        missing: the classes that cannot be injected on this machine, with the reason.
     """
 
     def __init__(

@@ -1,6 +1,6 @@
-"""The clients: each worker has its own session, sends one request after another, and records all of them.
+"""The client workloads: each worker has its own session, sends one request at a time, and records all of them.
 
-Read `Worker.attempt`, then the workers from `Registers` on. `_checker` checks what they record.
+Start with `Worker.attempt`, then the subclasses from `Registers` on. `_checker` checks what they record.
 """
 
 from __future__ import annotations
@@ -33,14 +33,11 @@ ROOT: Final = "/synod-torment"
 
 
 class Worker:
-    """One client.
+    """One client. Each subclass is a workload.
 
     Args:
-        number: of the client, from 1.
-        hosts: of the cell.
-        root: of the znodes of this run.
-        history: records its requests.
-        rng: for its choices.
+        number: identifies the client, from 1.
+        root: the parent of all znodes of this run.
     """
 
     name = ""
@@ -134,7 +131,7 @@ class Registers(Worker):
 
 
 class Counters(Worker):
-    """Additions to counters, by the recipe `Counter`."""
+    """Increments counters with the `Counter` recipe."""
 
     name = "counters"
 
@@ -146,7 +143,7 @@ class Counters(Worker):
 
 
 class Entries(Worker):
-    """Sequential znodes, each with a unique value."""
+    """Creates sequential znodes, each with a unique value."""
 
     name = "entries"
 
@@ -162,7 +159,7 @@ class Entries(Worker):
 
 
 class Locks(Worker):
-    """Locks, held for a short time; the holder checks its lock again and again."""
+    """Holds locks briefly; the holder repeatedly checks that it still has its lock."""
 
     name = "locks"
 
@@ -203,7 +200,7 @@ class Locks(Worker):
 
 
 class Ephemerals(Worker):
-    """Ephemeral znodes that several clients compete for; the owner checks that its znode stays."""
+    """Competes with other clients for ephemeral znodes; the owner checks that its znode still exists."""
 
     name = "ephemerals"
 
@@ -265,7 +262,7 @@ class Ephemerals(Worker):
 
 
 class Watches(Worker):
-    """Follows a register by one-shot watches, while it reads the register in the same session."""
+    """Watches a register with one-shot watches, and reads it in the same session."""
 
     name = "watches"
 
@@ -335,14 +332,7 @@ WORKERS: Final[tuple[tuple[type[Worker], int], ...]] = (
 
 
 class Load:
-    """All workers of a run.
-
-    Args:
-        hosts: of the cell.
-        root: the znode below which they create everything.
-        history: records their requests.
-        seed: for their choices.
-    """
+    """All workers of a run. They create their znodes below `root`."""
 
     def __init__(self, hosts: str, root: str, history: History, seed: int) -> None:
         self.root = root
