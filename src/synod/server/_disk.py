@@ -25,9 +25,11 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from synod.base import NoSpace, StorageError
-from synod.core.disk_jobs import Job, JobResults, JobRunner
+from synod.core.disk_jobs import Job, JobRunner
 from synod.core.replica import DiskWrite
 from synod.core.storage import Composed, Store
+
+from ._disk_events import DiskEvents
 
 ROOM_RETRY_S: Final = 0.5
 """Time between two attempts to write to a full disk."""
@@ -65,26 +67,6 @@ class _RingWrite:
         self.bytes = size
         self.path = path
         self.began = time.perf_counter()
-
-
-class DiskEvents(JobResults, Protocol):
-    """Receives the results of log writes and other jobs, and the state of the disk. All methods are called on the event loop."""
-
-    def persisted(self, write_id: int, seconds: float, writes: int) -> None:
-        """All writes up to this one are durable. The sync took `seconds` for `writes` writes."""
-        ...
-
-    def disk_worked(self) -> None:
-        """A sync has finished that `persisted` does not report: the disk does not hang."""
-        ...
-
-    def room(self, has_room: bool, reason: str) -> None:
-        """The disk is full, or has space again."""
-        ...
-
-    def failed(self, reason: str) -> None:
-        """The disk failed: the replica must stop immediately."""
-        ...
 
 
 class LogWriter(Protocol):
@@ -316,7 +298,8 @@ class Disk:
                 self._other(job)
             self._done += len(jobs) - prepares
             self._write(writes, is_last=True)
-            self._runner.commit_step()
+            if self._runner.commit is not None:  # avoids a call of interpreted code for each log write
+                self._runner.commit_step()
             if self._done:
                 self._call(self._returned, self._take_done())
             self._prepare()
