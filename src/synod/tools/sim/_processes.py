@@ -8,7 +8,8 @@
     check(scenario, seeds=range(100))
 
 `worker` is an ordinary coroutine function: it calls `synod.connect(hosts)`, takes locks, joins elections and sets watches.
-Meanwhile its process and the replicas are paused, partitioned and killed, as the seed decides. Then all faults heal, every process
+While it runs, its process and the replicas are paused, partitioned and killed, as the seed decides.
+Then all faults heal, every process
 must finish, and the checks are called.
 
 Start with `Simulation.process`, then `run`.
