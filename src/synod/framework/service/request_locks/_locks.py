@@ -1,10 +1,10 @@
-"""The locks that one system holds. Each is a lock of the cell.
+"""The key locks that one `DistributedSystem` holds. Each is a `Lock` in the cell.
 
-A lock is owned by the task that acquired it, or by the job that its thread was running (`threads.ThreadCaller`). Only the
-owner can acquire it again (`reentrant`) or release it by its key. The `KeyLock` object can be passed on, and released from
-anywhere.
+A lock is owned by the task that acquired it, or by the job that the acquiring thread was running
+(`threads.ThreadCaller`). Only the owner can acquire it again (`reentrant`) or release it by key. The `KeyLock` object
+can be handed to other code and released from anywhere.
 
-Start with `Locks.acquire`. `acquire_in_time` and `release_in_time` return in time even if the cell does not answer.
+Start with `Locks.acquire`. `acquire_in_time` and `release_in_time` return on time even if the cell does not respond.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from ._lock_paths import lock_path
 _log = logging.getLogger("synod.service._locks")
 
 TRY_S: Final = 1.0
-"""Maximum wait of a caller that tries once. It covers the reply of a healthy cell, not the release by another holder."""
+"""Maximum wait of a caller that tries once. It covers a healthy cell's response, not another holder's release."""
 
 RELEASE_S: Final = 0.5
 """Maximum wait for the cell to confirm the release of a lock, or of a place in its queue: many round trips. After that the
@@ -81,13 +81,13 @@ def running_under(lock: Lock) -> Iterator[None]:
 
 
 class KeyLock(WithBlock):
-    """A lock on a key that a system has acquired. `release_lock` or the end of a `with` block releases it.
+    """A lock on a key, as returned by `get_lock`. Release it with `release_lock`, or use it in a `with` block.
 
     The locks of an `AsyncDistributedSystem` need `async with`.
 
     Attributes:
-        key: the key as the caller gave it.
-        fencing_token: rises with every holder of the key. A store must refuse writes with a lower token.
+        key: the key, as the caller passed it.
+        fencing_token: increases with every holder of the key. Your database must reject writes with a lower token.
     """
 
     IS_HELD_BEFORE: ClassVar[bool] = True
@@ -101,7 +101,7 @@ class KeyLock(WithBlock):
         self.key = key
         self.fencing_token = lock.fencing_token
         self._lock = lock
-        self._home = ForkGuard("this lock")
+        self._fork_guard = ForkGuard("this lock")
         self.owner = owner  # the task or `ThreadCaller` that acquired it
         self.generators: tuple[FrameType, ...] = ()  # those in which a thread has acquired it
         self.is_requests = is_requests  # released at the end of a request, whatever the handler does
@@ -125,7 +125,7 @@ class KeyLock(WithBlock):
         try:
             if threads.must_not_wait(kind):
                 self._release_soon(due)
-            elif not self._home.is_forked_child and self.leave is not None:
+            elif not self._fork_guard.is_forked_child and self.leave is not None:
                 with contextlib.suppress(NotApplied, OutcomeUnknown):  # the system was closed, which released the lock
                     self.leave(self, due)
             self._has_ended(block)
@@ -140,17 +140,17 @@ class KeyLock(WithBlock):
         __exit__ = Exit(_exit)
 
     def _release_soon(self, acquired: object = None) -> None:
-        if not self._home.is_forked_child and self._locks is not None:
+        if not self._fork_guard.is_forked_child and self._locks is not None:
             self._locks.release_soon(self, acquired if isinstance(acquired, list) else self.dues[-1:])
 
     async def __aenter__(self) -> Self:
-        if not self._home.is_forked_child and self._locks is not None:
+        if not self._fork_guard.is_forked_child and self._locks is not None:
             self._locks.check_loop()
         self._begin_block(self.dues[-1:])
         return self
 
     async def __aexit__(self, *_: object) -> None:
-        if not self._home.is_forked_child and self._locks is not None:
+        if not self._fork_guard.is_forked_child and self._locks is not None:
             self._locks.check_loop()
             block = self._own_block()
             due = self._due_of(block)
@@ -164,10 +164,10 @@ class KeyLock(WithBlock):
         return due if isinstance(due, list) else []
 
     def take(self, due: list[object] | None = None) -> bool:
-        """Count a release as done, and return whether it was due.
+        """Use up one pending release, and return whether there was one.
 
         Args:
-            due: the release; None takes one that no block will do, else that of the innermost block.
+            due: the release to use. None picks one that no `with` block will perform, or else the innermost block's.
         """
         if due is None:
             of_blocks = [one for block in tuple(self._running) for one in self._due_of(block)]
@@ -180,18 +180,18 @@ class KeyLock(WithBlock):
 
     @property
     def count(self) -> int:
-        """Number of releases that are due."""
+        """The number of pending releases: one for each reentrant acquisition."""
         return len(self.dues)
 
     @property
     def is_held(self) -> bool:
         """Whether the lock was neither released nor reported as lost."""
-        return not self._home.is_forked_child and self._lock.held
+        return not self._fork_guard.is_forked_child and self._lock.held
 
     @property
     def is_valid(self) -> bool:
         """Whether, by this machine's clock, no other client can hold the lock at this moment."""
-        return not self._home.is_forked_child and self._lock.is_valid
+        return not self._fork_guard.is_forked_child and self._lock.is_valid
 
     async def release(self) -> None:
         """Release the lock. Call this on the event loop of the cell's client."""
@@ -213,14 +213,10 @@ def _may_release(caller: object, lock: KeyLock, generators: tuple[FrameType, ...
 
 
 class Locks:
-    """Acquires and releases locks. Any thread may read the table of held locks.
+    """Acquires and releases key locks, and keeps the table of held locks, which any thread may read.
 
-    Only the event loop changes the table, and it replaces each entry as a whole. So no mutex is needed, which a signal
-    handler could find locked by the code that it has interrupted.
-
-    Args:
-        cell: a started client.
-        namespace: the namespace of the keys.
+    Only the event loop changes the table, and it replaces each entry as a whole. That avoids a mutex, which a signal
+    handler could find locked by the code that it interrupted.
     """
 
     def __init__(self, cell: Cell, namespace: str) -> None:
@@ -260,16 +256,16 @@ class Locks:
     async def acquire(
         self, key: str | bytes, seconds: float, owner: object, *, is_requests: bool = False
     ) -> KeyLock | str:
-        """Acquire the lock on a key; or return the reason why it was not acquired, and hold nothing.
+        """Acquire the lock on a key. On failure, hold nothing and return the reason as a string.
 
         Args:
             key: the key to lock.
-            seconds: maximum wait; 0 tries once.
-            owner: the thread or task that calls.
-            is_requests: whether the lock is for a request, whose end releases it.
+            seconds: the maximum wait; 0 tries once.
+            owner: the calling thread or task.
+            is_requests: whether the lock belongs to a request, and is released when that request ends.
 
         Raises:
-            NotApplied: the client of the cell is closed, and the lock is not for a request.
+            NotApplied: the client is closed, and the lock does not belong to a request.
         """
         path = lock_path(key, self._namespace)
         seconds = arguments.seconds(seconds, "a lock's timeout")
@@ -374,7 +370,7 @@ class Locks:
                 self._loop.call_soon_threadsafe(lambda: self._cell.run_in_background(release()))
 
     async def force_release(self, lock: KeyLock) -> None:
-        """Release a lock, even if more releases are due."""
+        """Release a lock, even if reentrant acquisitions are still outstanding."""
         lock.generators = ()  # they refer to the variables of the program
         key = key_bytes(lock.key)
         others = tuple(other for other in self._held.get(key, ()) if other is not lock)

@@ -1,8 +1,8 @@
-"""An event loop in a thread of its own, for callers that block.
+"""The background event loop of a `DistributedSystem`, which its blocking methods wait for.
 
-Every wait ends: with the result or with the end of the loop. A call that could never end raises at once: in the loop's own
-thread, after `stop`, and in a forked child. If a caller is interrupted while it waits, a result that still arrives is undone.
-Signal handlers may call too, whatever code they interrupt: see `synod.client.threads`.
+`synod.client.threads` implements the waiting, including safety from signal handlers. This module adds the system's
+error messages and its shutdown. A call that could never finish raises immediately: in the loop's own thread, after
+`stop`, and in a forked child.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ STOP_S: Final = 5.0  # maximum time to close a system if its cell does not answe
 
 
 class SystemLoop:
-    """A thread with an event loop, from the construction to `stop`."""
+    """A thread that runs the event loop of one system, from construction until `stop`."""
 
     def __init__(self) -> None:
         self.home = ForkGuard("this system")
