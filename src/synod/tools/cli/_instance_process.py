@@ -46,7 +46,7 @@ class InstanceProcess:
         self._directory = directory
         self._variables = variables or {}
         self._public = public
-        self._process: asyncio.subprocess.InstanceProcess | None = None
+        self._process: asyncio.subprocess.Process | None = None
         self._channel: socket.socket | None = None
         self._sessions: dict[int, dict[str, Any]] = {}
         self.began = time.monotonic()
