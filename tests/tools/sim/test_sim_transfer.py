@@ -14,7 +14,7 @@ from synod.core.replica import Ready, ReplicaOptions, SnapshotAsk, SnapshotChunk
 from synod.core.replica._loans import Loans
 from synod.core.replica._messages import KIND_FIRST
 from synod.core.replica._snapshots import REPLACE_PAUSE
-from synod.core.replica._transfer import DISK_FULL_RETRY
+from synod.core.replica._transfer import ROOM_PAUSE
 from synod.core.storage import Store
 from synod.sim import Plan, World
 from synod.tools.sim._machine import (
@@ -167,7 +167,7 @@ def test_a_snapshot_without_room_is_fetched_again_after_a_pause_and_from_whom_it
     assert replica.transfer.download is None
     assert not machine.fs.exists(partial), "its room is given back"
     del told[:]
-    world.run(world.now + DISK_FULL_RETRY - SECOND)
+    world.run(world.now + ROOM_PAUSE - SECOND)
     assert machine.replica is replica, "it lives"
     assert [what for a, _, what in told if isinstance(what, SnapshotAsk) and a == machine.id] == []
     assert replica.transfer.bad_sources == {}
