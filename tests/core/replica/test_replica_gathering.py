@@ -8,7 +8,7 @@ from heapq import heapify, heappop, heappush
 import pytest
 
 from synod.base import MILLISECOND, SECOND, Micros
-from synod.core.replica._batch_delay import TRIAL_AGAIN_MAX, WAIT_MAX, BatchDelay
+from synod.core.replica._batching import TRIAL_AGAIN_MAX, WAIT_MAX, BatchDelay
 
 FIXED: Micros = 400
 """A slot takes so long, and a request in it so much longer."""

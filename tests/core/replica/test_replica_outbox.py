@@ -11,7 +11,7 @@ from replica_driven import FIRST, Driven, hello
 from synod.base import SECOND
 from synod.core.paxos import Heartbeat
 from synod.core.replica import Forward
-from synod.core.replica._batcher import Batcher
+from synod.core.replica._batching import Batcher
 from synod.core.replica._outbox import Outbox
 from synod.core.tree import encode_group, group_header
 

@@ -34,9 +34,9 @@ from ._messages import (
     encode_message,
 )
 from ._options import GROUP_BYTES_MAX, ReadMode, ReplicaOptions
+from ._own_disk import Recovered
 from ._peer_history import CallAgain, Departed, Overtaken, RolledBackDisk
 from ._ready import DiskWrite, Ready, SnapshotInstall, SnapshotRead, SnapshotWrite, TransferRead, TransferWrite
-from ._recovered import Recovered
 from ._replica import Replica
 from ._touches import Touches
 

@@ -30,8 +30,7 @@ from synod.core.tree import (
 )
 
 from ._backlog import LagPatience
-from ._batch_delay import BatchDelay
-from ._batcher import Batcher
+from ._batching import BatchDelay, Batcher
 from ._clock import READ_EVERY, CellClock
 from ._levels import OBSERVER_AWAY_MAX, Levels
 from ._liveness import Deadlines

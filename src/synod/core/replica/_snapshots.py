@@ -14,8 +14,8 @@ from synod.core.tree import Tree
 from ._backup import MARK_AGAIN_AFTER, Backup
 from ._loans import Loans
 from ._options import ReplicaOptions
+from ._own_disk import Recovered
 from ._ready import Ready, SnapshotWrite
-from ._recovered import Recovered
 
 BUSY_PACES: Final = 5
 """How many times as long a snapshot may take while clients are served or wait, since its steps and syncs delay them.
