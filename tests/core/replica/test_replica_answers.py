@@ -11,7 +11,7 @@ from replica_driven import Driven, batch, entries, hello
 from synod.base import SECOND, Ballot
 from synod.core.paxos import Accept, Heartbeat
 from synod.core.replica import Forward, ReplicaOptions, Touch, TouchAck, encode_message
-from synod.core.replica._client_output import HELD_PARTS_MAX
+from synod.core.replica._connection_table import HELD_PARTS_MAX
 from synod.core.replica._login import USER_BYTES_MAX
 from synod.core.replica._outbox import Outbox
 from synod.wire import (

@@ -323,7 +323,7 @@ def test_a_client_that_ends_its_session_or_falls_silent_is_disconnected() -> Non
     assert 3 in made.hung_up
     for conn in (READER, 3):
         made.replica.client_closed(conn, made.now)
-    assert not made.replica.front.local
+    assert not made.replica.front.read_only_sessions.local
     assert not made.replica.tree.visitors
 
 

@@ -19,6 +19,7 @@ from __future__ import annotations
 from typing import Final
 
 from synod.base import SECOND, Micros, Slot
+from synod.core.tree import Tree
 
 MARK_AGAIN_AFTER: Final = SECOND
 """Time after which another digest is asked for: the leader may have changed, or this replica could not begin a
@@ -66,6 +67,38 @@ class Backup:
         self.saved = False
         self.tries = 1
         self.error: str | None = None
+
+    def read_index_known(self, slot: Slot) -> None:
+        """Record the slot at or below which all writes from before the backup are."""
+        self.after = slot
+
+    def digest_requested(self, now: Micros) -> None:
+        """Record that the leader was asked to log a digest."""
+        self.mark_at = now + MARK_AGAIN_AFTER
+
+    def begin(self, tree: Tree) -> None:
+        """Record the state whose snapshot becomes the backup."""
+        self.slot, self.zxid, self.level = tree.slot, tree.zxid, tree.feature_level
+        self.znodes, self.sessions = tree.znodes, len(tree.sessions)
+
+    def snapshot_saved(self, slot: Slot) -> None:
+        """Record the latest durable snapshot. If that is not the backup's snapshot, the disk had no space for it."""
+        if self.slot and not self.saved:
+            self.saved = slot == self.slot
+            if not self.saved:
+                self.fail("there is no room on the disk for another snapshot")
+
+    def digest_computed(self, digest: bytes) -> None:
+        """Record this replica's digest of the backup's slot."""
+        self.digest = digest
+
+    def digest_confirmed(self) -> None:
+        """Record that a quorum has reported the same digest."""
+        self.agreed = True
+
+    def fail(self, reason: str) -> None:
+        """Record why there will be no backup."""
+        self.error = reason
 
     def begin_again(self) -> None:
         """Wait for another slot, since no quorum will confirm the digest of this one."""

@@ -101,6 +101,15 @@ class CellClock:
             now = accepted_at
         self.applied(cell_ms, now, followed=followed)
 
+    def forget_upto(self, slot: Slot) -> None:
+        """Drop the accepted batches that a snapshot of this slot covers."""
+        for held in [held for held in self.accepted if held <= slot]:
+            del self.accepted[held]
+
+    def clear_stall(self) -> None:
+        """Reset `stood` after the leader has handled the pause."""
+        self.stood = False
+
     def start(self, cell_ms: int, now: Micros) -> Micros:
         """This replica begins to serve as the leader; the state is at `cell_ms`.
 

@@ -35,6 +35,10 @@ class DigestBoard:
         self.voters = voters
         self._by_slot: dict[Slot, dict[ReplicaId, bytes]] = {}
 
+    def set_voters(self, voters: tuple[ReplicaId, ...]) -> None:
+        """Count the reports of these voters after a membership change."""
+        self.voters = voters
+
     def report(self, replica: ReplicaId, slot: Slot, digest: bytes, *, keep: Slot = 0) -> str | None:
         """Take a report; returns why this replica must stop, or None.
 
@@ -93,6 +97,10 @@ class DigestSchedule:
     def __init__(self, reported: Slot, now: Micros) -> None:
         self.reported = reported
         self._next = now
+
+    def state_replaced(self, digest_slot: Slot) -> None:
+        """Continue from a peer's snapshot, whose latest digest needs no report."""
+        self.reported = digest_slot
 
     def step(self, tree: Tree, now: Micros) -> bytes | None:
         """Go on with a digest that was begun; returns it once it is complete."""

@@ -17,8 +17,7 @@ from synod.core.paxos import Paxos
 from synod.core.tree import Tree
 
 from ._age import StateAge
-from ._client_sessions import READ_ONLY
-from ._front import Front
+from ._front import READ_ONLY, Front
 from ._leadership import Leadership
 from ._messages import Forward
 from ._options import ReplicaOptions
@@ -95,9 +94,11 @@ class Forwarder:
         return self.leader is not None and self.leader != self._peers.me and self.leader in self._peers.connected
 
     def follow(self, leader: ReplicaId | None, ballot: Ballot) -> None:
-        """Another replica leads, or under another ballot: send it everything again."""
+        """Record the current leader. If the leader or its ballot has changed, send everything again."""
+        changed = leader != self.leader or ballot != self.ballot
         self.leader, self.ballot = leader, ballot
-        self.send_again()
+        if changed:
+            self.send_again()
 
     def send_again(self) -> None:
         """Whatever was sent to the leader may be lost: send it again."""
@@ -145,9 +146,9 @@ class Forwarder:
         """Ask the quorum once on behalf of all reads that have come since the last ask, unless that has just left."""
         due = self.next_ask_at()
         if due is not None and now >= due:
-            self._front.reads_gathered = False
-            self._read_asks.append((self._paxos.ask(now), self._front.reading, now, self._age.ask(now)))
-            self._front.reading += 1
+            self._front.reads.reads_gathered = False
+            self._read_asks.append((self._paxos.ask(now), self._front.reads.reading, now, self._age.ask(now)))
+            self._front.reads.reading += 1
 
     def next_ask_at(self) -> Micros | None:
         """When the next ask may leave. None while only an answer makes room for it."""
@@ -169,7 +170,7 @@ class Forwarder:
         while self._granted and self._granted[0][0] <= applied:
             _, round_, asked_at, _ = self._granted.popleft()
             self._age.confirm(asked_at)
-            self._front.confirm(round_)
+            self._front.reads.confirm(round_)
 
     def is_behind(self, now: Micros) -> bool:
         """Whether this replica has waited for an outage to apply a slot that the leader named, or for the leader's answer.
@@ -209,7 +210,7 @@ class Forwarder:
         if counts:
             touches.refuse([session for session in refused if session in tree.sessions], now)
         if touches.probes and (self._paxos.behind or tree.slot < self._paxos.chosen_mark):
-            self._front.close_timed_out(now)
+            self._front.leases.close_timed_out(now)
 
     def next_touch_at(self, leadership: Leadership | None) -> Micros | None:
         """When the next round of touches starts. None while no leader hears it: no clock makes one come."""
@@ -257,6 +258,6 @@ class Forwarder:
                 continue
             if can_read:
                 if c.awaits_log and now - c.opened_at >= limit:
-                    self._front.close(c, f"{READ_ONLY}; requests in flight may or may not be applied")
+                    self._front.table.close(c, f"{READ_ONLY}; requests in flight may or may not be applied")
             elif now - max(c.opened_at, self._led_at) >= limit:
-                self._front.close(c, f"this replica {why}; requests in flight may or may not be applied")
+                self._front.table.close(c, f"this replica {why}; requests in flight may or may not be applied")

@@ -10,14 +10,28 @@ Read `data`, then `output` (where a read is served just before the next write), 
 
 from __future__ import annotations
 
+import hashlib
 import struct
 from collections import deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from synod.base import Micros, ReplicaId
-from synod.core.tree import Tree, encode_slice_of, int32_at, three_int32_at
+from synod.base import MILLISECOND, SECOND, Micros, RemoteProtocolError, ReplicaId, invariant
+from synod.core.tree import (
+    SUPER,
+    X509,
+    X509_LEVEL,
+    Tree,
+    encode_attach,
+    encode_auth,
+    encode_create_session,
+    encode_slice_of,
+    int32_at,
+    slice_owner,
+    three_int32_at,
+)
 from synod.wire import (
+    ERR_AUTH_FAILED,
     ERR_SESSION_CLOSED_REQUIRES_SASL_AUTH,
     FRAME_BYTES_MAX,
     OP_AUTH,
@@ -26,16 +40,34 @@ from synod.wire import (
     OP_PING,
     OP_RECONFIG,
     WRITE_OPS,
+    XID_PING,
     GetData,
+    decode_auth_request,
+    decode_connect_request,
+    encode_connect_response,
     encode_request,
 )
 
 from ._age import StateAge
-from ._client_output import ANSWER_BYTES_MAX, HEAD, LENGTH
-from ._client_sessions import ELSEWHERE, READ_ONLY, ClientSessions
-from ._connection import CLOSED, MOVED, NEW, OPEN, PENDING, REFUSED, Connection, Reads
+from ._client_reads import ClientReads
+from ._connection import AHEAD, ATTACHING, CLOSED, MOVED, NEW, OPEN, PENDING, REFUSED, Connection, Reads
+from ._connection_table import (
+    ANSWER_BYTES_MAX,
+    HEAD,
+    LENGTH,
+    REPLY,
+    REPLY_BYTES,
+    ConnectionTable,
+    framed,
+    read_only_field,
+)
+from ._leadership import Leadership
+from ._lease_monitor import LeaseMonitor
+from ._login import proved
 from ._options import GROUP_BYTES_MAX, ReplicaOptions
-from ._read_only import BUFFER_BYTES_MAX
+from ._outbox import Outbox
+from ._read_only import BUFFER_BYTES_MAX, SESSION_FIRST, ReadOnlySessions
+from ._touches import Touches
 
 if TYPE_CHECKING:
     from mypy_extensions import i64
@@ -52,13 +84,25 @@ _EVERYTHING: Final = 1 << 62
 
 CONFIG: Final = "/zookeeper/config"
 
+ELSEWHERE: Final = "the session was attached elsewhere"
+
+REMOVED: Final = "this replica was removed from the cell; others serve its clients"
+
+READ_ONLY: Final = "a majority of the cell's replicas has no room to write, so that it can only read"
+
+MOVED_STAYS: Final = SECOND
+"""Time for which a connection stays whose session was attached elsewhere. It is longer than it takes to attach to a
+session and to end it, and as long as ZooKeeper's Java client waits at most before it connects again."""
+
+ROUNDS_PER_TIMEOUT: Final = 10
+"""Minimum number of rounds of touches that fit into the shortest session timeout. A ping may wait for one interval."""
 
 FORGOTTEN_PATHS_MAX: Final = 20_000
 """Number of watched paths after which the watches of closed connections are removed in the next turn: about 20 ms. A
 hundred clients that each follow thousands of znodes may end at once, with their machine."""
 
 
-class Front(ClientSessions):
+class Front:
     """All client connections of one replica, and the `Sink` of its state machine.
 
     Args:
@@ -81,8 +125,29 @@ class Front(ClientSessions):
         age: StateAge | None = None,
         now: Micros = 0,
     ) -> None:
-        age = age or StateAge(None, now, 0)
-        super().__init__(tree, options, origin=origin, boot=boot, draw_secret=draw_secret, age=age, now=now)
+        self._options = options
+        self.tree = tree
+        timeout_min = options.session_timeout_ms_min * MILLISECOND
+        interval = min(options.touch_interval, timeout_min // ROUNDS_PER_TIMEOUT)
+        self.touches = Touches(interval, options.paxos.election_timeout, boot)
+        self.table = ConnectionTable()
+        self.reads = ClientReads(self.table, tree, age or StateAge(None, now, 0))
+        self.leases = LeaseMonitor(self.table, self.touches, options)
+        self.read_only_sessions = ReadOnlySessions(self.table, self.reads, options)
+        self.connections = self.table.connections
+        self.watcher: Callable[[int], list[bytes] | None] = self.table.watcher
+        """The table's method, bound here so that a watch event costs no extra call."""
+        self.read_only = False
+        """Whether the whole cell is read-only, because a majority of its disks is full."""
+        self._super_users: frozenset[bytes] = frozenset()
+        self.draw_secret = draw_secret
+        self._left = ""
+        self.items: list[bytes] = []
+        self.outbox = Outbox(origin, boot, draw_secret)
+        """The requests of this replica's clients that are not applied yet."""
+        self.applying_at = now
+        self.leadership: Leadership | None = None
+        """Told what happens to sessions, while this replica serves as the leader."""
         self.origin = origin
         self.boot = boot
         self.overloaded = False
@@ -102,16 +167,38 @@ class Front(ClientSessions):
         self.boot_is_taken = False
         """Whether the log has requests of an earlier life of this replica."""
 
+    # -- state changes of the replica -------------------------------------------------------------------
+
+    def serve_from(self, tree: Tree, now: Micros) -> None:
+        """Switch to the state that was loaded from a peer's snapshot."""
+        self.tree = tree
+        self.reads.serve_from(tree, now)
+
+    def set_read_only(self, read_only: bool, now: Micros) -> None:
+        """Record that the whole cell has become read-only, or writable again."""
+        self.read_only = read_only
+        if self.read_only and self.overloaded:
+            self.resume_parsing(now)  # the writes that wait are refused now
+
+    def set_leadership(self, leadership: Leadership | None) -> None:
+        """Report session events to this leader, or to none."""
+        self.leadership = leadership
+
+    def set_super_users(self, identities: frozenset[bytes]) -> None:
+        """Replace the `digest` identities that pass every ACL."""
+        self._super_users = identities
+        self.read_only_sessions.set_super_users(identities)
+
     # -- requests ---------------------------------------------------------------------------------------
 
     def data(self, conn: int, data: bytes, now: Micros) -> None:
         """Bytes of a client, in the pieces in which the network delivered them."""
-        self.now = now
+        self.reads.now = now
         c = self.connections.get(conn)
         if c is None or c.state == CLOSED:
             return
         if c.state == MOVED:
-            self.close(c, ELSEWHERE)
+            self.table.close(c, ELSEWHERE)
             return
         if c.is_local:
             c.heard_at = now
@@ -120,7 +207,7 @@ class Front(ClientSessions):
         c.buffer = c.buffer + data if c.buffer else data
         self._parse(c, now)
         if len(c.buffer) > BUFFER_BYTES_MAX:
-            self._pause(c)
+            self.table.pause(c)
 
     def _parse(self, c: Connection, now: Micros) -> None:
         """Cut the buffer into frames: runs of writes become slices, everything else is queued or answered."""
@@ -129,7 +216,7 @@ class Front(ClientSessions):
         if c.state != OPEN or c.held:
             return
         if c.is_local:
-            self._parse_read_only(c)
+            self.read_only_sessions.parse(c)
             return
         if not c.may_ask:
             self._parse_login(c, now)
@@ -148,7 +235,7 @@ class Front(ClientSessions):
         while size - at >= 12 and at < share and room > 0 and c.read_bytes <= BUFFER_BYTES_MAX:
             length, xid, op = three_int32_at(data, at)
             if length < 8 or length > FRAME_BYTES_MAX:
-                self._refuse(c, f"a frame of {length} bytes")
+                self.table.refuse(c, f"a frame of {length} bytes")
                 return
             end = at + 4 + length
             if end > size or (overloaded and (op in _WRITES or op == OP_AUTH)):
@@ -186,12 +273,12 @@ class Front(ClientSessions):
             self.received += room_before - room
             self.touches.heard[c.session] = now
         elif size >= 4 and not 8 <= LENGTH.unpack_from(data)[0] <= FRAME_BYTES_MAX:
-            self._refuse(c, f"a frame of {LENGTH.unpack_from(data)[0]} bytes")
+            self.table.refuse(c, f"a frame of {LENGTH.unpack_from(data)[0]} bytes")
             return
         if c.outstanding >= self._options.outstanding_requests_max or c.read_bytes > BUFFER_BYTES_MAX:
-            self._pause(c)
+            self.table.pause(c)
         elif room <= 0:
-            self.later[c.id] = c  # requests that were answered at once have left room: parse on in the next turn
+            self.table.later[c.id] = c  # requests that were answered at once have left room: parse on in the next turn
 
     def _take_pings(self, c: Connection, now: Micros) -> None:
         """Take the pings from behind the writes that wait.
@@ -234,18 +321,18 @@ class Front(ClientSessions):
                 continue
             length, xid, op = HEAD.unpack_from(c.buffer)
             if not 8 <= length <= FRAME_BYTES_MAX:
-                self._refuse(c, f"a frame of {length} bytes")
+                self.table.refuse(c, f"a frame of {length} bytes")
                 return
             if op not in _BEFORE_LOGIN:
                 if c.slices:
                     return  # its credentials are answered first
-                self._reply(c, xid, ERR_SESSION_CLOSED_REQUIRES_SASL_AUTH, 0)
-                self.close(c, "the cell requires a login, and the client has none")
+                self.table.reply(c, xid, ERR_SESSION_CLOSED_REQUIRES_SASL_AUTH, 0)
+                self.table.close(c, "the cell requires a login, and the client has none")
                 return
             if len(c.buffer) < 4 + length or (self.overloaded and op != OP_PING):
                 return
             if c.outstanding >= self._options.outstanding_requests_max:
-                self._pause(c)
+                self.table.pause(c)
                 return
             if op == OP_AUTH and c.queue and self._answers_at_once(c.buffer[: 4 + length]):
                 return  # as in `_parse`
@@ -270,10 +357,10 @@ class Front(ClientSessions):
     def _other(self, c: Connection, xid: int, op: int, frame: bytes) -> None:
         if self.read_only and op == OP_AUTH:
             # An answer that the credentials are bad would make clients end their session.
-            self.close(c, READ_ONLY)
+            self.table.close(c, READ_ONLY)
         elif self.read_only and op in _WRITES:
             c.add_read(frame, REFUSED)
-            self._serve(c)
+            self.reads.serve(c)
         elif op == OP_PING:
             self._ping(c)
         elif op == OP_AUTH:
@@ -283,9 +370,18 @@ class Front(ClientSessions):
             c.changes_members = True
             self.reconfigs.append((c, frame))
         elif op == OP_EXTENSION:
-            self._bounded(c, frame)
+            self.read_only_sessions.read_with_max_age(c, frame)
         else:
-            self._read(c, op, frame)
+            self.reads.read(c, op, frame)
+
+    def take_reconfigs(self) -> list[tuple[Connection, bytes]]:
+        """Return the `reconfig` requests that have arrived, and forget them."""
+        taken, self.reconfigs = self.reconfigs, []
+        return taken
+
+    def requeue_reconfig(self, c: Connection, frame: bytes) -> None:
+        """Put back a `reconfig` request that must wait for earlier requests of its connection."""
+        self.reconfigs.append((c, frame))
 
     def is_next(self, c: Connection, frame: bytes) -> bool:
         """Whether this request to change the members is the next one of its connection that is answered."""
@@ -309,16 +405,16 @@ class Front(ClientSessions):
         c.read_bytes -= len(frame)
         xid = int32_at(frame, 4)
         if err:
-            self._reply(c, xid, err, self.tree.zxid)
+            self.table.reply(c, xid, err, self.tree.zxid)
         else:
-            c.out.append(self.tree.read(encode_request(xid, GetData(CONFIG)), c.session, c.id, self))
-            self._mark(c)
-        self._answered(c, 1)
-        self._serve(c)
-        self._await_round(c)
+            c.out.append(self.tree.read(encode_request(xid, GetData(CONFIG)), c.session, c.id, self.table))
+            self.table.mark(c)
+        self.reads.answered(c, 1)
+        self.reads.serve(c)
+        self.reads.await_round(c)
         c.changes_members = False
         if c.buffer or c.paused:
-            self.later[c.id] = c
+            self.table.later[c.id] = c
 
     def seal(self, now: Micros) -> None:
         """Make groups of the requests of this turn."""
@@ -331,22 +427,14 @@ class Front(ClientSessions):
         An attachment that it waited for is withdrawn: the session may be attached elsewhere by now, and must not be
         taken back when this replica finds a leader.
         """
-        c = self.connections.pop(conn, None)
+        c = self.connections.get(conn)
         if c is None:
             return
         if c.is_local:
-            self._forget_read_only(c)
+            self.read_only_sessions.remove(c)
         elif c.state == OPEN and c.buffer.endswith(_CLOSES) and _ends_with_close(c.buffer):
             self._slice(c, c.buffer[-HEAD.size :], 1)  # the client ends its session, and its writes had to wait
-        c.state = CLOSED
-        self._ahead.pop(conn, None)
-        self.later.pop(conn, None)
-        if self._moved.get(c.session) is c:
-            del self._moved[c.session]
-        if c.dirty:
-            self._dirty.remove(c)
-        if self._by_session.get(c.session) is c:
-            del self._by_session[c.session]
+        self.table.remove(c)
         self.gone.append(conn)
         self._forget_gone()
         if not c.attachment:
@@ -375,7 +463,7 @@ class Front(ClientSessions):
             self.touches.heard[c.session] = now  # its pings may stand behind requests that are answered only now
         if c.state != OPEN or c.outstanding > self._options.outstanding_requests_max // 2:
             return
-        if c.buffer and c.id not in self.later:
+        if c.buffer and c.id not in self.table.later:
             self._parse(c, now)
         if (
             c.paused
@@ -383,43 +471,53 @@ class Front(ClientSessions):
             and c.read_bytes <= BUFFER_BYTES_MAX
             and c.outstanding < self._options.outstanding_requests_max
         ):
-            c.paused = False
-            c.heard_at = now  # silence counts only while the socket is read
-            self._pauses.append((c.id, False))
+            self.table.unpause(c, now)
+
+    def flow(self, conn: int, full: bool, now: Micros) -> None:
+        """The socket of a connection has no room for answers, or has room again, or the client has taken some."""
+        c = self.connections.get(conn)
+        if c is None or (c.state == CLOSED and not c.held):
+            return
+        if c.full and c.state == OPEN and not c.is_local:
+            self.touches.heard[c.session] = now  # the client reads; its pings may wait behind its requests
+        c.full = full
+        if not full:
+            c.answer_bytes = 0
+            self.table.later[conn] = c
 
     def go_on(self, now: Micros) -> None:
         """Serve and parse the connections that had work left when a limit of the last turn was reached.
 
         Those that get nothing, because others use up this turn, come first in the next one.
         """
-        later, self.later = self.later, {}
+        later = self.table.take_deferred()
         served: list[int] = []
         for c in later.values():
             if c.held:
-                self._mark(c)
+                self.table.mark(c)
             elif c.state == OPEN and not c.full:
-                before = self._turn_bytes
-                self._serve(c)
-                self._await_round(c)
+                before = self.table.turn_bytes
+                self.reads.serve(c)
+                self.reads.await_round(c)
                 if c.buffer or c.paused:
                     self._resume(c, now)
-                if self._turn_bytes > before:
+                if self.table.turn_bytes > before:
                     served.append(c.id)
         for id_ in served:
-            again = self.later.pop(id_, None)
+            again = self.table.later.pop(id_, None)
             if again is not None:
-                self.later[id_] = again
+                self.table.later[id_] = again
 
     def after_apply(self, now: Micros) -> None:
         """Serve the reads that waited for what was applied, and parse on where a limit had been reached."""
-        if self._ahead:
+        if self.table.ahead:
             self.admit_ahead(now)
-        if not self._dirty:
+        if not self.table.dirty:
             return
-        for c in list(self._dirty):
+        for c in list(self.table.dirty):
             if c.queue and c.state == OPEN:
-                self._serve(c)
-                self._await_round(c)
+                self.reads.serve(c)
+                self.reads.await_round(c)
             if c.buffer or c.paused:
                 self._resume(c, now)
 
@@ -453,6 +551,259 @@ class Front(ClientSessions):
             self.overloaded = False
             self.resume_parsing(now)
 
+    # -- pings ------------------------------------------------------------------------------------------
+
+    def _ping(self, c: Connection) -> None:
+        self.touches.pings.setdefault(c.session, []).append(c)
+
+    def pong(self, session: int) -> None:
+        """The leader has acknowledged the touch of a session: the pings that went with it may be answered."""
+        if (client := self.table.by_session.get(session)) is not None:
+            self.leases.renew(client, self.touches.reported_at(session))
+        waiting = self.touches.take_pings(session)
+        for c in dict.fromkeys(waiting):
+            if c.state == OPEN:
+                # Earlier requests may be answered later. A client that has seen this zxid would take their results, and
+                # events before it, for known: so it gets 0.
+                waits = c.queue or c.buffer or self.reads.is_being_told(c)
+                # One answer for each ping, made in one step however many there are.
+                c.out.append(REPLY.pack(REPLY_BYTES, XID_PING, 0 if waits else self.tree.zxid, 0) * waiting.count(c))
+                self.table.mark(c)
+
+    def close_unheard(self, oldest: Micros) -> None:
+        """Close connections whose pings are older than this: they can no longer show the leader that the client lives.
+
+        A client that lives attaches its session again. It could not while the cell is read-only.
+        """
+        if not self.read_only:
+            for c in self.touches.take_unheard(oldest):
+                self.table.close(c, "this replica had no leader for too long to vouch for the client's last ping")
+
+    # -- sessions ---------------------------------------------------------------------------------------
+
+    def opened_connection(self, conn: int, address: str, now: Micros) -> None:
+        """A client has connected; its connect request comes first."""
+        invariant(conn not in self.connections, "a connection's number is used once")
+        c = self.connections[conn] = Connection(conn, address, now)
+        c.may_ask = not self._options.login_required
+
+    def proved(self, conn: int, subject: bytes, operator: bool) -> None:
+        """See `Replica.client_proved`."""
+        c = self.connections.get(conn)
+        if c is not None and c.state == NEW:
+            c.subject, c.operator, c.may_ask = subject, operator, True
+
+    def _connect(self, c: Connection, now: Micros) -> bool:
+        """Take the connect request when it is whole. True when frames behind it may be parsed already."""
+        data = c.buffer
+        if len(data) < 4:
+            return False
+        (length,) = LENGTH.unpack_from(data)
+        if not 0 < length <= FRAME_BYTES_MAX:
+            self.table.refuse(c, f"a connect request of {length} bytes")
+            return False
+        if len(data) < 4 + length:
+            return False
+        c.connect_frame, c.buffer = data[4 : 4 + length], data[4 + length :]
+        try:
+            request = decode_connect_request(c.connect_frame)
+        except RemoteProtocolError as broken:
+            self.table.refuse(c, str(broken))
+            return False
+        c.read_only_asked = request.read_only
+        low, high = self._options.session_timeout_ms_min, self._options.session_timeout_ms_max
+        c.timeout_ms = min(max(request.timeout_ms, low), high)
+        if request.session_id >= SESSION_FIRST and request.session_id not in self.tree.sessions:
+            self.table.reject_session(c)  # a read-only one, of this replica or another
+            return False
+        if request.last_zxid_seen > self.tree.zxid:
+            c.state = AHEAD
+            c.opened_at = now
+            c.round = self.reads.request_round()
+            self.table.ahead[c.id] = c
+            return False
+        self._attach(c)
+        return False
+
+    def _attach(self, c: Connection) -> None:
+        if not self._left and self.read_only_sessions.is_wanted_by(c):
+            self.read_only_sessions.open(c)
+            return
+        if self.read_only or self._left:
+            self.table.close(c, self._left or READ_ONLY)
+            return
+        request = decode_connect_request(c.connect_frame)
+        c.connect_frame = b""
+        c.state = ATTACHING
+        if request.session_id == 0:
+            c.password = self.draw_secret(16)
+            self.items.append(encode_create_session(c.id, c.timeout_ms, hash_password(c.password)))
+        else:
+            c.password = request.password
+            c.attachment = encode_attach(c.id, request.session_id, hash_password(c.password), c.timeout_ms)
+            c.sealed_before = self.outbox.last
+            self.items.append(c.attachment)
+
+    def admit_ahead(self, now: Micros) -> None:
+        """Attach clients whose last state this replica has reached; disconnect those that have waited for too long."""
+        for c in list(self.table.ahead.values()):
+            request = decode_connect_request(c.connect_frame)
+            if request.last_zxid_seen <= self.tree.zxid:
+                del self.table.ahead[c.id]
+                self._attach(c)
+            elif self.reads.confirmed >= c.round:
+                # Everything that was chosen when it came is applied here: it has seen another cell at these addresses.
+                del self.table.ahead[c.id]
+                if request.session_id == 0:
+                    self._attach(c)
+                else:
+                    self.table.reject_session(c)
+            elif now - c.opened_at >= self._options.client_ahead_wait:
+                del self.table.ahead[c.id]
+                self.table.close(c, "the client has seen a later state than this replica")
+
+    def let_go_of_the_moved(self, now: Micros) -> None:
+        """Close connections whose sessions have been attached elsewhere for a while."""
+        for c in list(self.table.moved.values()):
+            if not c.opened_at:
+                c.opened_at = now
+            elif now - c.opened_at >= MOVED_STAYS:
+                self.table.close(c, ELSEWHERE)
+
+    def opened(self, conn: int, session: int, attach_epoch: int, timeout_ms: int) -> None:
+        """A session was created or attached here; session 0 means: it is over, or the password is wrong."""
+        c = self.connections.get(conn)
+        if c is None:
+            return
+        c.attachment = b""
+        if c.state != ATTACHING:
+            return
+        if session == 0:
+            self.table.reject_session(c)
+            return
+        c.state = OPEN
+        c.session, c.attach_epoch, c.timeout_ms = session, attach_epoch, timeout_ms
+        c.slice_owner = slice_owner(session, attach_epoch)
+        self.table.by_session[session] = c
+        self.leases.opened(c)
+        c.out.append(framed(encode_connect_response(timeout_ms, session, c.password, read_only_field(c))))
+        c.password = b""
+        self.table.mark(c)
+        self._state_identities(c)
+
+    def close_for_removal(self) -> None:
+        """Close all connections and refuse new ones: a replica that was removed can answer no request."""
+        self._left = REMOVED
+        self.table.close_all(REMOVED)
+
+    def smallest_timeout_ms(self) -> int:
+        """The shortest session timeout served here, in milliseconds; the configured minimum when there is none."""
+        return min((c.timeout_ms for c in self.table.by_session.values()), default=self._options.session_timeout_ms_min)
+
+    # -- identities -------------------------------------------------------------------------------------
+
+    def _auth(self, c: Connection, xid: int, frame: bytes) -> None:
+        """Resolve credentials to an identity; only the identity goes into the log."""
+        try:
+            request = decode_auth_request(frame[12:])
+        except RemoteProtocolError as broken:
+            self.table.refuse(c, str(broken))
+            return
+        if request.scheme == "ip":
+            self.table.reply(c, xid, 0, 0)  # its address counts since it connected, whatever it sends
+            return
+        identity, is_user = proved(self.tree, request.scheme, request.auth)
+        if identity is None:
+            self.table.reply(c, xid, ERR_AUTH_FAILED, 0)
+            self.table.close(c, f"authentication by the scheme {request.scheme!r} failed")
+            return
+        c.may_ask = c.may_ask or is_user
+        if identity in self._super_users:
+            self._state(c, SUPER, b"")
+        self.items.append(encode_auth(c.session, c.attach_epoch, xid, request.scheme.encode(), identity))
+        c.add_slice(1)
+
+    def _answers_at_once(self, frame: bytes) -> bool:
+        """Whether these credentials are answered without the log; then they first wait for earlier requests."""
+        try:
+            request = decode_auth_request(frame[12:])
+        except RemoteProtocolError:
+            return True
+        return request.scheme == "ip" or proved(self.tree, request.scheme, request.auth)[0] is None
+
+    def _state_identities(self, c: Connection) -> None:
+        """Log the identities that the connection shows, before the client's first request."""
+        address = c.address.removeprefix("::ffff:").encode()  # of IPv4, on a socket that takes both
+        self._state(c, b"ip", address)
+        if c.operator:
+            self._state(c, SUPER, b"")
+        self._state_certificate(c)
+
+    def _state_certificate(self, c: Connection) -> None:
+        if c.subject and self.tree.feature_level >= X509_LEVEL:
+            self._state(c, X509, c.subject)
+
+    def _state(self, c: Connection, scheme: bytes, identity: bytes) -> None:
+        self.items.append(encode_auth(c.session, c.attach_epoch, 0, scheme, identity))
+        c.add_slice(0)  # no request, but reads wait behind it
+
+    def level_raised(self) -> None:
+        """The cell applies by newer rules from now on: log the identities that only these rules know."""
+        for c in self.connections.values():
+            if c.state == OPEN and not c.is_local:
+                self._state_certificate(c)
+
+    # -- told by the state machine while it applies -----------------------------------------------------
+
+    def session_opened(self, session: int, timeout_ms: int) -> None:
+        """Some replica opened a session."""
+        if self.leadership is not None:
+            self.leadership.session_opened(session, timeout_ms, self.applying_at)
+
+    def sessions_touched(self, sessions: list[int]) -> None:
+        """Logged frames showed that the sessions' clients live."""
+        if self.touches.refused:
+            for session in sessions:
+                if session in self.touches.refused:
+                    self.touches.ask_again(session)
+        if self.leadership is not None:
+            self.leadership.sessions_touched(sessions, self.applying_at)
+
+    def session_awake(self, session: int) -> None:
+        """The session is marked silent no longer: the leader acknowledges its touches again."""
+        if session in self.touches.refused:
+            self.touches.ask_again(session)
+
+    def session_moved(self, session: int, attach_epoch: int) -> None:
+        """The session is attached to another connection: close an older one here.
+
+        If the older connection has no request under way, it first stays for a moment, and its client is not heard. A
+        client that is disconnected attaches again at once, and would take the session back from one that is about to
+        end it. As with ZooKeeper, it learns of the end instead.
+        """
+        c = self.table.by_session.get(session)
+        if c is not None and c.attach_epoch != attach_epoch:
+            if c.outstanding or session in self.table.moved:
+                self.table.close(c, ELSEWHERE)
+            else:
+                del self.table.by_session[session]
+                c.state = MOVED
+                c.opened_at = 0
+                self.table.moved[session] = c
+        if session in self.touches.refused:
+            self.touches.ask_again(session)
+        if self.leadership is not None:
+            self.leadership.session_moved(session, self.tree.sessions[session].timeout_ms, self.applying_at)
+
+    def session_ended(self, session: int) -> None:
+        """The session was closed or has expired."""
+        for c in (self.table.by_session.get(session), self.table.moved.get(session)):
+            if c is not None:
+                self.table.close(c, "the session is over")
+        self.touches.ended(session)
+        if self.leadership is not None:
+            self.leadership.session_ended(session)
+
     # -- results of writes: called by the state machine while it applies --------------------------------
 
     def output(self, session: int, attach_epoch: int) -> list[bytes] | None:
@@ -461,7 +812,7 @@ class Front(ClientSessions):
         Reads that it sent before this slice are served first: the slice was first sent after they arrived,
         so that its being chosen confirms them.
         """
-        c = self._by_session.get(session)
+        c = self.table.by_session.get(session)
         if c is None or c.attach_epoch != attach_epoch:
             return None
         queue = c.queue
@@ -469,15 +820,15 @@ class Front(ClientSessions):
             head = queue.popleft()
             if not isinstance(head, Reads):
                 c.slices -= 1
-                self._answered(c, head)
+                self.reads.answered(c, head)
                 break
-            self._answer(c, head, _EVERYTHING)
-        self._mark(c)
+            self.reads.answer(c, head, _EVERYTHING)
+        self.table.mark(c)
         return c.out
 
     def interrupted(self, session: int, attach_epoch: int) -> None:
         """A part of a slice is applied: reads behind it in the queue wait for the rest."""
-        c = self._by_session.get(session)
+        c = self.table.by_session.get(session)
         if c is not None and c.attach_epoch == attach_epoch:
             c.queue.appendleft(0)
             c.slices += 1
@@ -525,3 +876,8 @@ def _ends_with_close(data: bytes) -> bool:
     while at < last:
         at += 4 + max(8, int32_at(data, at))
     return at == last and data[at:].startswith(_CLOSES_BYTES)
+
+
+def hash_password(password: bytes) -> bytes:
+    """The hash of a session's password, which the log and the state hold in its place."""
+    return hashlib.blake2b(password, digest_size=16, person=b"synod session").digest()

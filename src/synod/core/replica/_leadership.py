@@ -332,7 +332,7 @@ class Leadership:
         if self._clock.stood:
             # This process was paused, and is now handed the messages that came during the pause. So a session that is
             # about to expire gets one more look, but not after each pause of a process that is paused again and again.
-            self._clock.stood = False
+            self._clock.clear_stall()
             if not self._skipped_look:
                 self._skipped_look = True
                 return

@@ -82,6 +82,10 @@ class MemberChange:
         self._wanted_until = now + self._patience
         self._proposed = 0
 
+    def abandon(self) -> None:
+        """Drop the change that waits to be proposed, because this replica no longer leads."""
+        self.wanted = None
+
     def is_under_way(self, change: Change) -> bool:
         """Whether this replica was asked for this change before, and has not given it up."""
         known = self._asked_for

@@ -121,6 +121,10 @@ class OwnDisk:
         self.slot = max(self.slot, slot)
         self.mark = max(self.mark, slot)
 
+    def accepted_by(self, peer: ReplicaId) -> None:
+        """Record that a peer has accepted this process."""
+        self.greeted.add(peer)
+
     def shows(self, to: ReplicaId) -> tuple[Ballot, Slot]:
         """What the hello to a peer says: the ballot that was promised, and the last slot; see `Replica.hello`."""
         if not to or to in self.greeted:

@@ -44,22 +44,17 @@ from synod.wire import (
     encode_connect_response,
 )
 
-from ._age import StateAge
-from ._client_output import LENGTH
 from ._client_reads import CONFIRMED, ClientReads
 from ._connection import ATTACHING, OPEN, REFUSED, TOO_OLD, Connection, Reads
+from ._connection_table import LENGTH, NO_PASSWORD, ConnectionTable, framed
 from ._login import proved
 from ._options import ReplicaOptions
 
 if TYPE_CHECKING:
     from mypy_extensions import i64
 
-    from synod.core.tree import Tree
-
 SESSION_FIRST: Final = 1 << 62
 """The first id of these sessions. Those of the cell are zxids, which begin below it."""
-
-_NO_PASSWORD: Final = bytes(16)
 
 NEVER_CURRENT: Final = "this replica was never up to date with its cell"
 
@@ -76,7 +71,7 @@ _NOT_QUEUED: Final = frozenset((OP_AUTH, OP_CLOSE_SESSION))
 """Requests that take effect at once. They stay in the buffer until the requests before them are answered."""
 
 
-class ReadOnlySessions(ClientReads):
+class ReadOnlySessions:
     """Serves the clients that only read, and reads that demand a maximum age.
 
     Args:
@@ -85,8 +80,9 @@ class ReadOnlySessions(ClientReads):
         age: of the state.
     """
 
-    def __init__(self, tree: Tree, options: ReplicaOptions, boot: int, age: StateAge) -> None:
-        super().__init__(tree, options, boot, age)
+    def __init__(self, table: ConnectionTable, reads: ClientReads, options: ReplicaOptions) -> None:
+        self._table = table
+        self._reads = reads
         self._options = options
         self.local: dict[int, Connection] = {}
         """The connections with read-only sessions."""
@@ -98,56 +94,53 @@ class ReadOnlySessions(ClientReads):
         self.cannot_serve = NEVER_CURRENT
         """Why there can be no read-only sessions; empty if there can."""
         self._looked_at: Micros = 0
-        self.super_users: frozenset[bytes] = frozenset()
+        self._super_users: frozenset[bytes] = frozenset()
         """Identities of the scheme `digest` that every access list lets pass."""
+
+    def set_super_users(self, identities: frozenset[bytes]) -> None:
+        """Replace the `digest` identities that pass every ACL."""
+        self._super_users = identities
 
     # -- beginning and end ------------------------------------------------------------------------------
 
-    def _wants_read_only(self, c: Connection) -> bool:
+    def is_wanted_by(self, c: Connection) -> bool:
         """Whether this client gets a read-only session."""
         return c.read_only_asked == READ_ONLY_ALWAYS or (bool(c.read_only_asked) and self.isolated)
 
-    def _open_read_only(self, c: Connection) -> None:
+    def open(self, c: Connection) -> None:
         """Answer a connect request by a read-only session."""
         if self.cannot_serve:
-            self.reads_gathered = True  # the answer may show that the state is up to date, and the client comes again
-            self.close(c, self.cannot_serve)
+            self._reads.request_round()  # the answer may show that the state is up to date, and the client comes again
+            self._table.close(c, self.cannot_serve)
             return
         request = decode_connect_request(c.connect_frame)
         c.connect_frame = b""
         if request.session_id:
-            self._session_is_over(c)
+            self._table.reject_session(c)
             return
         c.state = OPEN
         c.is_local = True
         c.session = SESSION_FIRST + c.id
-        c.heard_at = self.now
+        c.heard_at = self._reads.now
         c.serves_until = SESSION_FIRST
         self.local[c.id] = c
         identities = [(b"ip", c.address.removeprefix("::ffff:").encode())]
         if c.operator:
             identities.append((SUPER, b""))
-        if c.subject and self.tree.feature_level >= X509_LEVEL:
+        if c.subject and self._reads.tree.feature_level >= X509_LEVEL:
             identities.append((X509, c.subject))
-        self.tree.visitors[c.session] = identities
-        c.out.append(framed(encode_connect_response(c.timeout_ms, c.session, _NO_PASSWORD, c.read_only_asked)))
-        self._mark(c)
+        self._reads.tree.visitors[c.session] = identities
+        c.out.append(framed(encode_connect_response(c.timeout_ms, c.session, NO_PASSWORD, c.read_only_asked)))
+        self._table.mark(c)
         if c.buffer:
-            self.later[c.id] = c
+            self._table.defer(c)
 
-    def _session_is_over(self, c: Connection) -> None:
-        c.out.append(framed(encode_connect_response(0, 0, _NO_PASSWORD, read_only_field(c))))
-        self._mark(c)
-        self.close(c, "the session is over, or its password is wrong")
-
-    def _forget_read_only(self, c: Connection) -> None:
+    def remove(self, c: Connection) -> None:
         """A connection with a read-only session is gone."""
         del self.local[c.id]
-        self.tree.visitors.pop(c.session, None)
+        self._reads.tree.visitors.pop(c.session, None)
 
-    def look_after_read_only(
-        self, *, can_read: bool, isolated: bool, is_behind: bool, outage: Micros, now: Micros
-    ) -> None:
+    def tick(self, *, can_read: bool, isolated: bool, is_behind: bool, outage: Micros, now: Micros) -> None:
         """Begin and end the isolation of this replica, and close what must not go on.
 
         Args:
@@ -158,26 +151,26 @@ class ReadOnlySessions(ClientReads):
             outage: how long that is. The state of a replica that has caught up is younger.
             now: the time.
         """
-        applied = self.tree.slot
+        applied = self._reads.tree.slot
         if isolated and not self.isolated:
             self.isolated = True
-            for c in list(self.connections.values()):
+            for c in list(self._table.connections.values()):
                 if c.read_only_asked and not c.is_local and c.state in (ATTACHING, OPEN):
-                    self.close(c, "this replica hears no leader; the client can come back and read")
+                    self._table.close(c, "this replica hears no leader; the client can come back and read")
         elif self.isolated and can_read:
-            age = self.age.at(now, applied)
+            age = self._reads.age.at(now, applied)
             if age is not None and age < outage:
                 self.isolated = False
                 for c in list(self.local.values()):
                     if c.read_only_asked != READ_ONLY_ALWAYS:
-                        self.close(c, "this replica follows its cell again, and the client can write")
+                        self._table.close(c, "this replica follows its cell again, and the client can write")
         self.is_alone = is_behind or (self.isolated and not can_read)
         if not self.local:
             self._looked_at = now
             return
         if self.cannot_serve:
             for c in list(self.local.values()):
-                self.close(c, self.cannot_serve)
+                self._table.close(c, self.cannot_serve)
         if self.is_alone:
             self._give_up_rounds()
         if now - self._looked_at >= LOOK_EVERY:
@@ -186,17 +179,17 @@ class ReadOnlySessions(ClientReads):
                 for c in list(self.local.values()):
                     # The pings of a paused connection are unread. The host closes it if its client takes no answers.
                     if not c.paused and now - c.heard_at >= c.timeout_ms * MILLISECOND:
-                        self.close(c, "the client was silent for its session timeout")
+                        self._table.close(c, "the client was silent for its session timeout")
             self._looked_at = now
 
-    def judge_state(self, now: Micros, *, was_current: bool) -> None:
+    def check_staleness(self, now: Micros, *, was_current: bool) -> None:
         """Find out whether the state may be read without asking a leader.
 
         Args:
             now: the time.
             was_current: whether the state was up to date at some time, though its age may be unknown.
         """
-        age, applied = self.age, self.tree.slot
+        age, applied = self._reads.age, self._reads.tree.slot
         if not (was_current or age.was_current(applied)):
             self.cannot_serve = NEVER_CURRENT
         elif age.at_least(now, applied) > self._options.stale_max:
@@ -206,84 +199,84 @@ class ReadOnlySessions(ClientReads):
 
     # -- requests ---------------------------------------------------------------------------------------
 
-    def _parse_read_only(self, c: Connection) -> None:
+    def parse(self, c: Connection) -> None:
         """Cut the buffer of a read-only session into frames, and answer them in order."""
         data = c.buffer
         size: i64 = len(data)
         at: i64 = 0
         while size - at >= 12 and c.state == OPEN:
             if c.outstanding >= self._options.outstanding_requests_max or c.read_bytes > BUFFER_BYTES_MAX:
-                self._pause(c)
+                self._table.pause(c)
                 break
             length, xid, op = three_int32_at(data, at)
             if not 8 <= length <= FRAME_BYTES_MAX:
-                self._refuse(c, f"a frame of {length} bytes")
+                self._table.refuse(c, f"a frame of {length} bytes")
                 return
             end = at + 4 + length
             if op == OP_CLOSE_SESSION:
                 self._give_up(c)  # the end of a session waits for no leader
             if end > size or (c.queue and op in _NOT_QUEUED):
                 break
-            self._take_read_only(c, xid, op, data[at:end])
+            self._handle(c, xid, op, data[at:end])
             c.received += 1
             at = end
         if c.state == OPEN:
             c.buffer = data[at:]
             if size - at >= 4 and not 8 <= LENGTH.unpack_from(data, at)[0] <= FRAME_BYTES_MAX:
-                self._refuse(c, f"a frame of {LENGTH.unpack_from(data, at)[0]} bytes")
+                self._table.refuse(c, f"a frame of {LENGTH.unpack_from(data, at)[0]} bytes")
 
-    def _take_read_only(self, c: Connection, xid: int, op: int, frame: bytes) -> None:
+    def _handle(self, c: Connection, xid: int, op: int, frame: bytes) -> None:
         """Answer one request, or queue it."""
         if op == OP_PING:
-            waits = c.queue or self._is_being_told(c)  # as in `pong`
-            self._reply_with_age(c, XID_PING, 0, 0 if waits else self.tree.zxid)
+            waits = c.queue or self._reads.is_being_told(c)  # as in `pong`
+            self._reads.reply_with_age(c, XID_PING, 0, 0 if waits else self._reads.tree.zxid)
         elif op == OP_CLOSE_SESSION:
-            self._reply(c, xid, 0, self.tree.zxid)
-            self.close(c, "the client has ended its session")
+            self._table.reply(c, xid, 0, self._reads.tree.zxid)
+            self._table.close(c, "the client has ended its session")
         elif op == OP_AUTH:
-            self._prove_read_only(c, frame)
+            self._authenticate(c, frame)
         elif not c.may_ask:
-            self._reply(c, xid, ERR_SESSION_CLOSED_REQUIRES_SASL_AUTH, 0)
-            self.close(c, "the cell requires a login, and the client has none")
+            self._table.reply(c, xid, ERR_SESSION_CLOSED_REQUIRES_SASL_AUTH, 0)
+            self._table.close(c, "the cell requires a login, and the client has none")
         elif op in _WRITES or (op == OP_SYNC and self.is_alone):
             c.add_read(frame, REFUSED)
-            self._serve(c)
+            self._reads.serve(c)
         elif op == OP_EXTENSION:
-            self._bounded(c, frame)
+            self.read_with_max_age(c, frame)
         else:
-            self._read(c, op, frame)
+            self._reads.read(c, op, frame)
 
-    def _prove_read_only(self, c: Connection, frame: bytes) -> None:
+    def _authenticate(self, c: Connection, frame: bytes) -> None:
         """Take credentials. They hold for this connection, and are not logged."""
         try:
             request = decode_auth_request(frame[12:])
         except RemoteProtocolError as broken:
-            self._refuse(c, str(broken))
+            self._table.refuse(c, str(broken))
             return
         if request.scheme != "ip":
-            identity, is_user = proved(self.tree, request.scheme, request.auth)
+            identity, is_user = proved(self._reads.tree, request.scheme, request.auth)
             if identity is None:
-                self._reply(c, XID_AUTH, ERR_AUTH_FAILED, 0)
-                self.close(c, f"authentication by the scheme {request.scheme!r} failed")
+                self._table.reply(c, XID_AUTH, ERR_AUTH_FAILED, 0)
+                self._table.close(c, f"authentication by the scheme {request.scheme!r} failed")
                 return
             c.may_ask = c.may_ask or is_user
-            known = self.tree.visitors[c.session]
+            known = self._reads.tree.visitors[c.session]
             proven = [(request.scheme.encode(), identity)]
-            if identity in self.super_users:
+            if identity in self._super_users:
                 proven.append((SUPER, b""))
             new = [one for one in proven if one not in known]
             if len(known) + len(new) > IDENTITIES_MAX:
-                self._reply(c, XID_AUTH, ERR_AUTH_FAILED, 0)
+                self._table.reply(c, XID_AUTH, ERR_AUTH_FAILED, 0)
                 return
             if new:
                 known += new
                 # The client may still be told of other changes, so the event has no zxid.
-                self.tree.watches.proved(c.session, self.tree.nodes, NO_ZXID, self)
-        self._reply(c, XID_AUTH, 0, 0)
+                self._reads.tree.watches.proved(c.session, self._reads.tree.nodes, NO_ZXID, self._table)
+        self._table.reply(c, XID_AUTH, 0, 0)
 
     # -- reads with a maximum age -----------------------------------------------------------------------
 
-    def _bounded(self, c: Connection, frame: bytes) -> None:
+    def read_with_max_age(self, c: Connection, frame: bytes) -> None:
         """Answer a read that says how old the state may be.
 
         The age counts from now: what is applied until the answer only makes the state younger. If the state is too old
@@ -292,7 +285,7 @@ class ReadOnlySessions(ClientReads):
         try:
             envelope = Envelope.take(Reader(frame[12:]))
         except RemoteProtocolError as broken:
-            self._refuse(c, str(broken))
+            self._table.refuse(c, str(broken))
             return
         max_age: int | None = None
         is_known = envelope.inner_op not in _NOT_BOUNDED
@@ -304,18 +297,18 @@ class ReadOnlySessions(ClientReads):
         if not is_known:
             # Queued, since answers come in the order of the requests.
             c.add_read(LENGTH.pack(8) + frame[4:8] + LENGTH.pack(0), CONFIRMED)
-            self._serve(c)
+            self._reads.serve(c)
             return
         op = envelope.inner_op
         inner = LENGTH.pack(8 + len(envelope.record)) + frame[4:8] + LENGTH.pack(op) + envelope.record
-        age = self.age.at(self.now, self.tree.slot)
+        age = self._reads.age.at(self._reads.now, self._reads.tree.slot)
         if max_age is None or (age is not None and age <= max_age):
-            self._read(c, op, inner)
+            self._reads.read(c, op, inner)
         elif self.is_alone:
             c.add_read(inner, TOO_OLD)
-            self._serve(c)
+            self._reads.serve(c)
         else:
-            self._read_after_asking(c, inner)
+            self._reads.read_after_asking(c, inner)
 
     def _give_up_rounds(self) -> None:
         """Answer the reads that wait for a leader, which is gone or far ahead, by an error."""
@@ -323,20 +316,10 @@ class ReadOnlySessions(ClientReads):
             if c.queue and c.state == OPEN:
                 self._give_up(c)
                 if c.buffer or c.paused:
-                    self.later[c.id] = c
+                    self._table.defer(c)
 
     def _give_up(self, c: Connection) -> None:
         for reads in c.queue:
-            if isinstance(reads, Reads) and reads.round > self._confirmed:
+            if isinstance(reads, Reads) and reads.round > self._reads.confirmed:
                 reads.round = TOO_OLD
-        self._serve(c)
-
-
-def read_only_field(c: Connection) -> int | None:
-    """The last byte of an answer to a connect request: a session of the cell. Old clients send and expect none."""
-    return None if c.read_only_asked is None else 0
-
-
-def framed(body: bytes) -> bytes:
-    """Put the length before a record."""
-    return LENGTH.pack(len(body)) + body
+        self._reads.serve(c)

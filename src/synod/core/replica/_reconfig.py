@@ -159,12 +159,11 @@ class Reconfigs:
         front = self._front
         if tree.watches.audience is not None:
             return  # clients are being told of changes that an answer would show
-        coming, front.reconfigs = front.reconfigs, []
-        for c, frame in coming:
+        for c, frame in front.take_reconfigs():
             if front.is_next(c, frame):
                 self._begin(c, frame, tree, now, leader)
             elif front.waits(c, frame):
-                front.reconfigs.append((c, frame))  # the requests before it are answered first
+                front.requeue_reconfig(c, frame)  # the requests before it are answered first
         under_way, self.under_way = self.under_way, []
         for asked in under_way:
             if front.is_next(asked.c, asked.frame) and not self._is_decided(asked, tree, now, propose):

@@ -291,7 +291,7 @@ class Replica:
         disks and peers before the last one is applied, and between the pieces of a long backlog the host looks at its
         sockets.
         """
-        now = self.front.now = self._now
+        now = self.front.reads.now = self._now
         transfer = self.transfer
         if transfer.loading is not None or transfer.dissolving is not None:
             self._load_some(now)
@@ -308,7 +308,7 @@ class Replica:
         if self.stopped is None:
             if self.front.forgotten:
                 self.front.forget_more()
-            if self.front.later:
+            if self.front.table.later:
                 self.front.go_on(now)
             for _ in range(TURNS_MAX):
                 restless = self._turn(now)
@@ -320,10 +320,10 @@ class Replica:
                     self.tree, now, self._out, served_at=self._served_at, waits=waits, has_room=self.voting.has_room
                 )
         out, self._out = self._out, Ready()
-        self.front.drain(out)
+        self.front.table.drain(out)
         if self.stopped is not None:
             out.client_output.clear()  # answers of a replica that must stop may be wrong; its clients ask another one
-        busy = restless or bool(self._unapplied.has_slots or self.front.later or self.front.gone)
+        busy = restless or bool(self._unapplied.has_slots or self.front.table.later or self.front.gone)
         busy = busy or transfer.loading is not None or transfer.dissolving is not None
         out.more = busy and self.stopped is None
         out.stop = self.stopped
@@ -341,9 +341,7 @@ class Replica:
             self._follow_leader()
         read_only = paxos.read_only
         if read_only != front.read_only:
-            front.read_only = read_only
-            if front.read_only and front.overloaded:
-                front.resume_parsing(now)  # the writes that wait are refused now
+            front.set_read_only(read_only, now)
         if front.items:
             front.seal(now)
         # Requests, touches and asks go to the leader. If this replica leads, it proposes what has come.
@@ -352,7 +350,7 @@ class Replica:
             forwarder.forward(leadership, self.tree, self.disk.promised, self._out)
         if now >= front.touches.next_at and front.touches.has_news(now):  # at most every 100 ms
             forwarder.touch(leadership, self.tree, now, self._out)
-        if front.reads_gathered:
+        if front.reads.reads_gathered:
             forwarder.ask(now)
         if front.reconfigs or self.reconfigs.under_way:
             self.reconfigs.step(self.tree, now, forwarder.leader, self._propose_for_client)
@@ -488,7 +486,7 @@ class Replica:
         if digest is not None:
             slot = self.digests.reported
             if self.backup is not None and self.backup.slot == slot:
-                self.backup.digest = digest
+                self.backup.digest_computed(digest)
             for peer in self.peers.connected:
                 self._out.send(peer, DigestReport(slot, digest))
             self._compare(self.id, slot, digest)
@@ -501,8 +499,9 @@ class Replica:
             self.stopped = reason
         if backup is None or not backup.slot or backup.agreed:
             return
-        backup.agreed = board.agreed(backup.slot)
-        if not backup.agreed and slot > backup.slot and board.agreed(slot):
+        if board.agreed(backup.slot):
+            backup.digest_confirmed()
+        elif slot > backup.slot and board.agreed(slot):
             backup.begin_again()  # replicas report in the order of the slots, so this quorum will not confirm it any more
 
     # -- leading -----------------------------------------------------------------------------------------
@@ -513,8 +512,9 @@ class Replica:
         leader, ballot = paxos.leader, paxos.ballot
         leads = leader == self.id
         if leadership is not None and not (leads and ballot == leadership.ballot):
-            leadership = self.leadership = self.front.leadership = None
-            self.member_change.wanted = None
+            leadership = self.leadership = None
+            self.front.set_leadership(None)
+            self.member_change.abandon()
         if leadership is None and leads:
             leadership = self.leadership = Leadership(
                 ballot,
@@ -527,10 +527,8 @@ class Replica:
             )
         if leadership is not None and leadership.deadlines is None and paxos.serving:
             serves = leadership.serve(self.tree, self._now)
-            self.front.leadership = leadership if serves else None
-        if leader != forwarder.leader or ballot != forwarder.ballot:
-            forwarder.follow(leader, ballot)
-        forwarder.ballot = ballot
+            self.front.set_leadership(leadership if serves else None)
+        forwarder.follow(leader, ballot)
 
     def _lead(self, leadership: Leadership, now: Micros) -> None:
         """Propose the opening batch of a new ballot, and then whatever waits."""
@@ -557,7 +555,7 @@ class Replica:
         self.granted_ask = ask
         self.forwarder.granted(ask, slot, self._now)
         if self.backup is not None and ask == self.backup.ask:
-            self.backup.after = slot
+            self.backup.read_index_known(slot)
             self._ask_for_backup_slot(self._now)
         for peer, ack in () if self.leadership is None else self.leadership.granted(ask):
             if peer == self.id:
@@ -626,7 +624,7 @@ class Replica:
         if self.paxos.configuration is peers.configuration:
             return
         peers.adopt(self.paxos.configuration, self.paxos.chosen_mark, self._disk_number, self._out)
-        self.digest_board.voters = peers.configuration.voters
+        self.digest_board.set_voters(peers.configuration.voters)
         self.voting.members_changed(self._now, self._out)
         if peers.has_left:
             self.front.close_for_removal()
@@ -695,7 +693,7 @@ class Replica:
     def welcomed(self, peer: ReplicaId, changes: int, now: Micros) -> None:
         """A peer has accepted this disk on a connection that does not stay; it knows this many changes of members."""
         self._now = now
-        self.disk.greeted.add(peer)
+        self.disk.accepted_by(peer)
         self.voting.looked(peer, changes, now, self._out)
 
     def peer_connected(self, hello: Hello, now: Micros) -> None:
@@ -775,7 +773,7 @@ class Replica:
         """Note when a peer was heard. If it was away, the touches of its clients are still on their way."""
         gap = self.peers.note_heard(peer, now)
         if gap is None:
-            self.disk.greeted.add(peer)
+            self.disk.accepted_by(peer)
         elif self.leadership is not None:
             self.leadership.heard_again(peer, gap, now)
 
@@ -801,7 +799,7 @@ class Replica:
     def take_super_users(self, identities: Sequence[str], now: Micros) -> None:
         """Credentials of the scheme `digest` that prove one of these, `user:hash`, let their client pass every access list."""
         self._now = now
-        self.front.super_users = frozenset(identity.encode() for identity in identities)
+        self.front.set_super_users(frozenset(identity.encode() for identity in identities))
 
     def client_data(self, conn: int, data: bytes, now: Micros) -> None:
         """Bytes from a client."""
@@ -868,7 +866,7 @@ class Replica:
         """
         self._now = now
         invariant(self.transfer.installing == slot, "only the snapshot that was asked for is read")
-        self.transfer.loading = Tree.loading(chunks, self.tree.supported_level)
+        self.transfer.begin_loading(Tree.loading(chunks, self.tree.supported_level))
 
     def snapshot_installed(self, slot: Slot, now: Micros) -> None:
         """A peer's snapshot is durable here and the log begins after it: its state takes the place of the old one."""
@@ -877,11 +875,10 @@ class Replica:
         invariant(transfer.installing == slot, "only the snapshot that was asked for is installed")
         if slot <= self.tree.slot:
             transfer.give_up()  # the log was faster, and the disk has the snapshot as well
-            self.snapshots.slot = max(self.snapshots.slot, slot)
+            self.snapshots.installed_unused(slot)
             self.paxos.log_trimmed(slot)
             return
         assert transfer.loaded is not None
-        self.front.now = now
         self._replace_state(transfer.loaded, now)
 
     def _load_some(self, now: Micros) -> None:
@@ -890,10 +887,10 @@ class Replica:
         try:
             transfer.load_some(now, self._out)
         except UnknownCommand as newer:
-            transfer.loading = None
+            transfer.stop_loading()
             self._stop_or_stand_still(f"it cannot take over a snapshot: {newer}")
         except StorageError as failure:
-            transfer.loading = None
+            transfer.stop_loading()
             self.stopped = f"it cannot read the snapshot that it has fetched: {failure}"
 
     def _replace_state(self, tree: Tree, now: Micros) -> None:
@@ -902,25 +899,23 @@ class Replica:
         Clients are disconnected: their watches lived in the old state, and they set them again elsewhere.
         """
         slot = tree.slot
-        self.front.close_all("this replica takes over a snapshot")
+        self.front.table.close_all("this replica takes over a snapshot")
         old, self.tree = self.tree, tree
         self.transfer.state_replaced(old)
         self.snapshots.state_replaced(slot)
-        self.front.serve_from(tree)
+        self.front.serve_from(tree, now)
         self.clock.applied(tree.cell_time_ms, now, followed=self.paxos.leader is not None)
         # Slots past the snapshot may have come from another peer's log while it was loaded.
         self._unapplied.forget_upto(slot)
-        for held in [held for held in self.clock.accepted if held <= slot]:
-            del self.clock.accepted[held]
-        self.digests.reported = tree.digest_slot
+        self.clock.forget_upto(slot)
+        self.digests.state_replaced(tree.digest_slot)
         self.disk.state_replaced(slot)
         boot, seq = tree.origins.get(self.id, (0, 0))
         if boot > self.boot or (boot == self.boot and seq > self.front.outbox.last):
             self._stop_for_earlier_life()
             return
-        self.front.outbox.skip_to(
-            (boot, seq)
-        )  # that is no proof that the groups were of this life: the next one must be
+        # This does not prove that the groups came from this disk, so the next group is still checked.
+        self.front.outbox.skip_to((boot, seq))
         self.member_change.state_replaced(slot, tree.configuration)
         self.paxos.installed(slot, Configuration.decode(tree.configuration), now)
 
@@ -977,11 +972,11 @@ class Replica:
         if self.forwarder.is_cut_off(can_read, now):
             why = "applies more slowly than the cell writes" if self._unapplied.is_late else self.voting.why_cut_off
             self.forwarder.close_waiting(can_read, why, now)
-        self.front.close_untrusted(now, is_behind=self.paxos.behind)
+        self.front.leases.close_untrusted(now, is_behind=self.paxos.behind, read_only=self.front.read_only)
         self._watch_age(can_read, now)
-        if self.front.ahead:
+        if self.front.table.ahead:
             self.front.admit_ahead(now)
-        if self.front.moved:
+        if self.front.table.moved:
             self.front.let_go_of_the_moved(now)
         self.forwarder.resend(now)
         if self.backup is not None:
@@ -1001,7 +996,7 @@ class Replica:
         front, age = self.front, self.age
         grows_old = can_read and age.at_least(now, self.tree.slot) >= min(UNWATCHED_MAX, self.options.stale_max // 4)
         if (self.watches_age or grows_old) and age.is_due(now):
-            front.reads_gathered = True
+            front.reads.request_round()
         if self.role == "observer":
             record = age.record(now, self.tree.slot)
             if record is not None:
@@ -1010,8 +1005,8 @@ class Replica:
                     self._ask_for_digest()  # these records fill the log of an idle cell, and a digest takes a slot
             elif self.disk.mark < self.tree.slot and self.disk.may_write_more(now):
                 self.paxos.write_soon()  # after a restart without a leader, the state is what clients have seen
-        front.judge_state(now, was_current=self.paxos.votes and self.admitted and self._has_data)
-        front.look_after_read_only(
+        front.read_only_sessions.check_staleness(now, was_current=self.paxos.votes and self.admitted and self._has_data)
+        front.read_only_sessions.tick(
             can_read=can_read,
             isolated=not can_read and self.forwarder.is_isolated(now),
             is_behind=self.forwarder.is_behind(now),
@@ -1031,10 +1026,10 @@ class Replica:
         touch_at = self.forwarder.next_touch_at(self.leadership)
         if touch_at is not None and touch_at < due:
             due = touch_at
-        close_at = self.front.next_close_at(self._ticked_at)
+        close_at = self.front.leases.next_close_at(self._ticked_at, read_only=self.front.read_only)
         if close_at is not None and close_at < due:
             due = close_at
-        ask_at = self.forwarder.next_ask_at() if self.front.reads_gathered else None
+        ask_at = self.forwarder.next_ask_at() if self.front.reads.reads_gathered else None
         if ask_at is not None and ask_at < due:
             due = ask_at
         snapshot_at = self.snapshots.next_deadline()
@@ -1061,12 +1056,12 @@ class Replica:
         self._now = now
         if self.backup is not None:
             return False
-        self.snapshots.backup = Backup(self.paxos.ask(now), now, wall_ms)
+        self.snapshots.set_backup(Backup(self.paxos.ask(now), now, wall_ms))
         return True
 
     def end_backup(self) -> None:
         """The backup was read by the caller, or the caller has stopped waiting."""
-        self.snapshots.backup = None
+        self.snapshots.set_backup(None)
 
     def _ask_for_backup_slot(self, now: Micros) -> None:
         """Ask for a digest if the backup needs one."""
@@ -1199,7 +1194,11 @@ class Replica:
     @property
     def watches_age(self) -> bool:
         """Whether this replica asks for the age of its state all the time. Others than observers do while it is needed."""
-        return self.front.isolated or bool(self.front.local) or self.role == "observer"
+        return (
+            self.front.read_only_sessions.isolated
+            or bool(self.front.read_only_sessions.local)
+            or self.role == "observer"
+        )
 
     @property
     def is_damaged(self) -> bool:

@@ -11,7 +11,7 @@ from typing import Final
 from synod.base import SECOND, Micros, Slot
 from synod.core.tree import Tree
 
-from ._backup import MARK_AGAIN_AFTER, Backup
+from ._backup import Backup
 from ._loans import Loans
 from ._options import ReplicaOptions
 from ._own_disk import Recovered
@@ -139,11 +139,12 @@ class Snapshots:
         self.slot = max(self.slot, slot)
         if slot >= self._lost_upto:
             self._lost_upto = 0
-        backup = self.backup
-        if backup is not None and backup.slot and not backup.saved:
-            backup.saved = slot == backup.slot
-            if not backup.saved:
-                self.fail_backup("there is no room on the disk for another snapshot")
+        if self.backup is not None:
+            self.backup.snapshot_saved(slot)
+
+    def installed_unused(self, slot: Slot) -> None:
+        """Record a peer's snapshot that became durable after the log had already passed its slot."""
+        self.slot = max(self.slot, slot)
 
     def abandon(self, tree: Tree) -> None:
         """A peer's snapshot is about to take the place of this state: stop writing one of it."""
@@ -160,6 +161,10 @@ class Snapshots:
 
     # -- the backup: see `_backup` ---------------------------------------------------------------------------
 
+    def set_backup(self, backup: Backup | None) -> None:
+        """Start tracking a backup, or stop."""
+        self.backup = backup
+
     def wants_digest(self, tree: Tree, now: Micros) -> bool:
         """Whether to ask the leader for a digest now, to begin the backup at its slot, or to learn that peers skipped one."""
         backup = self.backup
@@ -167,7 +172,7 @@ class Snapshots:
             return False
         if not self.may_begin(tree) or tree.digest_pending:
             return False
-        backup.mark_at = now + MARK_AGAIN_AFTER
+        backup.digest_requested(now)
         return True
 
     def begin_backup(self, tree: Tree) -> None:
@@ -178,10 +183,9 @@ class Snapshots:
         if not self.may_begin(tree):
             return
         self._begin(tree)
-        backup.slot, backup.zxid, backup.level = tree.slot, tree.zxid, tree.feature_level
-        backup.znodes, backup.sessions = tree.znodes, len(tree.sessions)
+        backup.begin(tree)
 
     def fail_backup(self, reason: str) -> None:
         """There will be no backup."""
         if self.backup is not None:
-            self.backup.error = reason
+            self.backup.fail(reason)

@@ -72,6 +72,10 @@ class Touches:
             return True
         return bool(self.refused) and now >= self._again_at
 
+    def set_probing(self, probes: bool) -> None:
+        """Start or stop sending rounds that only test whether a leader responds."""
+        self.probes = probes
+
     def note_wait(self, now: Micros) -> None:
         """Note that a round is due, whether a leader can hear it or not."""
         if self.waits_since is None:

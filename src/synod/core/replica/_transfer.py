@@ -308,6 +308,14 @@ class StateTransfer:
 
     # -- taking the state over -----------------------------------------------------------------------------
 
+    def begin_loading(self, loading: Iterator[Tree | None]) -> None:
+        """Start loading the downloaded snapshot. `load_some` advances the iterator."""
+        self.loading = loading
+
+    def stop_loading(self) -> None:
+        """Stop loading a snapshot that cannot be read."""
+        self.loading = None
+
     def load_some(self, now: Micros, out: Ready) -> None:
         """Go on loading the state of a peer's snapshot. Have it installed when it is whole, and refuse one that is not valid.
 

@@ -12,7 +12,8 @@ from __future__ import annotations
 import struct
 from typing import Final
 
-from synod.wire import FRAME_BYTES_MAX
+from synod.base import Micros
+from synod.wire import FRAME_BYTES_MAX, encode_connect_response
 
 from ._connection import CLOSED, OPEN, Connection
 from ._ready import Ready
@@ -22,6 +23,7 @@ HEAD: Final = struct.Struct(">iii")
 LENGTH: Final = struct.Struct(">i")
 REPLY: Final = struct.Struct(">iiqi")
 REPLY_BYTES: Final = 16  # xid, zxid, err: a reply that is only a header
+NO_PASSWORD: Final = bytes(16)
 
 TURN_BYTES_MAX: Final = 16 * FRAME_BYTES_MAX
 """Maximum size of the answers to reads of all connections in one turn: between two turns the host hears its peers."""
@@ -34,50 +36,49 @@ HELD_PARTS_MAX: Final = 100_000
 """Maximum number of parts of answers, and watch events, that wait until one client has taken the earlier ones."""
 
 
-class ClientOutput:
+class ConnectionTable:
     """The connections of one replica's clients, and what waits to be sent to them."""
 
-    # Interpreted, an object with more than 30 attributes in its dict has slower calls and reads.
     __slots__ = (
-        "_ahead",
-        "_by_session",
         "_closing",
-        "_dirty",
         "_handed",
-        "_moved",
         "_pauses",
-        "_turn_bytes",
+        "ahead",
+        "by_session",
         "connections",
+        "dirty",
         "events",
         "later",
+        "moved",
         "refused_frames",
+        "turn_bytes",
     )
 
     def __init__(self) -> None:
         self.connections: dict[int, Connection] = {}
-        self._by_session: dict[int, Connection] = {}
-        self._ahead: dict[int, Connection] = {}  # these wait for this replica to catch up
-        self._moved: dict[int, Connection] = {}  # by session
-        self._dirty: list[Connection] = []  # no numbers: to look one up costs as much as a reply
+        self.by_session: dict[int, Connection] = {}
+        self.ahead: dict[int, Connection] = {}  # these wait for this replica to catch up
+        self.moved: dict[int, Connection] = {}  # by session
+        self.dirty: list[Connection] = []  # no numbers: to look one up costs as much as a reply
         self._closing: list[tuple[int, str]] = []
         self._pauses: list[tuple[int, bool]] = []
         self.later: dict[int, Connection] = {}
         """Connections with work left because a limit of this turn was reached: see `Front.go_on`."""
-        self._turn_bytes = 0  # size of all answers to reads in this turn
+        self.turn_bytes = 0  # size of all answers to reads in this turn
         self._handed = 0  # size of the answers that were handed over in portions in this turn
         self.refused_frames = 0
         self.events = 0
 
-    def _mark(self, c: Connection) -> None:
+    def mark(self, c: Connection) -> None:
         """Note that a connection has output, or may have some."""
         if not c.dirty:
             c.dirty = True
-            self._dirty.append(c)
+            self.dirty.append(c)
 
-    def _reply(self, c: Connection, xid: int, err: int, zxid: int) -> None:
+    def reply(self, c: Connection, xid: int, err: int, zxid: int) -> None:
         """Answer by a header. With zxid 0 a client that sets its watches again later misses no event."""
         c.out.append(REPLY.pack(REPLY_BYTES, xid, zxid, err))
-        self._mark(c)
+        self.mark(c)
 
     def watcher(self, conn: int) -> list[bytes] | None:
         """The output of a connection that a watch event is for."""
@@ -85,14 +86,29 @@ class ClientOutput:
         if c is None or c.state != OPEN:
             return None
         self.events += 1
-        self._mark(c)
+        self.mark(c)
         return c.out
 
-    def _pause(self, c: Connection) -> None:
+    def pause(self, c: Connection) -> None:
         """Read no more from the socket of a connection."""
         if not c.paused and c.state != CLOSED:
             c.paused = True
             self._pauses.append((c.id, True))
+
+    def unpause(self, c: Connection, now: Micros) -> None:
+        """Resume reading from the socket of a paused connection."""
+        c.paused = False
+        c.heard_at = now  # silence counts only while the socket is read
+        self._pauses.append((c.id, False))
+
+    def defer(self, c: Connection) -> None:
+        """Continue with a connection in the next turn."""
+        self.later[c.id] = c
+
+    def take_deferred(self) -> dict[int, Connection]:
+        """Return the connections that were deferred, in order, and start a new list."""
+        later, self.later = self.later, {}
+        return later
 
     # -- closing ----------------------------------------------------------------------------------------
 
@@ -102,11 +118,11 @@ class ClientOutput:
             return
         c.state = CLOSED
         c.buffer = b""
-        self._ahead.pop(c.id, None)
-        if self._moved.get(c.session) is c:
-            del self._moved[c.session]
-        if self._by_session.get(c.session) is c:
-            del self._by_session[c.session]
+        self.ahead.pop(c.id, None)
+        if self.moved.get(c.session) is c:
+            del self.moved[c.session]
+        if self.by_session.get(c.session) is c:
+            del self.by_session[c.session]
         self._closing.append((c.id, reason))
 
     def close_all(self, reason: str) -> None:
@@ -114,7 +130,25 @@ class ClientOutput:
         for c in list(self.connections.values()):
             self.close(c, reason)
 
-    def _refuse(self, c: Connection, what: str) -> None:
+    def reject_session(self, c: Connection) -> None:
+        c.out.append(framed(encode_connect_response(0, 0, NO_PASSWORD, read_only_field(c))))
+        self.mark(c)
+        self.close(c, "the session is over, or its password is wrong")
+
+    def remove(self, c: Connection) -> None:
+        """Drop a connection whose socket is gone from all indexes."""
+        del self.connections[c.id]
+        c.state = CLOSED
+        self.ahead.pop(c.id, None)
+        self.later.pop(c.id, None)
+        if self.moved.get(c.session) is c:
+            del self.moved[c.session]
+        if c.dirty:
+            self.dirty.remove(c)
+        if self.by_session.get(c.session) is c:
+            del self.by_session[c.session]
+
+    def refuse(self, c: Connection, what: str) -> None:
         self.refused_frames += 1
         self.close(c, f"the client sent {what}")
 
@@ -122,10 +156,10 @@ class ClientOutput:
 
     def drain(self, ready: Ready) -> None:
         """Hand over output bytes per connection, connections to close after that, and those to pause or resume."""
-        crowded = self._turn_bytes > 2 * TURN_BYTES_MAX
-        self._turn_bytes = self._handed = 0
-        if self._dirty:
-            for c in self._dirty:
+        crowded = self.turn_bytes > 2 * TURN_BYTES_MAX
+        self.turn_bytes = self._handed = 0
+        if self.dirty:
+            for c in self.dirty:
                 c.dirty = c.progress = False
                 if c.held or c.answer_bytes > 2 * ANSWER_BYTES_MAX or (crowded and c.answer_bytes):
                     c.answer_bytes = 0
@@ -136,7 +170,7 @@ class ClientOutput:
                 if c.out:
                     ready.client_output.append((c.id, c.out[0] if len(c.out) == 1 else b"".join(c.out)))
                     c.out.clear()
-            self._dirty.clear()
+            self.dirty.clear()
         if self._closing:
             closing, self._closing = self._closing, []
             ready.client_closes = tuple(one for one in closing if not self._is_held(one))
@@ -175,3 +209,13 @@ class ClientOutput:
             del c.out[:count]
             self._handed += size
             c.held = bool(c.out)
+
+
+def read_only_field(c: Connection) -> int | None:
+    """The last byte of an answer to a connect request: a session of the cell. Old clients send and expect none."""
+    return None if c.read_only_asked is None else 0
+
+
+def framed(body: bytes) -> bytes:
+    """Put the length before a record."""
+    return LENGTH.pack(len(body)) + body
