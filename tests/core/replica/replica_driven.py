@@ -196,7 +196,7 @@ class Driven:
             for part in ready.transfer_writes:
                 self.replica.transfer_written(part.slot, part.offset + len(part.data), self.now)
             self.most = max(self.most, sum(len(data) for _, data in ready.client_output))
-            connections = self.replica.front.connections.values()
+            connections = self.replica.frontend.connections.values()
             self.held = max(self.held, sum(len(part) for c in connections for part in c.out))
             for conn, data in ready.client_output:
                 self.output[conn] = self.output.get(conn, b"") + data

@@ -62,7 +62,7 @@ def test_a_look_without_a_lasting_connection_counts() -> None:
     driven = Driven(*entries(1, 2), mark=2)
     for peer in (2, 3):
         assert driven.replica.paxos.only_learns
-        driven.replica.welcomed(peer, 0, driven.now)
+        driven.replica.disk_accepted(peer, 0, driven.now)
     driven.meet(hello(2))
     assert votes(driven)
 
@@ -71,7 +71,7 @@ def test_what_a_look_tells_of_the_members_counts() -> None:
     """The replica with the lowest id has no other source before it votes."""
     driven = Driven(*entries(1, 2), mark=2)
     for peer in (2, 3):
-        driven.replica.welcomed(peer, 1, driven.now)
+        driven.replica.disk_accepted(peer, 1, driven.now)
     assert driven.replica.paxos.only_learns
 
 

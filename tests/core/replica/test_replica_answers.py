@@ -10,7 +10,7 @@ from replica_driven import Driven, batch, entries, hello
 
 from synod.base import SECOND, Ballot
 from synod.core.paxos import Accept, Heartbeat
-from synod.core.replica import Forward, ReplicaOptions, Touch, TouchAck, encode_message
+from synod.core.replica import Forward, ReplicaOptions, SessionHeartbeat, SessionHeartbeatAck, encode_message
 from synod.core.replica._connection_table import HELD_PARTS_MAX
 from synod.core.replica._login import USER_BYTES_MAX
 from synod.core.replica._outbox import Outbox
@@ -119,8 +119,8 @@ def follow(driven: Driven, *, read_only: bool) -> None:
     """Have replica 3 lead."""
     beat = Heartbeat(Ballot(9, 3), 0, 1, quorum_connected=True, read_only=read_only)
     for _, message in driven.take(3, beat) + driven.wait(SECOND // 10):
-        if isinstance(message, Touch):
-            driven.take(3, TouchAck(message.round, ()))
+        if isinstance(message, SessionHeartbeat):
+            driven.take(3, SessionHeartbeatAck(message.round, ()))
 
 
 @pytest.mark.parametrize("reads", ["linearizable", "sequential"])
@@ -130,7 +130,7 @@ def test_more_reads_than_may_wait_are_all_answered(reads: str) -> None:
     driven.say(1, b"".join(map(get, range(1, 101))) + PING)
     driven.wait(SECOND)
     assert [xid for xid, _, _ in answers(driven)] == [*range(1, 101), XID_PING]
-    assert not driven.replica.front.connections[1].paused
+    assert not driven.replica.frontend.connections[1].paused
 
 
 def test_a_socket_is_read_again_after_a_reconfig_that_held_up_reads() -> None:
@@ -148,7 +148,7 @@ def test_more_writes_than_may_wait_are_all_refused_while_the_cell_is_read_only()
     follow(driven, read_only=True)
     driven.say(1, b"".join(map(put, range(1, 101))))
     assert [(xid, err) for xid, err, _ in answers(driven)] == [(xid, ERR_NOT_READ_ONLY) for xid in range(1, 101)]
-    assert not driven.replica.front.connections[1].paused
+    assert not driven.replica.frontend.connections[1].paused
 
 
 @pytest.mark.parametrize("before", [False, True])
@@ -159,7 +159,7 @@ def test_a_replica_whose_outbox_is_full_refuses_writes_when_the_cell_is_read_onl
     driven.output.clear()
     follow(driven, read_only=False)
     driven.say(1, put(1, 200_000))
-    assert driven.replica.front.overloaded
+    assert driven.replica.frontend.overloaded
     if before:
         driven.say(2, put(7) + PING)
         assert not answers(driven, 2)
@@ -292,7 +292,7 @@ def test_a_client_that_takes_nothing_costs_a_bounded_memory() -> None:
     driven.connect(2)
     driven.replica.client_flow(1, True, driven.now)
     driven.say(1, b"".join(get(xid, b"/large") for xid in range(3, 43)) + put(43))
-    waiting = driven.replica.front.connections[1]
+    waiting = driven.replica.frontend.connections[1]
     for _ in range(HELD_PARTS_MAX // 1_000 + 1):
         driven.say(2, put(1) * 1_000)
         assert len(waiting.out) <= HELD_PARTS_MAX + 2_000
@@ -320,7 +320,7 @@ def test_one_event_long_after_the_last_answer_prolongs_nothing() -> None:
         driven = serving()
         driven.connect(2, 60_000)
         driven.say(1, add_watch(1, b"/") + get(2))
-        session = driven.replica.front.connections[1].session
+        session = driven.replica.frontend.connections[1].session
         driven.say(1, put(3, 5_000)[:3_000])
         driven.wait(39 * SECOND // 10)
         if event:
@@ -382,8 +382,8 @@ def test_a_client_lives_while_its_writes_are_applied_in_parts() -> None:
         driven.now += SECOND // 4
         driven.replica.tick(driven.now, 0)
         for _, message in driven.take(3, Heartbeat(leader, slot, 1, quorum_connected=True, read_only=False), turns=1):
-            if isinstance(message, Touch):
-                driven.replica.step(3, encode_message(TouchAck(message.round, ())), driven.now)
+            if isinstance(message, SessionHeartbeat):
+                driven.replica.step(3, encode_message(SessionHeartbeatAck(message.round, ())), driven.now)
                 touched_at = driven.now if session in message.sessions else touched_at
         assert driven.now - touched_at < SECOND
     assert driven.now - began > 4 * SECOND, "it took longer than the session's timeout"
@@ -411,8 +411,8 @@ def test_a_client_lives_while_its_writes_wait_behind_those_of_another(takes_answ
         driven.now += SECOND // 4
         driven.replica.tick(driven.now, 0)
         for _, message in driven.take(3, Heartbeat(leader, slot, 1, quorum_connected=True, read_only=False), turns=1):
-            if isinstance(message, Touch):
-                driven.replica.step(3, encode_message(TouchAck(message.round, ())), driven.now)
+            if isinstance(message, SessionHeartbeat):
+                driven.replica.step(3, encode_message(SessionHeartbeatAck(message.round, ())), driven.now)
                 touched_at = driven.now if session in message.sessions else touched_at
         longest = max(longest, driven.now - touched_at)
     assert longest < 3 * SECOND if takes_answers else longest > 4 * SECOND
@@ -523,16 +523,16 @@ def test_many_followers_are_told_of_a_large_transaction_in_parts(reads: str) -> 
         driven.say(conn, add_watch(1, b"/x"))
     driven.connect(50)
     driven.output.clear()
-    front = driven.replica.front
+    frontend = driven.replica.frontend
     driven.replica.client_data(1, encode_request(7, Multi((SetData("/x", b""),) * 1_000)), driven.now)
-    while front.tree.watches.audience is None:
+    while frontend.tree.watches.audience is None:
         assert not driven.output
         driven.drain(1)
     turns = 1
     driven.now += SECOND  # so that the next round of touches starts
     driven.replica.client_data(2, PING, driven.now)
     driven.replica.client_data(50, add_watch(9, b"/x"), driven.now)
-    while front.tree.watches.audience is not None:
+    while frontend.tree.watches.audience is not None:
         driven.drain(1)
         turns += 1
         if turns == 2 and reads == "sequential":
@@ -551,7 +551,7 @@ def test_many_followers_are_told_of_a_large_transaction_in_parts(reads: str) -> 
 @pytest.mark.requires("pure")  # compiled code does not look up a constant
 def test_the_watches_of_many_closed_connections_are_removed_in_parts(monkeypatch: pytest.MonkeyPatch) -> None:
     """The replica hears its peers in between."""
-    monkeypatch.setattr("synod.core.replica._front.FORGOTTEN_PATHS_MAX", 2)
+    monkeypatch.setattr("synod.core.replica._frontend.UNWATCHED_PATHS_MAX", 2)
     driven = serving()
     for conn in range(2, 12):
         driven.connect(conn)
@@ -572,7 +572,7 @@ def test_many_reads_before_a_write_are_weighed() -> None:
     driven.say(1, create(1, b"/some", 16_000))
     driven.output.clear()
     driven.replica.client_data(1, b"".join(get(xid, b"/some") for xid in range(2, 1_002)) + put(1_002), driven.now)
-    assert not driven.replica.front.connections[1].awaits_log, (
+    assert not driven.replica.frontend.connections[1].awaits_log, (
         "the write waits, or all answers were made when it is applied"
     )
     driven.wait(SECOND)
@@ -625,13 +625,13 @@ def test_a_ping_overtakes_writes_that_wait() -> None:
     driven.output.clear()
     driven.peer_hangs = True
     driven.say(1, put(1, 200_000))
-    assert driven.replica.front.overloaded
+    assert driven.replica.frontend.overloaded
     driven.say(2, put(1)[:20])
     driven.say(2, put(1)[20:] + PING + put(2) + PING[:5])
     driven.say(2, PING[5:])
-    waiting = driven.replica.front.connections[2]
+    waiting = driven.replica.frontend.connections[2]
     assert waiting.buffer == put(1) + put(2)
-    assert len(driven.replica.front.touches.pings[waiting.session]) == 2
+    assert len(driven.replica.frontend.heartbeats.pings[waiting.session]) == 2
     driven.peer_goes_on()
     driven.wait(SECOND)
     assert sorted(xid for xid, _, _ in answers(driven, 2)) == [XID_PING, XID_PING, 1, 2]
@@ -658,9 +658,9 @@ def test_the_answer_to_a_ping_shows_nothing_that_an_earlier_request_waits_for() 
     driven.peer_hangs = True
     driven.say(1, get(1))
     (session,) = driven.replica.tree.sessions
-    front = driven.replica.front
-    front.touches._sent[session] = [front.connections[1]]
-    front.pong(session)
+    frontend = driven.replica.frontend
+    frontend.heartbeats._sent[session] = [frontend.connections[1]]
+    frontend.pong(session)
     driven.drain()
     assert struct.unpack_from(">iiq", driven.output[1])[1:] == (XID_PING, 0)
 
@@ -671,7 +671,7 @@ def test_requests_that_wait_are_bounded_by_their_bytes() -> None:
     driven.replica.client_flow(1, True, driven.now)
     for xid in range(10):
         driven.say(1, get(xid, b"/" + b"x" * 900_000))
-    waiting = driven.replica.front.connections[1]
+    waiting = driven.replica.frontend.connections[1]
     assert waiting.paused
     assert waiting.read_bytes < 4 * 900_000
     driven.replica.client_flow(1, False, driven.now)
@@ -757,7 +757,7 @@ def test_an_abandoned_attachment_does_not_take_the_session(cut_off: str) -> None
         leader.take(3, forward)
     assert len(leader.replica.tree.sessions) == 2, "the other client's session is opened"
     assert leader.replica.tree.sessions[session].attach_epoch == before
-    assert leader.replica.front.connections[1].session == session
+    assert leader.replica.frontend.connections[1].session == session
 
 
 def lose_peers(driven: Driven) -> None:

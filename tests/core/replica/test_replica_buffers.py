@@ -50,7 +50,7 @@ def crowded(driven: Driven) -> None:
     """A replica whose outbox another client's write has filled, so that further writes wait."""
     driven.peer_hangs = True
     driven.say(1, encode_request(1, SetData("/", bytes(200_000))))
-    assert driven.replica.front.overloaded
+    assert driven.replica.frontend.overloaded
 
 
 @in_one_test("offset", range(90, 150))

@@ -35,7 +35,8 @@ def host_of(driven: Driven) -> Any:
         peer_met=peer_met,
         peer_lost=peer_lost,
         peer_refused=lambda connection, reason: None,
-        forgotten=lambda peer, reason: replica.forgotten(peer, reason, driven.now),
+        disk_rolled_back=lambda peer, reason: replica.disk_rolled_back(peer, reason, driven.now),
+        forgotten=lambda peer, reason: replica.disk_rolled_back(peer, reason, driven.now),  # TEMPORARY
     )
 
 

@@ -181,7 +181,7 @@ def test_hellos_show_the_same_until_the_peer_has_accepted_one() -> None:
     driven.take(2, Heartbeat(Ballot(1, 2), 5, 1, quorum_connected=True, read_only=False))
     driven.take(2, Slots(3, 5, False, entries(3, 4, 5)))
     assert decode_message(driven.replica.hello(3)).last_slot == decode_message(early).last_slot == 2
-    driven.replica.welcomed(3, 0, driven.now)
+    driven.replica.disk_accepted(3, 0, driven.now)
     assert decode_message(driven.replica.hello(3)).last_slot == 5
 
 
@@ -333,5 +333,5 @@ def test_a_refusal_counts_unless_the_peer_would_accept_the_next_hello(reason: st
     """The peer may have judged a hello that came late, and a sound replica would stop permanently."""
     driven = Driven(*entries(1))
     assert (driven.replica.disk.promised, driven.replica.disk.slot) == (Ballot(1, 2), 1)
-    assert driven.replica.forgotten(3, reason, driven.now) == counts
+    assert driven.replica.disk_rolled_back(3, reason, driven.now) == counts
     assert bool(driven.replica.stopped) == counts

@@ -6,7 +6,7 @@ from replica_driven import Driven, hello
 
 from synod.base import MILLISECOND, SECOND, Ballot, Micros, ReplicaId
 from synod.core.paxos import Heartbeat, Prepare, Probe, TakeOver
-from synod.core.replica import Forward, ReplicaOptions, Touch
+from synod.core.replica import Forward, ReplicaOptions, SessionHeartbeat
 from synod.core.tree import encode_attach, encode_auth, encode_create_session, encode_group, encode_slice
 from synod.wire import (
     CREATE_EPHEMERAL,
@@ -92,13 +92,15 @@ def test_a_shorter_timeout_counts_once_the_client_knows_it() -> None:
     for session in (told, untold):
         leader.forward(encode_attach(session, session, bytes(16), TIMEOUT // MILLISECOND), via=3)
     leader.wait(3 * TIMEOUT)
-    leader.take(3, Touch(1, (told,)))  # it may be an old one, of a replica that was cut off with the connection before
+    leader.take(
+        3, SessionHeartbeat(1, (told,))
+    )  # it may be an old one, of a replica that was cut off with the connection before
     leader.wait(2 * TIMEOUT - SOON)
     assert leader.lives(told)
     assert leader.lives(untold)
     leader.wait(2 * SOON)
     assert not leader.lives(untold)
-    leader.take(3, Touch(2, (told,)))
+    leader.take(3, SessionHeartbeat(2, (told,)))
     leader.wait(TIMEOUT + SOON)
     assert not leader.lives(told)
 
@@ -151,7 +153,7 @@ def test_a_ping_is_answered_while_the_writes_of_others_wait() -> None:
     leader.peer_hangs = True
     for xid in (1, 2, 3):
         leader.say(1, encode_request(xid, SetData("/", bytes(1_000))))
-    assert leader.replica.front.overloaded
+    assert leader.replica.frontend.overloaded
     before = len(leader.output[2])
     leader.say(2, frame(XID_PING, OP_PING))
     leader.wait(SOON)
@@ -182,7 +184,7 @@ def test_a_replica_that_starts_again_and_again_keeps_no_dead_client() -> None:
     """No touch of a process that has ended is on its way, however long its replica was away."""
     leader = Leader()
     session = leader.open(via=3)
-    leader.take(3, Touch(1, (session,)))
+    leader.take(3, SessionHeartbeat(1, (session,)))
     for boot in range(2, 6):
         leader.wait(TIMEOUT // 4)
         leader.meet(hello(3, boot=boot))
@@ -195,7 +197,7 @@ def test_a_replica_that_is_away_again_and_again_keeps_no_dead_client_for_long() 
     """Its pauses do not count as silence of its clients, but only up to four election timeouts in all."""
     leader = Leader()
     session = leader.open(via=3)
-    leader.take(3, Touch(1, (session,)))
+    leader.take(3, SessionHeartbeat(1, (session,)))
     began = leader.now
     while leader.lives(session):
         assert leader.now < began + TIMEOUT + 3 * SECOND
@@ -220,7 +222,7 @@ def test_a_silence_that_the_absence_of_a_replica_has_cleared_is_logged_again() -
     session = leader.open(5 * TIMEOUT, via=3)
     leader.wait(3 * TIMEOUT)
     for round_ in (1, 2):  # the first touch is refused, and clears the silence until now
-        leader.take(3, Touch(round_, (session,)))
+        leader.take(3, SessionHeartbeat(round_, (session,)))
     leader.wait(5 * TIMEOUT // 2 - 50 * MILLISECOND)
     leader.peer_hangs = True
     leader.wait(SOON)

@@ -170,7 +170,7 @@ def test_a_late_hello_of_an_earlier_disk_does_not_keep_a_new_cell_from_beginning
 
 
 def test_a_replica_that_has_just_met_the_last_first_voter_can_say_what_it_waits_for() -> None:
-    assert "it waits for a moment" in Admission((), fresh=True, patience=0).why()
+    assert "it waits for a moment" in Admission((), fresh=True, timeout=0).why()
 
 
 def test_a_first_voter_that_has_gone_is_not_counted_on() -> None:

@@ -110,7 +110,7 @@ def test_a_ping_without_a_leader_causes_no_busy_loop() -> None:
     alone = Alone(members=3)
     alone.advance(3 * SECOND)
     replica = alone.replica
-    replica.front.touches.heard[7] = replica._now  # as the ping of a session leaves it behind
+    replica.frontend.heartbeats.heard[7] = replica._now  # as the ping of a session leaves it behind
     woken = 0
     until = alone.now + 2 * SECOND
     while replica.next_deadline() <= until:

@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 import pytest
 
 from synod.base import MILLISECOND, SECOND, Ballot
-from synod.core.replica import CellClock, Deadlines, Touches
+from synod.core.replica import CellClock, SessionDeadlines, SessionHeartbeats
 
 BALLOT = Ballot(3, 1)
 SOON = SECOND // 2
@@ -23,19 +23,19 @@ class FakeSession:
     ephemerals: dict[bytes, None] = field(default_factory=dict)
 
 
-def run(deadlines: Deadlines, sessions: dict[int, FakeSession], start: int, stop: int) -> tuple[list, list]:
+def run(deadlines: SessionDeadlines, sessions: dict[int, FakeSession], start: int, stop: int) -> tuple[list, list]:
     """Look every 50 ms; returns (expired, silent) as (session, when)."""
     expired, silent = [], []
     for now in range(start, stop, STEP):
-        verdict = deadlines.look(sessions, now)
-        expired += [(session, now) for session in deadlines.condemned(verdict.expire, now)]
-        silent += [(session, now) for session, _ in verdict.silent]
+        result = deadlines.scan(sessions, now)
+        expired += [(session, now) for session in deadlines.confirm_expired(result.expire, now)]
+        silent += [(session, now) for session, _ in result.silent]
     return expired, silent
 
 
-def reigning(sessions: dict[int, FakeSession], began: int = 0, *, outage: int = 0) -> Deadlines:
+def reigning(sessions: dict[int, FakeSession], began: int = 0, *, outage: int = 0) -> SessionDeadlines:
     """The deadlines of a new leader."""
-    deadlines = Deadlines(BALLOT, soon=SOON, outage=outage, began=began)
+    deadlines = SessionDeadlines(BALLOT, election_timeout=SOON, outage=outage, began=began)
     deadlines.begin(sessions)
     return deadlines
 
@@ -70,7 +70,7 @@ def test_touches_keep_a_session():
         assert expired == []
         at += SECOND
         deadlines.settled(deadlines.proposed(), at)
-        assert deadlines.touch(7, 2, sessions, at)
+        assert deadlines.heartbeat(7, 2, sessions, at)
 
 
 def test_no_touch_is_acknowledged_while_an_expiry_is_under_way():
@@ -83,9 +83,9 @@ def test_no_touch_is_acknowledged_while_an_expiry_is_under_way():
         if expired:
             break
     assert expired
-    assert not deadlines.touch(7, 2, sessions, 5 * SECOND)
+    assert not deadlines.heartbeat(7, 2, sessions, 5 * SECOND)
     deadlines.settled(deadlines.proposed(), 5 * SECOND)
-    assert deadlines.touch(7, 2, sessions, 5 * SECOND), "the expiry was void: the session lives"
+    assert deadlines.heartbeat(7, 2, sessions, 5 * SECOND), "the expiry was void: the session lives"
 
 
 def test_no_touch_is_acknowledged_while_a_silence_is_on_its_way_or_logged():
@@ -94,13 +94,13 @@ def test_no_touch_is_acknowledged_while_a_silence_is_on_its_way_or_logged():
     deadlines = reigning(sessions)
     _, silent = run(deadlines, sessions, 0, 3 * SECOND)
     assert silent
-    assert not deadlines.touch(7, 2, sessions, 3 * SECOND), "proposed"
+    assert not deadlines.heartbeat(7, 2, sessions, 3 * SECOND), "proposed"
     sessions[7].silent_since_ms = 0
     deadlines.settled(deadlines.proposed(), 3 * SECOND)
-    assert not deadlines.touch(7, 2, sessions, 3 * SECOND), "logged"
+    assert not deadlines.heartbeat(7, 2, sessions, 3 * SECOND), "logged"
     assert deadlines.take_clear_due() == (7,)
     sessions[7].silent_since_ms = None
-    assert deadlines.touch(7, 2, sessions, 3 * SECOND), "cancelled"
+    assert deadlines.heartbeat(7, 2, sessions, 3 * SECOND), "cancelled"
 
 
 def test_repeated_touches_cancel_a_silence_only_once():
@@ -110,14 +110,14 @@ def test_repeated_touches_cancel_a_silence_only_once():
     """
     sessions = {7: FakeSession(timeout_ms=8_000, silent_since_ms=0)}
     deadlines = reigning(sessions)
-    assert not deadlines.touch(7, 2, sessions, SECOND)
+    assert not deadlines.heartbeat(7, 2, sessions, SECOND)
     assert deadlines.take_clear_due() == (7,)
     for at in range(SECOND, 3 * SECOND, STEP):
-        assert not deadlines.touch(7, 2, sessions, at)
+        assert not deadlines.heartbeat(7, 2, sessions, at)
     assert deadlines.take_clear_due() == ()
     assert deadlines.proposed() == (7,)
     deadlines.settled(deadlines.proposed(), 3 * SECOND)
-    assert not deadlines.touch(7, 2, sessions, 3 * SECOND), "the record was void: another is needed"
+    assert not deadlines.heartbeat(7, 2, sessions, 3 * SECOND), "the record was void: another is needed"
     assert deadlines.take_clear_due() == (7,)
 
 
@@ -127,7 +127,7 @@ def test_a_record_of_a_silence_that_a_write_ended_before_it_is_cancelled_at_once
     deadlines = reigning(sessions)
     _, silent = run(deadlines, sessions, 0, SECOND)
     assert silent
-    deadlines.touched(7, SECOND)
+    deadlines.request_applied(7, SECOND)
     sessions[7].silent_since_ms = 0
     deadlines.settled(deadlines.proposed(), SECOND)
     assert deadlines.take_clear_due() == (7,)
@@ -137,11 +137,11 @@ def test_a_silence_that_a_write_has_ended_is_not_logged():
     """Its leader may die before it clears the record, and the next one would count from before the write."""
     sessions = {7: FakeSession()}
     deadlines = reigning(sessions)
-    silences = deadlines.look(sessions, SECOND).silent
+    silences = deadlines.scan(sessions, SECOND).silent
     assert silences == [(7, 0)]
-    deadlines.touched(7, SECOND)
+    deadlines.request_applied(7, SECOND)
     assert deadlines.still_silent(silences) == []
-    assert deadlines.touch(7, 2, sessions, SECOND), "there is nothing to cancel"
+    assert deadlines.heartbeat(7, 2, sessions, SECOND), "there is nothing to cancel"
 
 
 def test_an_old_leader_logs_only_silences_that_the_living_do_not_reach():
@@ -154,7 +154,7 @@ def test_an_old_leader_logs_only_silences_that_the_living_do_not_reach():
     for at in range(0, 6 * SECOND, SECOND):
         run(deadlines, sessions, at, at + SECOND)
         deadlines.settled(deadlines.proposed(), at + SECOND)
-        assert deadlines.touch(7, 2, sessions, at + SECOND)
+        assert deadlines.heartbeat(7, 2, sessions, at + SECOND)
     expired, silent = run(deadlines, sessions, 6 * SECOND, 9 * SECOND)
     assert not expired
     assert 8 * SECOND <= silent[0][1] <= 8 * SECOND + 250 * MILLISECOND
@@ -165,9 +165,9 @@ def test_a_second_silence_soon_after_an_election_is_noticed_as_quickly():
     sessions = {7: FakeSession(timeout_ms=30_000, silent_since_ms=0)}
     deadlines = reigning(sessions, 5 * SECOND)
     run(deadlines, sessions, 5 * SECOND, 6 * SECOND)
-    deadlines.touch(7, 2, sessions, 6 * SECOND)
+    deadlines.heartbeat(7, 2, sessions, 6 * SECOND)
     sessions[7].silent_since_ms = None
-    assert deadlines.touch(7, 2, sessions, 6 * SECOND), "its origin repeats the touch"
+    assert deadlines.heartbeat(7, 2, sessions, 6 * SECOND), "its origin repeats the touch"
     _, silent = run(deadlines, sessions, 6 * SECOND, 9 * SECOND)
     assert 6 * SECOND + SOON <= silent[0][1] <= 6 * SECOND + 2 * SOON + 250 * MILLISECOND
 
@@ -178,7 +178,7 @@ def test_a_refused_touch_is_acknowledged_though_its_repeats_take_long(repeat_aft
     sessions = {7: FakeSession(silent_since_ms=0)}
     deadlines = reigning(sessions)
     for at in range(0, 3 * repeat_after, repeat_after):
-        if deadlines.touch(7, 2, sessions, at):
+        if deadlines.heartbeat(7, 2, sessions, at):
             break
         deadlines.settled(deadlines.take_clear_due(), at)
         sessions[7].silent_since_ms = None
@@ -193,7 +193,7 @@ def test_a_silence_is_logged_though_the_repeat_of_a_refused_touch_never_comes():
     """Its origin has died with the client. The next leader must not count more than half of the timeout again."""
     sessions = {7: FakeSession(timeout_ms=30_000, silent_since_ms=0)}
     deadlines = reigning(sessions)
-    assert not deadlines.touch(7, 2, sessions, 0)
+    assert not deadlines.heartbeat(7, 2, sessions, 0)
     deadlines.settled(deadlines.take_clear_due(), 0)
     sessions[7].silent_since_ms = None
     _, silent = run(deadlines, sessions, 0, 15 * SECOND + 2 * SOON)
@@ -218,7 +218,7 @@ def test_a_new_leader_waits_for_touches_before_it_expires_sessions():
     deadlines = reigning(sessions, begin)
     expired, _ = run(deadlines, sessions, begin, begin + SOON)
     assert expired == []
-    assert not deadlines.touch(1, 2, sessions, begin + SOON - STEP)
+    assert not deadlines.heartbeat(1, 2, sessions, begin + SOON - STEP)
     expired, _ = run(deadlines, sessions, begin + SOON, begin + 2 * SOON)
     assert [session for session, _ in expired] == [2]
 
@@ -238,7 +238,7 @@ def test_many_silences_are_logged_a_thousand_at_a_time():
     """One batch of ten thousand records would delay all clients after a change of leaders."""
     sessions = {id_: FakeSession() for id_ in range(2_500)}
     deadlines = reigning(sessions)
-    counts = [len(deadlines.look(sessions, SOON + 2 * STEP * i).silent) for i in range(2, 8)]
+    counts = [len(deadlines.scan(sessions, SOON + 2 * STEP * i).silent) for i in range(2, 8)]
     assert max(counts) == 1_000
     assert sum(counts) == 2_500
 
@@ -260,7 +260,7 @@ def test_a_touch_before_the_silence_is_logged_is_answered_at_once():
     deadlines = reigning(sessions)
     _, silent = run(deadlines, sessions, 0, SOON + 3 * STEP)
     assert len(silent) < 3_000
-    assert deadlines.touch(2_999, 2, sessions, SOON + 3 * STEP)
+    assert deadlines.heartbeat(2_999, 2, sessions, SOON + 3 * STEP)
     _, silent = run(deadlines, sessions, SOON + 3 * STEP, 2 * SOON)
     assert 2_998 in dict(silent)
     assert 2_999 not in dict(silent)
@@ -270,11 +270,11 @@ def test_no_silence_is_logged_while_nothing_can_be_chosen():
     """Its end could not be logged either: a client that is heard again would get no answer until there is a quorum."""
     sessions = {7: FakeSession()}
     deadlines = reigning(sessions)
-    assert deadlines.look(sessions, 2 * SECOND, read_only=True).silent == []
+    assert deadlines.scan(sessions, 2 * SECOND, read_only=True).silent == []
     assert deadlines.proposed() == ()
-    assert deadlines.touch(7, 2, sessions, 2 * SECOND)
-    assert deadlines.look(sessions, 5 * SECOND, read_only=True).silent == []
-    assert deadlines.look(sessions, 5 * SECOND + STEP).silent == [(7, 2 * SECOND)]
+    assert deadlines.heartbeat(7, 2, sessions, 2 * SECOND)
+    assert deadlines.scan(sessions, 5 * SECOND, read_only=True).silent == []
+    assert deadlines.scan(sessions, 5 * SECOND + STEP).silent == [(7, 2 * SECOND)]
 
 
 def test_cell_time_goes_on_from_leader_to_leader():
@@ -306,8 +306,8 @@ def test_an_origin_that_was_away_costs_its_sessions_nothing():
     """The silence of a follower is not the silence of its clients."""
     sessions = {1: FakeSession(), 2: FakeSession()}
     deadlines = reigning(sessions)
-    assert deadlines.touch(1, 2, sessions, 0)
-    assert deadlines.touch(2, 3, sessions, 0)
+    assert deadlines.heartbeat(1, 2, sessions, 0)
+    assert deadlines.heartbeat(2, 3, sessions, 0)
     run(deadlines, sessions, 0, 3 * SECOND)
     deadlines.extend(3 * SECOND, 3 * SECOND, via=2)
     expired, _ = run(deadlines, sessions, 3 * SECOND, 5 * SECOND)
@@ -316,26 +316,26 @@ def test_an_origin_that_was_away_costs_its_sessions_nothing():
 
 def test_a_round_of_touches_is_answered_once_and_repeated_when_its_answer_is_lost():
     """The sessions of an unanswered round go along with the next one."""
-    touches = Touches(25 * MILLISECOND, SECOND)
+    heartbeats = SessionHeartbeats(25 * MILLISECOND, SECOND)
     live = {1, 2, 3}
-    assert touches.next_at == 0
-    touches.heard = {1: 0, 2: 0}
-    first = touches.start(live, 0)
+    assert heartbeats.next_at == 0
+    heartbeats.heard = {1: 0, 2: 0}
+    first = heartbeats.start(live, 0)
     assert first.sessions == (1, 2)
-    assert touches.next_at == SECOND
-    touches.leader_changed()
-    assert touches.next_at == 0
-    touches.heard = {3: 0}
-    second = touches.start(live, 30 * MILLISECOND)
+    assert heartbeats.next_at == SECOND
+    heartbeats.leader_changed()
+    assert heartbeats.next_at == 0
+    heartbeats.heard = {3: 0}
+    second = heartbeats.start(live, 30 * MILLISECOND)
     assert second.sessions == (1, 2, 3)
-    assert touches.answered(first.round, (), 0) == ()
-    assert touches.answered(second.round, (2,), 0) == (1, 3)
-    assert touches.answered(second.round, (), 0) == ()
+    assert heartbeats.answered(first.round, (), 0) == ()
+    assert heartbeats.answered(second.round, (2,), 0) == (1, 3)
+    assert heartbeats.answered(second.round, (), 0) == ()
 
 
 def test_an_answer_to_an_earlier_process_acknowledges_nothing():
     """It is about sessions that were heard then, and may come after the restart of their replica."""
-    before, after = (Touches(25 * MILLISECOND, SECOND, boot) for boot in (1, 2))
+    before, after = (SessionHeartbeats(25 * MILLISECOND, SECOND, boot) for boot in (1, 2))
     before.heard, after.heard = {1: 0}, {2: 0}
     late = before.start({1}, 0)
     after.start({2}, 0)
@@ -344,11 +344,11 @@ def test_an_answer_to_an_earlier_process_acknowledges_nothing():
 
 def test_a_touch_of_long_ago_is_not_sent():
     """The leader would take its session for heard now, and keep the lock of a dead client for that much longer."""
-    touches = Touches(25 * MILLISECOND, SECOND)
-    touches.heard = {1: 0}
-    assert touches.start({1, 2}, 0, -SECOND).sessions == (1,)
-    touches.heard = {2: 5 * SECOND}
-    assert touches.start({1, 2}, 5 * SECOND, 4 * SECOND).sessions == (2,)
+    heartbeats = SessionHeartbeats(25 * MILLISECOND, SECOND)
+    heartbeats.heard = {1: 0}
+    assert heartbeats.start({1, 2}, 0, -SECOND).sessions == (1,)
+    heartbeats.heard = {2: 5 * SECOND}
+    assert heartbeats.start({1, 2}, 5 * SECOND, 4 * SECOND).sessions == (2,)
 
 
 def test_a_client_that_could_not_come_back_while_nothing_was_written_has_the_time_to():
@@ -356,9 +356,9 @@ def test_a_client_that_could_not_come_back_while_nothing_was_written_has_the_tim
     sessions = {7: FakeSession()}
     deadlines = reigning(sessions)
     for now in range(0, 20 * SECOND, STEP):
-        verdict = deadlines.look(sessions, now, read_only=True)
-        assert not verdict.expire
-        assert not verdict.silent
+        result = deadlines.scan(sessions, now, read_only=True)
+        assert not result.expire
+        assert not result.silent
     expired, _ = run(deadlines, sessions, 20 * SECOND, 30 * SECOND)
     assert [session for session, _ in expired] == [7]
     assert expired[0][1] >= 20 * SECOND + 4 * SECOND // 3
@@ -368,10 +368,10 @@ def test_reconnects_do_not_prolong_a_timeout_that_a_session_had_earlier():
     """It counts for as long as the client's lease of that time may last."""
     sessions = {7: FakeSession(timeout_ms=60_000)}
     deadlines = reigning(sessions)
-    deadlines.touch(7, 2, sessions, 0)
+    deadlines.heartbeat(7, 2, sessions, 0)
     sessions[7].timeout_ms = 4_000
     for now in (0, 50 * SECOND):
         deadlines.attached(7, 4_000, now)
-    assert deadlines.touch(7, 2, sessions, 61 * SECOND)
+    assert deadlines.heartbeat(7, 2, sessions, 61 * SECOND)
     expired, _ = run(deadlines, sessions, 61 * SECOND, 70 * SECOND)
     assert [session for session, _ in expired] == [7]

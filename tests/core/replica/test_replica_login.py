@@ -103,7 +103,7 @@ def test_what_a_client_without_a_login_may_send_is_bounded(cell: Cell) -> None:
     cell.comes(2)
     cell.peer_hangs = True
     cell.replica.client_data(2, auth(b"eve:one") * 5_000, cell.now)
-    assert cell.replica.front.connections[2].outstanding == cell.replica.options.outstanding_requests_max
+    assert cell.replica.frontend.connections[2].outstanding == cell.replica.options.outstanding_requests_max
     cell.peer_goes_on()
     cell.wait(SECOND)
     assert len(answers(cell, 2)) == 1 + 5_000, "and the greeting"

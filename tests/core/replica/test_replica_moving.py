@@ -179,7 +179,7 @@ def test_a_ping_that_overtakes_credentials_and_watches_tells_nothing() -> None:
     mover.greet()
     driven.peer_hangs = True
     driven.say(1, encode_request(3, SetData("/", bytes(200_000))))
-    assert driven.replica.front.overloaded
+    assert driven.replica.frontend.overloaded
     driven.say(mover.conn, mover.behind() + frame(XID_PING, OP_PING))
     driven.wait(300 * MILLISECOND)
     assert len(mover.frames()) == 2, "the greeting, and the answer to the ping"

@@ -162,7 +162,7 @@ def test_an_emptied_disk_begins_no_cell_after_a_restart_either(told: str) -> Non
     one = One(formatted(), first_wait=2 * SECOND)
     one.run(SECOND)
     if told == "it has lost votes":
-        one.replica.forgotten(2, "replica 1 has another disk than it had", one.now)
+        one.replica.disk_rolled_back(2, "replica 1 has another disk than it had", one.now)
     else:
         later = Hello(1, 1, bytes.fromhex(ONE.cell_id), ONE.digest(), 2, 1, 1, 1, 1, Ballot(7, 2), 100, changes=2)
         one.replica.check_hello(encode_message(later))

@@ -8,7 +8,7 @@ from synod.base import Ballot
 from synod.core.replica import Hello, RolledBackDisk, SnapshotAsk, SnapshotChunk
 from synod.core.replica._digests import STEP_GAP, DigestBoard, DigestSchedule
 from synod.core.replica._peer_history import PeerHistory
-from synod.core.replica._transfer import ASK_AGAIN_AFTER, HOPELESS_AFTER, Download
+from synod.core.replica._transfer import ASK_AGAIN_AFTER, DOWNLOAD_TIMEOUT, Download
 from synod.core.tree import Tree
 
 A, B, C = b"a" * 16, b"b" * 16, b"c" * 16
@@ -152,13 +152,13 @@ def test_a_source_that_comes_back_gets_more_time_once_for_each_part():
     now = 0
     for _ in range(3):
         download.ask(now)
-        now += HOPELESS_AFTER
-        assert download.is_hopeless(now)
+        now += DOWNLOAD_TIMEOUT
+        assert download.has_timed_out(now)
         download.retry_soon(now)
-        assert not download.is_hopeless(now)
+        assert not download.has_timed_out(now)
         download.ask(now)
-        now += HOPELESS_AFTER - 1
+        now += DOWNLOAD_TIMEOUT - 1
         download.retry_soon(now)
-        assert not download.is_hopeless(now)
-        assert download.is_hopeless(now + 1)
+        assert not download.has_timed_out(now)
+        assert download.has_timed_out(now + 1)
         assert download.take(SnapshotChunk(9, download.received, 6, b"a"))

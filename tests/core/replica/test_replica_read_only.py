@@ -323,7 +323,7 @@ def test_a_client_that_ends_its_session_or_falls_silent_is_disconnected() -> Non
     assert 3 in made.hung_up
     for conn in (READER, 3):
         made.replica.client_closed(conn, made.now)
-    assert not made.replica.front.read_only_sessions.local
+    assert not made.replica.frontend.read_only_sessions.local
     assert not made.replica.tree.visitors
 
 
@@ -368,7 +368,7 @@ def test_a_socket_is_read_again_when_a_cut_fails_the_requests_that_filled_its_li
     made.replica.client_flow(READER, False, made.now)
     made.wait(3_500 * MILLISECOND)
     assert len(FrameSplitter().feed(made.output[READER])) == 8
-    assert not made.replica.front.connections[READER].paused
+    assert not made.replica.frontend.connections[READER].paused
     made.wait(5 * SECOND)
     assert READER in made.hung_up
 

@@ -13,9 +13,9 @@ from replica_driven import FIRST, Driven, entries, hello
 from synod.base import MILLISECOND, SECOND, Configuration, Member, Micros
 from synod.core.paxos import Fetch, Heartbeat, PaxosOptions, Slots
 from synod.core.replica import Ready, ReplicaOptions, SnapshotAsk, SnapshotRead, SnapshotWrite
-from synod.core.replica._loans import LOADING_MAX, LOAN_MAX, Loans
+from synod.core.replica._snapshot_sender import LOADING_MAX, PIN_MAX, SnapshotSender
 from synod.core.replica._snapshots import BUSY_PACES, REPLACE_PAUSE
-from synod.core.replica._transfer import HOPELESS_AFTER
+from synod.core.replica._transfer import DOWNLOAD_TIMEOUT
 from synod.core.tree import Tree
 from synod.wire import ACL, OP_CREATE, OP_EXISTS, OP_SET_DATA, OPEN_ACL, Create, SetACL, SetData, encode_request, frame
 
@@ -211,14 +211,14 @@ def test_a_snapshot_stays_while_a_peer_fetches_it() -> None:
 
 def test_nothing_is_kept_for_a_peer_that_has_stopped_asking() -> None:
     """A peer that is gone must not hold a snapshot and the log on this disk. Its last ask starts the wait."""
-    loans = Loans(1 << 17)
-    loans.serve(2, SnapshotAsk(0, 0), 7, 0, Ready())
-    loans.serve(2, SnapshotAsk(7, 4096), 7, SECOND, Ready())
-    loans.reads_log(3, 10, SECOND)
-    assert loans.slots(20, SECOND + HOPELESS_AFTER) == (7, 9)
-    assert loans.slots(20, SECOND + HOPELESS_AFTER + 1) == (7,)
-    assert loans.slots(20, SECOND + LOADING_MAX) == (7,)
-    assert loans.slots(20, SECOND + LOADING_MAX + 1) == ()
+    sender = SnapshotSender(1 << 17)
+    sender.serve(2, SnapshotAsk(0, 0), 7, 0, Ready())
+    sender.serve(2, SnapshotAsk(7, 4096), 7, SECOND, Ready())
+    sender.reads_log(3, 10, SECOND)
+    assert sender.slots(20, SECOND + DOWNLOAD_TIMEOUT) == (7, 9)
+    assert sender.slots(20, SECOND + DOWNLOAD_TIMEOUT + 1) == (7,)
+    assert sender.slots(20, SECOND + LOADING_MAX) == (7,)
+    assert sender.slots(20, SECOND + LOADING_MAX + 1) == ()
 
 
 def test_the_log_stays_while_a_peer_loads_the_snapshot_and_reads_on() -> None:
@@ -232,12 +232,12 @@ def test_the_log_stays_while_a_peer_loads_the_snapshot_and_reads_on() -> None:
     driven.take(3, SnapshotAsk(lent, 1000))
     ask = next(job for job in driven.jobs if isinstance(job, SnapshotRead))
     driven.replica.snapshot_read(ask.id, bytes(24), 1024, driven.now)
-    driven.wait(2 * HOPELESS_AFTER)  # it loads the state
+    driven.wait(2 * DOWNLOAD_TIMEOUT)  # it loads the state
     assert next_snapshot(driven).keep == (lent,)
     for slot in (lent + 1, lent + 3):
         driven.take(3, Fetch(slot))
         assert next_snapshot(driven).keep == (slot - 1,)
-    driven.wait(2 * HOPELESS_AFTER)
+    driven.wait(2 * DOWNLOAD_TIMEOUT)
     assert next_snapshot(driven).keep == (), "it has caught up, or is gone"
 
 
@@ -258,10 +258,10 @@ def test_the_log_stays_for_a_peer_that_is_answered_from_memory() -> None:
 
 def test_a_peer_that_comes_back_for_the_same_snapshot_has_the_whole_time() -> None:
     """The hour of its earlier try is over, and the cell has taken no snapshot since."""
-    loans = Loans(1 << 17)
-    loans.serve(2, SnapshotAsk(0, 0), 7, 0, Ready())
-    loans.serve(2, SnapshotAsk(0, 0), 7, 2 * LOAN_MAX, Ready())
-    assert loans.slots(20, 2 * LOAN_MAX + SECOND) == (7,)
+    sender = SnapshotSender(1 << 17)
+    sender.serve(2, SnapshotAsk(0, 0), 7, 0, Ready())
+    sender.serve(2, SnapshotAsk(0, 0), 7, 2 * PIN_MAX, Ready())
+    assert sender.slots(20, 2 * PIN_MAX + SECOND) == (7,)
 
 
 def ended(driven: Driven) -> list[int]:

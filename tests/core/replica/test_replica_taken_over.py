@@ -16,9 +16,9 @@ from synod.core.replica import (
     TransferRead,
     encode_message,
 )
-from synod.core.replica._front import Front
+from synod.core.replica._frontend import Frontend
 from synod.core.replica._outbox import Outbox
-from synod.core.replica._transfer import HOPELESS_AFTER
+from synod.core.replica._transfer import DOWNLOAD_TIMEOUT
 from synod.core.tree import Tree, encode_attach, encode_create_session, encode_group, encode_slice
 from synod.wire import Check, ConnectRequest, Multi, encode_connect_request, encode_request, framed
 
@@ -35,7 +35,7 @@ def entry(slot: Slot, origin: ReplicaId = 2) -> Entry:
 def state(origin: ReplicaId = 2, then: bytes | None = None, members: bytes | None = None) -> list[bytes]:
     """The snapshot of replica 2, with requests of `origin` in all slots but the last."""
     tree = Tree(configuration=CELL.encode())
-    unheard = Front(origin=0, boot=0, tree=tree, options=ReplicaOptions(), draw_secret=bytes)
+    unheard = Frontend(origin=0, boot=0, tree=tree, options=ReplicaOptions(), draw_secret=bytes)
     for slot in range(1, SNAPSHOT + 1):
         tree.apply(slot, entry(slot, origin).value, unheard)
     if then is not None:
@@ -81,7 +81,7 @@ def test_a_full_disk_gets_back_the_room_of_a_download_from_a_dead_peer(is_full: 
     driven.take(2, SnapshotChunk(SNAPSHOT, 0, 2, b"!"))
     driven.replica.peer_closed(2, driven.now)
     driven.replica.abstain(is_full, driven.now)
-    driven.replica.tick(driven.now + HOPELESS_AFTER, 0)
+    driven.replica.tick(driven.now + DOWNLOAD_TIMEOUT, 0)
     deleted = [(part.offset, part.data) for part in driven.replica.ready().transfer_writes]
     assert deleted == ([(0, b"")] if is_full else [])
 

@@ -1,7 +1,7 @@
 """Paxos and the tree, joined to one deterministic replica of a cell.
 
 May import paxos, tree, wire and base. It has no sockets, disks or clocks. Read `_replica.Replica.ready` first, with the
-table of parts in `_parts`; then `_front` (clients), `_leadership` (the leader) and `_liveness` (sessions).
+table of parts in `_parts`; then `_frontend` (clients), `_leadership` (the leader) and `_liveness` (sessions).
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from ._age import JUMP_MS
 from ._backup import Backup
 from ._clock import CellClock
 from ._connection import Connection
-from ._liveness import Deadlines
+from ._liveness import SessionDeadlines
 from ._login import USERS, digest_identity, proved, token_hash, user_record
 from ._member_change import ChangeStatus, Lagging
 from ._messages import (
@@ -26,10 +26,10 @@ from ._messages import (
     Hello,
     Met,
     ReplicaMessage,
+    SessionHeartbeat,
+    SessionHeartbeatAck,
     SnapshotAsk,
     SnapshotChunk,
-    Touch,
-    TouchAck,
     decode_message,
     encode_message,
 )
@@ -38,7 +38,7 @@ from ._own_disk import Recovered
 from ._peer_history import CallAgain, Departed, Overtaken, RolledBackDisk
 from ._ready import DiskWrite, Ready, SnapshotInstall, SnapshotRead, SnapshotWrite, TransferRead, TransferWrite
 from ._replica import Replica
-from ._touches import Touches
+from ._session_heartbeats import SessionHeartbeats
 
 __all__ = [
     "GROUP_BYTES_MAX",
@@ -52,7 +52,6 @@ __all__ = [
     "ChangeAsk",
     "ChangeStatus",
     "Connection",
-    "Deadlines",
     "Departed",
     "DigestAsk",
     "DigestReport",
@@ -72,14 +71,15 @@ __all__ = [
     "ReplicaMessage",
     "ReplicaOptions",
     "RolledBackDisk",
+    "SessionDeadlines",
+    "SessionHeartbeat",
+    "SessionHeartbeatAck",
+    "SessionHeartbeats",
     "SnapshotAsk",
     "SnapshotChunk",
     "SnapshotInstall",
     "SnapshotRead",
     "SnapshotWrite",
-    "Touch",
-    "TouchAck",
-    "Touches",
     "TransferRead",
     "TransferWrite",
     "Tree",
@@ -91,3 +91,5 @@ __all__ = [
     "token_hash",
     "user_record",
 ]
+
+Touch, TouchAck = SessionHeartbeat, SessionHeartbeatAck  # TEMPORARY

@@ -34,7 +34,7 @@ from typing import Final
 
 from synod.base import MILLISECOND, Micros, ReplicaId
 
-LOOK: Final = 100 * MILLISECOND
+TICK_INTERVAL: Final = 100 * MILLISECOND
 """How often a replica that waits looks at the time. Of a longer gap only twice this time counts, since the process was
 paused and could hear no peer. Otherwise the wait would end on a slow machine before a peer could answer."""
 
@@ -46,17 +46,17 @@ REFUSED_BEFORE: Final = "it knows votes that this disk has lost, so that it must
 class Countdown:
     """A wait that begins with the first look, when the peers are called, and leaves out pauses of the process."""
 
-    __slots__ = ("left", "looked_at")
+    __slots__ = ("checked_at", "left")
 
     def __init__(self, left: Micros) -> None:
         self.left = left
-        self.looked_at: Micros = -1
+        self.checked_at: Micros = -1
 
-    def look(self, now: Micros) -> None:
+    def tick(self, now: Micros) -> None:
         """Let time pass."""
-        if self.looked_at >= 0:
-            self.left -= min(now - self.looked_at, 2 * LOOK)
-        self.looked_at = now
+        if self.checked_at >= 0:
+            self.left -= min(now - self.checked_at, 2 * TICK_INTERVAL)
+        self.checked_at = now
 
 
 class Admission:
@@ -77,8 +77,8 @@ class Admission:
         "_is_known",
         "_may_be_called",
         "_members_changed",
-        "_patience_known",
         "_refusals",
+        "_timeout_if_known",
         "_wait",
         "_waits_for",
         "all_have_met",
@@ -91,16 +91,16 @@ class Admission:
         peers: Iterable[ReplicaId],
         *,
         fresh: bool,
-        patience: Micros,
-        patience_known: Micros = 0,
+        timeout: Micros,
+        timeout_if_known: Micros = 0,
         may_be_called: bool = False,
         refused_by: Iterable[ReplicaId] = (),
         members_changed: bool = False,
     ) -> None:
         self._waits_for = dict.fromkeys(peers)
-        self._wait = Countdown(patience)
+        self._wait = Countdown(timeout)
         self._is_known = False
-        self._patience_known = patience_known
+        self._timeout_if_known = timeout_if_known
         self._refusals = dict.fromkeys(refused_by, REFUSED_BEFORE)
         self._members_changed = members_changed
         self.all_have_met = not fresh
@@ -115,7 +115,7 @@ class Admission:
         """The voters that have not accepted this replica's hello yet."""
         return tuple(self._waits_for)
 
-    def welcomed(self, peer: ReplicaId) -> None:
+    def disk_accepted(self, peer: ReplicaId) -> None:
         """A peer has accepted the hello of this replica, and so its disk."""
         self._waits_for.pop(peer, None)
         self._refusals.pop(peer, None)
@@ -139,11 +139,11 @@ class Admission:
         """A founder has accepted the hello of this disk, which holds nothing."""
         if not self._is_known:
             self._is_known = True
-            self._wait.left = self._patience_known
+            self._wait.left = self._timeout_if_known
 
-    def look(self, now: Micros) -> None:
+    def tick(self, now: Micros) -> None:
         """Let time pass."""
-        self._wait.look(now)
+        self._wait.tick(now)
 
     def ended(self) -> bool:
         """Whether the replica may vote from now on, as of the last look."""
@@ -168,7 +168,7 @@ class Admission:
             self.fresh and not self._is_known and (self._waits_for or self._members_changed or not self.all_have_met)
         )
         return (
-            self._wait.looked_at + (min(LOOK, self._wait.left) if self._wait.left > 0 else LOOK)
+            self._wait.checked_at + (min(TICK_INTERVAL, self._wait.left) if self._wait.left > 0 else TICK_INTERVAL)
             if self.pending and not stays
             else None
         )
@@ -184,6 +184,9 @@ class Admission:
         if not self._waits_for:
             return "it waits for a moment, in case its cell has grown and another member calls"
         return f"it waits for the welcome of {listed(self._waits_for)}"
+
+    def welcomed(self, peer: ReplicaId) -> None:  # TEMPORARY
+        self.disk_accepted(peer)
 
 
 def listed(replicas: Iterable[ReplicaId]) -> str:

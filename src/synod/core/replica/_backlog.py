@@ -41,18 +41,18 @@ class Backlog:
     Invariant: `_bytes` is the size of the slots past `began_with`.
     """
 
-    __slots__ = ("_began_with", "_bytes", "_bytes_max", "_patience", "_slots", "has_slots", "is_late")
+    __slots__ = ("_began_with", "_bytes", "_bytes_max", "_lag_threshold", "_slots", "has_slots", "is_late")
 
-    def __init__(self, bytes_max: int, patience: Micros, began_with: Slot) -> None:
+    def __init__(self, bytes_max: int, lag_threshold: Micros, began_with: Slot) -> None:
         self._bytes_max = bytes_max
-        self._patience = patience
+        self._lag_threshold = lag_threshold
         self._began_with = began_with
         self._slots: deque[tuple[Entry, Micros]] = deque()  # with the time at which each was known to be chosen
         self._bytes = 0
         self.has_slots = False
         """Whether any slot waits. Each turn of the replica asks, and mostly none does."""
         self.is_late = False
-        """Whether clients should move elsewhere, as of the last `judge`."""
+        """Whether clients should move elsewhere, as of the last `update_lateness`."""
 
     @property
     def first(self) -> Entry:
@@ -66,9 +66,9 @@ class Backlog:
 
     def lags(self, now: Micros) -> bool:
         """Whether a slot waits for longer than it should."""
-        return bool(self._slots) and now - self._slots[0][1] > self._patience
+        return bool(self._slots) and now - self._slots[0][1] > self._lag_threshold
 
-    def judge(self) -> bool:
+    def update_lateness(self) -> bool:
         """Find out whether this replica applies too late; it does until most of the slots are applied. True if that is news."""
         was_late = self.is_late
         self.is_late = self._bytes > (self._bytes_max // 4 if was_late else self._bytes_max)
@@ -101,7 +101,7 @@ class Backlog:
         self.has_slots = False
 
 
-class LagPatience:
+class LagTolerance:
     """How long this replica may lag while it leads. It outlives its ballots.
 
     If it has to ask again, the others are as slow, whether one of them took over meanwhile or not. Nothing is proposed while a

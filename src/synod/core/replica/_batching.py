@@ -149,7 +149,7 @@ class Batcher:
         while urgent and (not commands or size + len(urgent[0]) <= self._bytes_max):
             commands.append(urgent[0])
             size += len(urgent.popleft())
-        # No group of a client goes before a command that has found no room here: see `Leadership._log_verdict`.
+        # No group of a client goes before a command that has found no room here: see `Leadership._log_scan_results`.
         while waiting and not urgent and (not commands or size + len(waiting[0][0]) <= self._bytes_max):
             group, items = waiting.popleft()
             self.taken += 1
@@ -258,9 +258,9 @@ class BatchDelay:
         if self._part + 1 < len(TRIAL):
             self._begin_part(self._part + 1, now)
         else:
-            self._judge(now)
+            self._evaluate_trial(now)
 
-    def _judge(self, now: Micros) -> None:
+    def _evaluate_trial(self, now: Micros) -> None:
         without, waiting = self._trial
         enough = without + waiting >= ENOUGH
         without += self._through[False] / 2  # earlier trials count as well, half as much each time

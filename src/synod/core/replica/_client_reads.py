@@ -73,7 +73,7 @@ class ClientReads:
 
     def read(self, c: Connection, op: int, frame: bytes) -> None:
         """Answer a read at once if it need not wait for anything, else queue it."""
-        if self.now < c.serves_until and not c.queue and op != OP_SYNC and self._has_room(c):
+        if self.now < c.serves_until and not c.queue and op != OP_SYNC and self._can_answer(c):
             tree = self.tree
             answer = tree.read(frame, c.session, c.id, self._table)
             self._count(c, len(answer) + READ_BYTES + tree.effort)
@@ -92,7 +92,7 @@ class ClientReads:
         if op != OP_SYNC and self.now < c.serves_until:
             c.add_read(frame, CONFIRMED)
             if not c.slices:
-                self._table.later[c.id] = c
+                self._table.deferred[c.id] = c
             return
         self.read_after_asking(c, frame)
 
@@ -135,13 +135,13 @@ class ClientReads:
             head = queue[0]
             if not isinstance(head, Reads) or head.round > confirmed:
                 return
-            if not self._has_room(c):
-                self._table.later[c.id] = c
+            if not self._can_answer(c):
+                self._table.deferred[c.id] = c
                 return
             if self.answer(c, head, ANSWER_BYTES_MAX):
                 queue.popleft()
 
-    def _has_room(self, c: Connection) -> bool:
+    def _can_answer(self, c: Connection) -> bool:
         """Whether more reads may be answered.
 
         The client takes its answers, this turn has not made too many, and no events wait that must come first.
@@ -151,10 +151,10 @@ class ClientReads:
             and not c.held
             and c.answer_bytes < ANSWER_BYTES_MAX
             and self._table.turn_bytes < TURN_BYTES_MAX
-            and (self.tree.watches.audience is None or not self.is_being_told(c))
+            and (self.tree.watches.audience is None or not self.has_pending_events(c))
         )
 
-    def is_being_told(self, c: Connection) -> bool:
+    def has_pending_events(self, c: Connection) -> bool:
         """Whether this client may still get events of a change that is applied already."""
         audience = self.tree.watches.audience
         return audience is not None and c.id in audience

@@ -52,6 +52,7 @@ class Connection:
     """
 
     __slots__ = (
+        "acked_at",
         "address",
         "answer_bytes",
         "attach_epoch",
@@ -66,7 +67,6 @@ class Connection:
         "held",
         "id",
         "is_local",
-        "looked",
         "may_ask",
         "opened_at",
         "operator",
@@ -74,6 +74,7 @@ class Connection:
         "outstanding",
         "password",
         "paused",
+        "ping_scanned",
         "progress",
         "queue",
         "read_bytes",
@@ -88,7 +89,6 @@ class Connection:
         "state",
         "subject",
         "timeout_ms",
-        "vouched_at",
         "weight",
     )
 
@@ -106,7 +106,7 @@ class Connection:
         self.outstanding = 0
         self.paused = False
         self.changes_members = False  # a `reconfig` in `queue` has no answer yet
-        self.looked = 0  # the first bytes of `buffer` that have no ping, while writes wait
+        self.ping_scanned = 0  # the first bytes of `buffer` that have no ping, while writes wait
         self.progress = False  # a request was answered since the client was last taken for heard
         self.full = False  # the socket has no room for answers
         self.held = False  # `out` is more than may be handed over at once
@@ -126,7 +126,7 @@ class Connection:
         self.is_local = False  # its session is a read-only one of this replica: see `_read_only`
         self.heard_at = now  # last, if it is
         self.opened_at = now
-        self.vouched_at: Micros = 0  # the last sign of life that a leader has acknowledged
+        self.acked_at: Micros = 0  # the last sign of life that a leader has acknowledged
         self.serves_until: Micros = 0  # its reads are answered without asking the leader until then
         self.subject = b""  # of the certificate that it has shown
         self.operator = False  # every access list lets it pass
@@ -140,7 +140,7 @@ class Connection:
     @property
     def overdue_at(self) -> Micros:
         """When half of its session timeout has passed without an acknowledgement. Clients ping after a third."""
-        return self.vouched_at + self.timeout_ms * MILLISECOND // 2
+        return self.acked_at + self.timeout_ms * MILLISECOND // 2
 
     @property
     def greeted(self) -> bool:

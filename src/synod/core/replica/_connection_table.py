@@ -1,10 +1,10 @@
 """What leaves a replica for its clients: answers and events in portions, and connections to close.
 
-`ClientOutput` is the first of five classes that are cut by subject and make up `Front`, each based on the one before:
-output, reads (`_client_reads`), read-only sessions (`_read_only`), sessions (`_client_sessions`), requests (`_front`). They are base classes rather than
+`ClientOutput` is the first of five classes that are cut by subject and make up `Frontend`, each based on the one before:
+output, reads (`_client_reads`), read-only sessions (`_read_only`), sessions (`_client_sessions`), requests (`_frontend`). They are base classes rather than
 objects of their own, because compiled code then reaches every field in one step.
 
-Read `drain`, then `_hand_over`.
+Read `drain`, then `_drain_portion`.
 """
 
 from __future__ import annotations
@@ -46,9 +46,9 @@ class ConnectionTable:
         "ahead",
         "by_session",
         "connections",
+        "deferred",
         "dirty",
         "events",
-        "later",
         "moved",
         "refused_frames",
         "turn_bytes",
@@ -62,8 +62,8 @@ class ConnectionTable:
         self.dirty: list[Connection] = []  # no numbers: to look one up costs as much as a reply
         self._closing: list[tuple[int, str]] = []
         self._pauses: list[tuple[int, bool]] = []
-        self.later: dict[int, Connection] = {}
-        """Connections with work left because a limit of this turn was reached: see `Front.go_on`."""
+        self.deferred: dict[int, Connection] = {}
+        """Connections with work left because a limit of this turn was reached: see `Frontend.resume_deferred`."""
         self.turn_bytes = 0  # size of all answers to reads in this turn
         self._handed = 0  # size of the answers that were handed over in portions in this turn
         self.refused_frames = 0
@@ -103,12 +103,12 @@ class ConnectionTable:
 
     def defer(self, c: Connection) -> None:
         """Continue with a connection in the next turn."""
-        self.later[c.id] = c
+        self.deferred[c.id] = c
 
     def take_deferred(self) -> dict[int, Connection]:
         """Return the connections that were deferred, in order, and start a new list."""
-        later, self.later = self.later, {}
-        return later
+        deferred, self.deferred = self.deferred, {}
+        return deferred
 
     # -- closing ----------------------------------------------------------------------------------------
 
@@ -140,7 +140,7 @@ class ConnectionTable:
         del self.connections[c.id]
         c.state = CLOSED
         self.ahead.pop(c.id, None)
-        self.later.pop(c.id, None)
+        self.deferred.pop(c.id, None)
         if self.moved.get(c.session) is c:
             del self.moved[c.session]
         if c.dirty:
@@ -163,7 +163,7 @@ class ConnectionTable:
                 c.dirty = c.progress = False
                 if c.held or c.answer_bytes > 2 * ANSWER_BYTES_MAX or (crowded and c.answer_bytes):
                     c.answer_bytes = 0
-                    self._hand_over(c, ready)
+                    self._drain_portion(c, ready)
                     continue
                 if not c.full:
                     c.answer_bytes = 0  # otherwise these answers count until it has room again
@@ -186,7 +186,7 @@ class ConnectionTable:
         self._closing.append(closing)
         return True
 
-    def _hand_over(self, c: Connection, ready: Ready) -> None:
+    def _drain_portion(self, c: Connection, ready: Ready) -> None:
         """Hand over a portion of many answers that a write has made at once; the rest when the client has taken it."""
         c.held = bool(c.out)
         if c.full:
@@ -195,7 +195,7 @@ class ConnectionTable:
                 c.held = False
                 self.close(c, "the client does not read its replies")
             return
-        self.later[c.id] = c
+        self.deferred[c.id] = c
         if self._handed > TURN_BYTES_MAX:
             return
         size = count = 0

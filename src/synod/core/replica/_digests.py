@@ -49,7 +49,7 @@ class DigestBoard:
         while len(self._by_slot) > SLOTS_KEPT_MAX:
             del self._by_slot[min(held for held in self._by_slot if held != keep)]
         board = self._by_slot.get(slot)
-        return None if board is None else self._judge(slot, board)
+        return None if board is None else self._find_mismatch(slot, board)
 
     def agreed(self, slot: Slot) -> bool:
         """Whether a quorum, this replica included, reported one digest for a slot."""
@@ -58,7 +58,7 @@ class DigestBoard:
         same = sum(mine is not None and board.get(voter) == mine for voter in self.voters)
         return 2 * same > len(self.voters)
 
-    def _judge(self, slot: Slot, board: dict[ReplicaId, bytes]) -> str | None:
+    def _find_mismatch(self, slot: Slot, board: dict[ReplicaId, bytes]) -> str | None:
         mine = board.get(self._me)
         if mine is None:
             return None

@@ -17,7 +17,7 @@ from synod.core.paxos import Paxos
 from synod.core.tree import Tree
 
 from ._age import StateAge
-from ._front import READ_ONLY, Front
+from ._frontend import READ_ONLY, Frontend
 from ._leadership import Leadership
 from ._messages import Forward
 from ._options import ReplicaOptions
@@ -60,7 +60,7 @@ class Forwarder:
 
     def __init__(
         self,
-        front: Front,
+        frontend: Frontend,
         peers: Peers,
         paxos: Paxos,
         *,
@@ -69,7 +69,7 @@ class Forwarder:
         age: StateAge,
         now: Micros,
     ) -> None:
-        self._front = front
+        self._frontend = frontend
         self._peers = peers
         self._paxos = paxos
         self._outage = outage
@@ -84,7 +84,7 @@ class Forwarder:
         self._read_asks: deque[tuple[int, int, Micros, Micros]] = deque()
         self._ask_took: Micros = 0  # the time of the latest answer to one
         # The slot that must be applied before a round of reads, the round, when it was asked for, and when answered.
-        self._granted: deque[tuple[Slot, int, Micros, Micros]] = deque()
+        self._awaiting_apply: deque[tuple[Slot, int, Micros, Micros]] = deque()
         self._led_at = now  # when reads could be served last
         self._written_at = now  # when the cell could write last
 
@@ -103,14 +103,14 @@ class Forwarder:
     def send_again(self) -> None:
         """Whatever was sent to the leader may be lost: send it again."""
         self._resend_after = self._resend_first
-        self._front.outbox.send_again()
-        self._front.touches.leader_changed()
+        self._frontend.outbox.send_again()
+        self._frontend.heartbeats.leader_changed()
 
     # -- writes ------------------------------------------------------------------------------------------
 
     def forward(self, leadership: Leadership | None, tree: Tree, promised: Ballot, out: Ready) -> None:
         """Hand the groups that the leader has not been sent to it."""
-        outbox = self._front.outbox
+        outbox = self._frontend.outbox
         if leadership is not None:
             for group in outbox.unsent(FORWARD_WINDOW_BYTES):  # clients of other replicas want their turn
                 leadership.batcher.add_group(group, tree.origins)
@@ -133,7 +133,7 @@ class Forwarder:
 
     def resend(self, now: Micros) -> None:
         """Send the groups again if none of them was applied for long."""
-        outbox = self._front.outbox
+        outbox = self._frontend.outbox
         stuck = outbox.stuck_since()
         if stuck is not None and now - stuck >= self._resend_after:
             outbox.send_again()
@@ -142,13 +142,13 @@ class Forwarder:
 
     # -- reads -------------------------------------------------------------------------------------------
 
-    def ask(self, now: Micros) -> None:
+    def request_read_index(self, now: Micros) -> None:
         """Ask the quorum once on behalf of all reads that have come since the last ask, unless that has just left."""
         due = self.next_ask_at()
         if due is not None and now >= due:
-            self._front.reads.reads_gathered = False
-            self._read_asks.append((self._paxos.ask(now), self._front.reads.reading, now, self._age.ask(now)))
-            self._front.reads.reading += 1
+            self._frontend.reads.reads_gathered = False
+            self._read_asks.append((self._paxos.ask(now), self._frontend.reads.reading, now, self._age.ask(now)))
+            self._frontend.reads.reading += 1
 
     def next_ask_at(self) -> Micros | None:
         """When the next ask may leave. None while only an answer makes room for it."""
@@ -158,19 +158,19 @@ class Forwarder:
             return None
         return self._read_asks[-1][2] + max(ASK_EVERY, self._ask_took // ASKS_MAX)
 
-    def granted(self, ask: int, slot: Slot, now: Micros) -> None:
+    def read_index_received(self, ask: int, slot: Slot, now: Micros) -> None:
         """A quorum has answered: everything that was chosen before the ask is at or below this slot."""
         if self._read_asks and ask == self._read_asks[0][0]:
             _, round_, left_at, asked_at = self._read_asks.popleft()
-            self._granted.append((slot, round_, asked_at, now))
+            self._awaiting_apply.append((slot, round_, asked_at, now))
             self._ask_took = now - left_at
 
     def serve_reads(self, applied: Slot) -> None:
         """Serve the rounds of reads whose slot is applied."""
-        while self._granted and self._granted[0][0] <= applied:
-            _, round_, asked_at, _ = self._granted.popleft()
+        while self._awaiting_apply and self._awaiting_apply[0][0] <= applied:
+            _, round_, asked_at, _ = self._awaiting_apply.popleft()
             self._age.confirm(asked_at)
-            self._front.reads.confirm(round_)
+            self._frontend.reads.confirm(round_)
 
     def is_behind(self, now: Micros) -> bool:
         """Whether this replica has waited for an outage to apply a slot that the leader named, or for the leader's answer.
@@ -179,42 +179,42 @@ class Forwarder:
         """
         if self._read_asks and now - self._read_asks[0][2] >= self._outage + 2 * min(self._ask_took, self._outage):
             return True
-        return bool(self._granted) and now - self._granted[0][3] >= self._outage
+        return bool(self._awaiting_apply) and now - self._awaiting_apply[0][3] >= self._outage
 
     # -- touches -----------------------------------------------------------------------------------------
 
-    def touch(self, leadership: Leadership | None, tree: Tree, now: Micros, out: Ready) -> None:
+    def send_heartbeats(self, leadership: Leadership | None, tree: Tree, now: Micros, out: Ready) -> None:
         """Start a round of touches if a leader hears it; there is something to say."""
-        touches = self._front.touches
-        touches.note_wait(now)
+        heartbeats = self._frontend.heartbeats
+        heartbeats.note_wait(now)
         if not self._is_heard(leadership):
             return
-        touches.retry_refused(now)
+        heartbeats.retry_refused(now)
         oldest = 0
-        if now - touches.answered_at > self._outage:
-            oldest = now - self._patience()
-            self._front.close_unheard(oldest)
-        touch = touches.start(tree.sessions, now, oldest)
+        if now - heartbeats.answered_at > self._outage:
+            oldest = now - self._client_wait_max()
+            self._frontend.close_unheard(oldest)
+        heartbeat = heartbeats.start(tree.sessions, now, oldest)
         if leadership is not None:
-            leadership.take_touch(self._peers.me, touch, tree, now)
+            leadership.take_heartbeat(self._peers.me, heartbeat, tree, now)
         elif self.leader is not None:
-            out.send(self.leader, touch)
+            out.send(self.leader, heartbeat)
 
-    def touch_answered(self, round_: int, refused: Iterable[int], tree: Tree, now: Micros) -> None:
+    def heartbeat_acked(self, round_: int, refused: Iterable[int], tree: Tree, now: Micros) -> None:
         """The leader has answered a round of touches."""
-        touches = self._front.touches
+        heartbeats = self._frontend.heartbeats
         # The sessions of an earlier round went along with the latest one. A late refusal would report them once more.
-        counts = touches.awaits(round_)
-        for session in touches.answered(round_, refused, now):
-            self._front.pong(session)
+        counts = heartbeats.awaits(round_)
+        for session in heartbeats.answered(round_, refused, now):
+            self._frontend.pong(session)
         if counts:
-            touches.refuse([session for session in refused if session in tree.sessions], now)
-        if touches.probes and (self._paxos.behind or tree.slot < self._paxos.chosen_mark):
-            self._front.leases.close_timed_out(now)
+            heartbeats.refuse([session for session in refused if session in tree.sessions], now)
+        if heartbeats.probes and (self._paxos.behind or tree.slot < self._paxos.chosen_mark):
+            self._frontend.leases.close_timed_out(now)
 
-    def next_touch_at(self, leadership: Leadership | None) -> Micros | None:
+    def next_heartbeat_at(self, leadership: Leadership | None) -> Micros | None:
         """When the next round of touches starts. None while no leader hears it: no clock makes one come."""
-        due = self._front.touches.next_deadline()
+        due = self._frontend.heartbeats.next_deadline()
         return due if due is not None and self._is_heard(leadership) else None
 
     def _is_heard(self, leadership: Leadership | None) -> bool:
@@ -224,17 +224,17 @@ class Forwarder:
 
     # -- without a leader --------------------------------------------------------------------------------
 
-    def _patience(self) -> Micros:
+    def _client_wait_max(self) -> Micros:
         """How long clients wait here for a leader.
 
         It is an outage, or a third of the shortest session served if that is longer. That is enough for the cell to
         elect, and for the client to reach another replica within its session.
         """
-        return max(self._outage, self._front.smallest_timeout_ms() * MILLISECOND // 3)
+        return max(self._outage, self._frontend.smallest_timeout_ms() * MILLISECOND // 3)
 
     def is_cut_off(self, can_read: bool, now: Micros) -> bool:
         """Note whether the cell works. True if it has not for an outage: clients may have to be disconnected."""
-        if not self._front.read_only:
+        if not self._frontend.read_only:
             self._written_at = now
         if can_read:
             self._led_at = now
@@ -250,14 +250,14 @@ class Forwarder:
 
         If reads can be served, these are the clients that wait for a write; otherwise all.
         """
-        limit = self._patience()
+        limit = self._client_wait_max()
         if now - (self._written_at if can_read else self._led_at) < limit:
             return
-        for c in list(self._front.connections.values()):
+        for c in list(self._frontend.connections.values()):
             if c.is_local:
                 continue
             if can_read:
                 if c.awaits_log and now - c.opened_at >= limit:
-                    self._front.table.close(c, f"{READ_ONLY}; requests in flight may or may not be applied")
+                    self._frontend.table.close(c, f"{READ_ONLY}; requests in flight may or may not be applied")
             elif now - max(c.opened_at, self._led_at) >= limit:
-                self._front.table.close(c, f"this replica {why}; requests in flight may or may not be applied")
+                self._frontend.table.close(c, f"this replica {why}; requests in flight may or may not be applied")

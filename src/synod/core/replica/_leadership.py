@@ -29,12 +29,12 @@ from synod.core.tree import (
     group_header,
 )
 
-from ._backlog import LagPatience
+from ._backlog import LagTolerance
 from ._batching import BatchDelay, Batcher
 from ._clock import READ_EVERY, CellClock
-from ._levels import OBSERVER_AWAY_MAX, Levels
-from ._liveness import Deadlines
-from ._messages import Touch, TouchAck
+from ._feature_levels import OBSERVER_AWAY_MAX, Levels
+from ._liveness import SessionDeadlines
+from ._messages import SessionHeartbeat, SessionHeartbeatAck
 from ._options import ReplicaOptions
 from ._peers import Peers
 
@@ -73,7 +73,7 @@ class Leadership:
         peers: Peers,
         clock: CellClock,
         options: ReplicaOptions,
-        patience: LagPatience,
+        tolerance: LagTolerance,
         now: Micros,
     ) -> None:
         self.ballot = ballot
@@ -81,28 +81,30 @@ class Leadership:
         self._peers = peers
         self._clock = clock
         self._options = options
-        self.deadlines: Deadlines | None = None
+        self.deadlines: SessionDeadlines | None = None
         """Of the sessions; None until this leader serves."""
         self.batcher = Batcher(options.batch_bytes_max)
         self.batch_delay = BatchDelay(now)
         self._levels = Levels()
         # Of other replicas, before this leader serves, by origin, boot and number: they come again until they are applied.
         self._early_groups: dict[tuple[ReplicaId, int, int], bytes] = {}
-        self._early_touches: dict[ReplicaId, Touch] = {}
-        self.touches: list[tuple[ReplicaId, TouchAck]] = []
+        self._early_heartbeats: dict[ReplicaId, SessionHeartbeat] = {}
+        self.pending_acks: list[tuple[ReplicaId, SessionHeartbeatAck]] = []
         """Answers that wait for the next ask."""
-        self._touch_asks: dict[int, list[tuple[ReplicaId, TouchAck]]] = {}  # and those that wait for its answer
-        self._look_at = now
-        self._skipped_look = False
-        # Sessions that were found due, after this many groups of clients; and those found silent. See `_log_verdict`.
-        self._condemned: deque[tuple[int, list[int]]] = deque()
+        self._acks_by_request: dict[
+            int, list[tuple[ReplicaId, SessionHeartbeatAck]]
+        ] = {}  # and those that wait for its answer
+        self._check_at = now
+        self._skipped_scan = False
+        # Sessions that were found due, after this many groups of clients; and those found silent. See `_log_scan_results`.
+        self._expiry_candidates: deque[tuple[int, list[int]]] = deque()
         self._silent: list[tuple[int, Micros]] = []
         self._ticked_at = now
         self._rested_at = now  # when a batch was last proposed with no slot open
         self._lagged: Micros = 0  # how much longer it lagged than not, while it led
-        self._patience = patience
+        self._tolerance = tolerance
         self._settling: deque[tuple[Slot, tuple[int, ...]]] = deque()  # sessions with records in a slot
-        self._reap_looked_ms = 0  # cell time of the last look for znodes that are due
+        self._reap_checked_ms = 0  # cell time of the last look for znodes that are due
         self._addresses: tuple[Addresses, Addresses] | None = (
             None  # those of the state, and those proposed in their place
         )
@@ -114,31 +116,31 @@ class Leadership:
         if tree.opening_ballot != self.ballot:
             return False
         began = self._clock.start(tree.cell_time_ms, now)
-        deadlines = self.deadlines = Deadlines(
+        deadlines = self.deadlines = SessionDeadlines(
             self.ballot,
-            soon=self._options.paxos.election_timeout,
+            election_timeout=self._options.paxos.election_timeout,
             outage=self._clock.outage if self._clock.interrupted else 0,
             began=began,
         )
         deadlines.begin(tree.sessions)
-        self._look_at = now + READ_EVERY
+        self._check_at = now + READ_EVERY
         groups, self._early_groups = self._early_groups, {}
         for group in groups.values():
             self.batcher.add_group(group, tree.origins)
-        early, self._early_touches = self._early_touches, {}
-        for peer, touch in early.items():
-            self.take_touch(peer, touch, tree, now)
+        early, self._early_heartbeats = self._early_heartbeats, {}
+        for peer, heartbeat in early.items():
+            self.take_heartbeat(peer, heartbeat, tree, now)
         return True
 
     def next_deadline(self, now: Micros) -> Micros | None:
         """When this leader has something to do, at the latest."""
-        due = None if self.deadlines is None else self._look_at
+        due = None if self.deadlines is None else self._check_at
         if self.batcher and self._waits(now):
             propose_at = self.batch_delay.until if self.batch_delay.active else self._clock.logged_at + BATCH_DELAY_MAX
             due = propose_at if due is None else min(due, propose_at)
         return due
 
-    def heartbeat(self, mark: Slot) -> None:
+    def record_mark(self, mark: Slot) -> None:
         """Note the mark at each heartbeat."""
         self._marks.append(mark)
 
@@ -147,10 +149,10 @@ class Leadership:
         elapsed = min(now - self._ticked_at, self._options.paxos.heartbeat)  # this process may have been paused
         self._ticked_at = now
         self._lagged = max(0, self._lagged + (elapsed if lags else -elapsed))
-        if self._lagged < self._patience.lags_max(now):
+        if self._lagged < self._tolerance.lags_max(now):
             return False
         self._lagged = 0
-        self._patience.asked(now)
+        self._tolerance.asked(now)
         return True
 
     @property
@@ -194,14 +196,14 @@ class Leadership:
         deadlines = self.deadlines
         if deadlines is None:
             return False
-        due = bool(self._condemned) and self.batcher.taken >= self._condemned[0][0]
-        if (due or self._silent) and not self._log_verdict(deadlines, tree, now):
+        due = bool(self._expiry_candidates) and self.batcher.taken >= self._expiry_candidates[0][0]
+        if (due or self._silent) and not self._log_scan_results(deadlines, tree, now):
             return False
         for session in deadlines.take_clear_due() if deadlines.clear_due else ():
             self.batcher.add_command(encode_awake(session, tree.sessions[session].attach_epoch, self.ballot))
         return True
 
-    def _log_verdict(self, deadlines: Deadlines, tree: Tree, now: Micros) -> bool:
+    def _log_scan_results(self, deadlines: SessionDeadlines, tree: Tree, now: Micros) -> bool:
         """Log the expiries and silences that were found, but for sessions of which a frame has been applied since.
 
         A frame may have been on its way through the log when its session was judged, and is acknowledged when it is
@@ -212,9 +214,9 @@ class Leadership:
         if not self._paxos.at_rest or tree.slot < self._paxos.chosen_mark:
             return False
         sessions, batcher = tree.sessions, self.batcher
-        while self._condemned and batcher.taken >= self._condemned[0][0]:
-            _, found = self._condemned.popleft()
-            for session in deadlines.condemned(found, self._clock.read(now)):
+        while self._expiry_candidates and batcher.taken >= self._expiry_candidates[0][0]:
+            _, found = self._expiry_candidates.popleft()
+            for session in deadlines.confirm_expired(found, self._clock.read(now)):
                 batcher.add_command(encode_expire(session, sessions[session].attach_epoch, self.ballot))
         for session, heard in deadlines.still_silent(self._silent):
             since = -(-heard // MILLISECOND)  # no touch up to the end of that millisecond is missed
@@ -297,8 +299,8 @@ class Leadership:
             return True
         if not tree.idle and not tree.ttls.count:
             return False
-        looked_ms, self._reap_looked_ms = self._reap_looked_ms, self._clock.read(now) // MILLISECOND
-        return tree.would_reap(looked_ms, self._reap_looked_ms)
+        checked_ms, self._reap_checked_ms = self._reap_checked_ms, self._clock.read(now) // MILLISECOND
+        return tree.would_reap(checked_ms, self._reap_checked_ms)
 
     def log_addresses(self, tree: Tree) -> None:
         """Log where the members serve clients, if the state has other addresses than they say.
@@ -326,21 +328,21 @@ class Leadership:
         if deadlines is None:
             return
         cell_time = self._clock.read(now)
-        if now < self._look_at:
+        if now < self._check_at:
             return
-        self._look_at = now + READ_EVERY
+        self._check_at = now + READ_EVERY
         if self._clock.stood:
             # This process was paused, and is now handed the messages that came during the pause. So a session that is
             # about to expire gets one more look, but not after each pause of a process that is paused again and again.
             self._clock.clear_stall()
-            if not self._skipped_look:
-                self._skipped_look = True
+            if not self._skipped_scan:
+                self._skipped_scan = True
                 return
-        self._skipped_look = False
-        verdict = deadlines.look(tree.sessions, cell_time, read_only=self._paxos.read_only)
-        if verdict.expire:
-            self._condemned.append((self.batcher.added, verdict.expire))
-        self._silent += verdict.silent
+        self._skipped_scan = False
+        result = deadlines.scan(tree.sessions, cell_time, read_only=self._paxos.read_only)
+        if result.expire:
+            self._expiry_candidates.append((self.batcher.added, result.expire))
+        self._silent += result.silent
 
     def settle(self, tree: Tree, now: Micros) -> None:
         """Sessions whose expiry or silence is applied may be touched again."""
@@ -350,24 +352,24 @@ class Leadership:
             if deadlines is not None:
                 deadlines.settled(sessions, self._clock.read(now))
 
-    def take_touch(self, peer: ReplicaId, touch: Touch, tree: Tree, now: Micros) -> None:
+    def take_heartbeat(self, peer: ReplicaId, heartbeat: SessionHeartbeat, tree: Tree, now: Micros) -> None:
         """Note that sessions live; the answer waits until a quorum has shown that this replica still leads."""
         deadlines = self.deadlines
         if deadlines is None:
-            self._early_touches[peer] = touch  # it is taken when this leader serves
+            self._early_heartbeats[peer] = heartbeat  # it is taken when this leader serves
             return
         sessions, cell_time = tree.sessions, self._clock.read(now)
-        refused = tuple(s for s in touch.sessions if not deadlines.touch(s, peer, sessions, cell_time))
-        self.touches.append((peer, TouchAck(touch.round, refused)))
+        refused = tuple(s for s in heartbeat.sessions if not deadlines.heartbeat(s, peer, sessions, cell_time))
+        self.pending_acks.append((peer, SessionHeartbeatAck(heartbeat.round, refused)))
 
-    def ask(self, now: Micros) -> None:
+    def request_read_index(self, now: Micros) -> None:
         """Ask the quorum on behalf of all touches that have come."""
-        self._touch_asks[self._paxos.ask(now)] = self.touches
-        self.touches = []
+        self._acks_by_request[self._paxos.ask(now)] = self.pending_acks
+        self.pending_acks = []
 
-    def granted(self, ask: int) -> Iterable[tuple[ReplicaId, TouchAck]]:
+    def read_index_received(self, ask: int) -> Iterable[tuple[ReplicaId, SessionHeartbeatAck]]:
         """A quorum has answered an ask: these touches may be acknowledged, each at its replica."""
-        return self._touch_asks.pop(ask, ())
+        return self._acks_by_request.pop(ask, ())
 
     def process_ended(self, peer: ReplicaId) -> None:
         """Another process runs at a peer: no touch of the former one is on its way."""
@@ -389,7 +391,7 @@ class Leadership:
         if self.deadlines is not None:
             cell_time = self._clock.read(now)
             for session in sessions:
-                self.deadlines.touched(session, cell_time)
+                self.deadlines.request_applied(session, cell_time)
 
     def session_moved(self, session: int, timeout_ms: int, now: Micros) -> None:
         """A session was attached to another connection, perhaps with another timeout."""

@@ -1,6 +1,6 @@
 """Which sessions live: the deadlines that a leader keeps for them.
 
-Every frame of a client touches its session: a write by being logged, reads and pings by a `Touch` to the leader. A ping
+Every frame of a client touches its session: a write by being logged, reads and pings by a `SessionHeartbeat` to the leader. A ping
 is answered only when the leader has acknowledged that touch. The leader does so only after a quorum has shown, later
 than the touch arrived, that it still leads. So a client whose pings are answered knows that no leader, old or new, ends
 its session before its lease is over.
@@ -16,19 +16,19 @@ silence is on its way. So each kind has its own state, and each state is also th
 
     record    event                                   from                  to
     --------  --------------------------------------  --------------------  -------------------
-    silence   `look`: silent for long                 -                     `_silence_due`
-              a frame, or `look`: timeout is over     `_silence_due`        -
-              `look`: the batch has room              `_silence_due`        `_silence_proposed`
+    silence   `scan`: silent for long                 -                     `_silence_due`
+              a frame, or `scan`: timeout is over     `_silence_due`        -
+              `scan`: the batch has room              `_silence_due`        `_silence_proposed`
               `still_silent`: heard since             `_silence_proposed`   -
               `settled`                               `_silence_proposed`   -
-    clear     `touch` after a logged silence, or      -                     `clear_due`
+    clear     `heartbeat` after a logged silence, or      -                     `clear_due`
               `settled`: heard since the silence
               a frame is applied                      `clear_due`           -
               `take_clear_due`                        `clear_due`           `_clear_proposed`
               `settled`                               `_clear_proposed`     -
-    expiry    `look`: timeout is over                 -                     `_due`
-              `condemned`: heard since                `_due`                -
-              `condemned`: not heard                  `_due`                `_expiring`
+    expiry    `scan`: timeout is over                 -                     `_due`
+              `confirm_expired`: heard since                `_due`                -
+              `confirm_expired`: not heard                  `_due`                `_expiring`
               `settled`: it was attached before       `_expiring`           -
 
 A touch is not acknowledged in `_silence_proposed`, in `_expiring`, and while the log has a silence. Its origin repeats
@@ -52,7 +52,7 @@ EXTENSION_TIMEOUTS_MAX: Final = 4
 """Maximum number of election timeouts that the pauses of a replica add, in all, to the deadline of a silent client that
 it serves: a replica that pauses or hangs again and again must not keep the locks of a dead client."""
 
-RECORDS_PER_LOOK_MAX: Final = 1_000
+RECORDS_PER_SCAN_MAX: Final = 1_000
 """Maximum number of records from one look. It bounds the batch of a mass expiry, or of the silences that a new leader
 logs."""
 
@@ -66,7 +66,7 @@ class SessionView(Protocol):
     ephemerals: dict[bytes, None]
 
 
-class SessionVerdict:
+class ScanResult:
     """The records that the leader must log after one look at the deadlines."""
 
     __slots__ = ("expire", "silent")
@@ -76,7 +76,7 @@ class SessionVerdict:
         self.silent: list[tuple[int, Micros]] = []
 
 
-class Deadlines:
+class SessionDeadlines:
     """The deadlines of all sessions, which each leader keeps from its beginning.
 
     Args:
@@ -97,6 +97,7 @@ class Deadlines:
         "_buckets",
         "_clear_proposed",
         "_due",
+        "_election_timeout",
         "_expiring",
         "_extended",
         "_heard",
@@ -106,7 +107,6 @@ class Deadlines:
         "_refused_since",
         "_silence_due",
         "_silence_proposed",
-        "_soon",
         "_timeouts",
         "_via",
         "_was_read_only",
@@ -115,9 +115,9 @@ class Deadlines:
         "silent",
     )
 
-    def __init__(self, ballot: Ballot, *, soon: Micros, outage: Micros, began: Micros) -> None:
+    def __init__(self, ballot: Ballot, *, election_timeout: Micros, outage: Micros, began: Micros) -> None:
         self.ballot = ballot
-        self._soon = soon
+        self._election_timeout = election_timeout
         self._outage = outage
         self._was_read_only = False
         self._began = began
@@ -181,7 +181,7 @@ class Deadlines:
         self.clear_due.pop(session, None)
         self.silent.pop(session, None)
 
-    def touched(self, session: int, now: Micros) -> None:
+    def request_applied(self, session: int, now: Micros) -> None:
         """A frame of the session was applied."""
         if session in self._heard:
             if self._longer:
@@ -225,7 +225,7 @@ class Deadlines:
         if session not in self._due and session not in self._expiring:
             self._put(session, now)
 
-    def touch(self, session: int, via: ReplicaId, sessions: Mapping[int, SessionView], now: Micros) -> bool:
+    def heartbeat(self, session: int, via: ReplicaId, sessions: Mapping[int, SessionView], now: Micros) -> bool:
         """Take a touch. False when it may not be acknowledged (yet).
 
         While an expiry is under way it may not at all. After a logged silence it may not before the record that clears
@@ -283,7 +283,7 @@ class Deadlines:
                 self._heard[session] = now
                 self._put(session, now)
 
-    def condemned(self, sessions: Iterable[int], now: Micros) -> list[int]:
+    def confirm_expired(self, sessions: Iterable[int], now: Micros) -> list[int]:
         """Of sessions that were found due, those that expire: of the others a frame was applied since.
 
         Asked when everything that was proposed before is applied, because a write that is acknowledged touches its
@@ -302,7 +302,7 @@ class Deadlines:
         return doomed
 
     def still_silent(self, silences: Iterable[tuple[int, Micros]]) -> list[tuple[int, Micros]]:
-        """Of silences that were found, those that no frame in the log has ended since; asked as `condemned` is."""
+        """Of silences that were found, those that no frame in the log has ended since; asked as `confirm_expired` is."""
         true: list[tuple[int, Micros]] = []
         for session, since in silences:
             if self._silence_proposed.get(session) != since:
@@ -318,7 +318,7 @@ class Deadlines:
 
         The sum of such gaps is limited: a client that is not heard after `EXTENSION_TIMEOUTS_MAX` is silent itself.
         """
-        longest = EXTENSION_TIMEOUTS_MAX * self._soon
+        longest = EXTENSION_TIMEOUTS_MAX * self._election_timeout
         for session, origin in self._via.items():
             if origin == via:
                 before = self._extended.get(session, 0)
@@ -332,38 +332,38 @@ class Deadlines:
         for session in [session for session, origin in self._via.items() if origin == via]:
             del self._via[session]
 
-    def look(self, sessions: Mapping[int, SessionView], now: Micros, *, read_only: bool = False) -> SessionVerdict:
+    def scan(self, sessions: Mapping[int, SessionView], now: Micros, *, read_only: bool = False) -> ScanResult:
         """Find the sessions that are due, and as many silences as the expiries leave room for.
 
         While the cell is read-only, nothing is due: nothing can be logged, and a client that lost its connection cannot
         attach again. When there is room again, it has time to come back, as after an outage.
         """
-        verdict = SessionVerdict()
+        result = ScanResult()
         if read_only:
             self._was_read_only = True
-            return verdict
+            return result
         if self._was_read_only:
             self._was_read_only = False
-            self._began, self._outage = now, max(self._outage, self._soon)
+            self._began, self._outage = now, max(self._outage, self._election_timeout)
         last = now // BUCKET
         while self._next_bucket <= last:
             due = self._buckets.pop(self._next_bucket, [])
             for at, session in enumerate(due):
                 if self._bucket_of.get(session) != self._next_bucket:
                     continue
-                if len(verdict.expire) >= RECORDS_PER_LOOK_MAX:
+                if len(result.expire) >= RECORDS_PER_SCAN_MAX:
                     self._buckets[self._next_bucket] = due[at:]
-                    return verdict
-                self._judge(session, sessions, now, verdict)
+                    return result
+                self._check_session(session, sessions, now, result)
             self._next_bucket += 1
-        room = RECORDS_PER_LOOK_MAX - len(verdict.expire)
-        for session in tuple(islice(self._silence_due, room)):
+        budget = RECORDS_PER_SCAN_MAX - len(result.expire)
+        for session in tuple(islice(self._silence_due, budget)):
             del self._silence_due[session]
             self._silence_proposed[session] = self._heard[session]
-            verdict.silent.append((session, self._heard[session]))
-        return verdict
+            result.silent.append((session, self._heard[session]))
+        return result
 
-    def _judge(self, id_: int, sessions: Mapping[int, SessionView], now: Micros, verdict: SessionVerdict) -> None:
+    def _check_session(self, id_: int, sessions: Mapping[int, SessionView], now: Micros, result: ScanResult) -> None:
         heard = self._heard.get(id_)
         session = sessions.get(id_)
         if heard is None or session is None or id_ in self._expiring or id_ in self._due:
@@ -374,22 +374,22 @@ class Deadlines:
         if now >= due:
             self._due[id_] = heard
             self._silence_due.pop(id_, None)
-            verdict.expire.append(id_)
+            result.expire.append(id_)
             return
         is_young = now - self._began < timeout // 2
-        patience = min(self._soon, timeout // 2) if is_young else timeout // 2
-        if now - heard < patience:
-            self._put(id_, heard + patience)
+        threshold = min(self._election_timeout, timeout // 2) if is_young else timeout // 2
+        if now - heard < threshold:
+            self._put(id_, heard + threshold)
             return
         if self._awaits_repeat(id_, timeout, now):
-            self._put(id_, min(due, now + self._soon))
+            self._put(id_, min(due, now + self._election_timeout))
             return
         self.silent[id_] = None
         if session.silent_since_ms is None and id_ not in self._silence_proposed:
             self._silence_due[id_] = None
         # Look again soon: the session may be heard and fall silent again. Its record may also be dropped or cleared
         # without a touch, by `extend` or by an identity that its origin states.
-        self._put(id_, min(due, now + min(patience, self._soon)))
+        self._put(id_, min(due, now + min(threshold, self._election_timeout)))
 
     def _awaits_repeat(self, session: int, timeout: Micros, now: Micros) -> bool:
         """Whether a refused touch may still be on its way back, so that the silence since then is not logged yet.
@@ -404,7 +404,7 @@ class Deadlines:
 
     def _hearing(self, timeout: Micros) -> Micros:
         """How long after the beginning of a leader no session with this timeout expires."""
-        return max(self._soon, self._outage, timeout // 3) if self._outage else self._soon
+        return max(self._election_timeout, self._outage, timeout // 3) if self._outage else self._election_timeout
 
     def _put(self, session: int, due: Micros) -> None:
         bucket = max(due // BUCKET + 1, self._next_bucket + 1)

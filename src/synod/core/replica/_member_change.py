@@ -36,11 +36,11 @@ class MemberChange:
         patience: how long a change waits for a replica that has fallen behind since it was asked for.
     """
 
-    def __init__(self, peers: Peers, paxos: Paxos, configuration: bytes, *, disk: int, patience: Micros) -> None:
+    def __init__(self, peers: Peers, paxos: Paxos, configuration: bytes, *, disk: int, timeout: Micros) -> None:
         self._peers = peers
         self._paxos = paxos
         self._disk = disk
-        self._patience = patience
+        self._timeout = timeout
         self.wanted: Change | None = None
         """The change that waits to be proposed. It is given up when this replica leads no longer."""
         self._wanted_until: Micros = 0
@@ -79,7 +79,7 @@ class MemberChange:
         if 0 < self._proposed <= self._installed_upto:
             self._unseen = self._asked_for
         self.wanted = self._asked_for = change
-        self._wanted_until = now + self._patience
+        self._wanted_until = now + self._timeout
         self._proposed = 0
 
     def abandon(self) -> None:
@@ -165,7 +165,7 @@ class MemberChange:
         if change is None:
             return
         if not self._paxos.can_change:
-            self._wanted_until = now + self._patience
+            self._wanted_until = now + self._timeout
             return
         reason = self._too_early(change.configuration, self._paxos.chosen_mark)
         if reason is None:

@@ -89,7 +89,7 @@ class Forward:
 
 
 @dataclass(frozen=True, slots=True)
-class Touch:
+class SessionHeartbeat:
     """Sessions that this origin has heard since the last touch."""
 
     round: int
@@ -97,7 +97,7 @@ class Touch:
 
 
 @dataclass(frozen=True, slots=True)
-class TouchAck:
+class SessionHeartbeatAck:
     """The leader has taken a round of touches, but for those refused.
 
     A session is refused while an expiry of it is under way, and while its long silence stands in the log.
@@ -153,7 +153,16 @@ class Met:
 
 
 ReplicaMessage = (
-    Hello | Met | Forward | Touch | TouchAck | DigestReport | DigestAsk | ChangeAsk | SnapshotAsk | SnapshotChunk
+    Hello
+    | Met
+    | Forward
+    | SessionHeartbeat
+    | SessionHeartbeatAck
+    | DigestReport
+    | DigestAsk
+    | ChangeAsk
+    | SnapshotAsk
+    | SnapshotChunk
 )
 
 _HELLO: Final = struct.Struct(">BHH16s16sBIQHHQBQQI")
@@ -172,8 +181,8 @@ _CHUNK: Final = struct.Struct(">BQQQ")
 
 _KIND_HELLO: Final = 64
 _KIND_FORWARD: Final = 65
-_KIND_TOUCH: Final = 66
-_KIND_TOUCH_ACK: Final = 67
+_KIND_HEARTBEAT: Final = 66
+_KIND_HEARTBEAT_ACK: Final = 67
 _KIND_DIGEST: Final = 68
 _KIND_ASK: Final = 69
 _KIND_CHUNK: Final = 70
@@ -191,10 +200,14 @@ def encode_message(message: ReplicaMessage) -> bytes:
             parts.append(group)
         return b"".join(parts)
     match message:
-        case Touch(round_, sessions):
-            return _ROUND_COUNT.pack(_KIND_TOUCH, round_, len(sessions)) + struct.pack(f">{len(sessions)}q", *sessions)
-        case TouchAck(round_, refused):
-            return _ROUND_COUNT.pack(_KIND_TOUCH_ACK, round_, len(refused)) + struct.pack(f">{len(refused)}q", *refused)
+        case SessionHeartbeat(round_, sessions):
+            return _ROUND_COUNT.pack(_KIND_HEARTBEAT, round_, len(sessions)) + struct.pack(
+                f">{len(sessions)}q", *sessions
+            )
+        case SessionHeartbeatAck(round_, refused):
+            return _ROUND_COUNT.pack(_KIND_HEARTBEAT_ACK, round_, len(refused)) + struct.pack(
+                f">{len(refused)}q", *refused
+            )
         case DigestReport(slot, digest):
             return _DIGEST.pack(_KIND_DIGEST, slot, digest)
         case DigestAsk():
@@ -248,12 +261,12 @@ def _decode(data: bytes) -> ReplicaMessage:
     kind = data[0]
     if kind == _KIND_FORWARD:
         return Forward(_decode_groups(data))
-    if kind in (_KIND_TOUCH, _KIND_TOUCH_ACK):
+    if kind in (_KIND_HEARTBEAT, _KIND_HEARTBEAT_ACK):
         _, round_, count = _ROUND_COUNT.unpack_from(data)
         if len(data) != _ROUND_COUNT.size + 8 * count:
             raise RemoteProtocolError("a touch is not as long as its count says")
         sessions = struct.unpack_from(f">{count}q", data, _ROUND_COUNT.size)
-        return Touch(round_, sessions) if kind == _KIND_TOUCH else TouchAck(round_, sessions)
+        return SessionHeartbeat(round_, sessions) if kind == _KIND_HEARTBEAT else SessionHeartbeatAck(round_, sessions)
     if kind == _KIND_DIGEST:
         _, slot, digest = _DIGEST.unpack(data)
         return DigestReport(slot, digest)

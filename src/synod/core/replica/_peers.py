@@ -7,8 +7,8 @@ from typing import Final
 from synod.base import BALLOT_ZERO, Ballot, Configuration, Micros, RemoteProtocolError, ReplicaId, Slot
 from synod.core.tree import Tree
 
+from ._feature_levels import level_refusal
 from ._founding import UNKNOWN
-from ._levels import level_refusal
 from ._messages import Hello, decode_message
 from ._peer_history import Departed, Overtaken, PeerHistory, RolledBackDisk
 from ._ready import Ready

@@ -58,7 +58,7 @@ SESSION_FIRST: Final = 1 << 62
 
 NEVER_CURRENT: Final = "this replica was never up to date with its cell"
 
-LOOK_EVERY: Final = SECOND
+CHECK_EVERY: Final = SECOND
 """Time between two looks for clients that have fallen silent."""
 
 BUFFER_BYTES_MAX: Final = 2 * FRAME_BYTES_MAX
@@ -93,7 +93,7 @@ class ReadOnlySessions:
         waits, as an election may do."""
         self.cannot_serve = NEVER_CURRENT
         """Why there can be no read-only sessions; empty if there can."""
-        self._looked_at: Micros = 0
+        self._checked_at: Micros = 0
         self._super_users: frozenset[bytes] = frozenset()
         """Identities of the scheme `digest` that every access list lets pass."""
 
@@ -166,21 +166,21 @@ class ReadOnlySessions:
                         self._table.close(c, "this replica follows its cell again, and the client can write")
         self.is_alone = is_behind or (self.isolated and not can_read)
         if not self.local:
-            self._looked_at = now
+            self._checked_at = now
             return
         if self.cannot_serve:
             for c in list(self.local.values()):
                 self._table.close(c, self.cannot_serve)
         if self.is_alone:
             self._give_up_rounds()
-        if now - self._looked_at >= LOOK_EVERY:
+        if now - self._checked_at >= CHECK_EVERY:
             # After a pause of this process, what the clients have sent waits in its sockets.
-            if now - self._looked_at < 2 * LOOK_EVERY:
+            if now - self._checked_at < 2 * CHECK_EVERY:
                 for c in list(self.local.values()):
                     # The pings of a paused connection are unread. The host closes it if its client takes no answers.
                     if not c.paused and now - c.heard_at >= c.timeout_ms * MILLISECOND:
                         self._table.close(c, "the client was silent for its session timeout")
-            self._looked_at = now
+            self._checked_at = now
 
     def check_staleness(self, now: Micros, *, was_current: bool) -> None:
         """Find out whether the state may be read without asking a leader.
@@ -228,7 +228,7 @@ class ReadOnlySessions:
     def _handle(self, c: Connection, xid: int, op: int, frame: bytes) -> None:
         """Answer one request, or queue it."""
         if op == OP_PING:
-            waits = c.queue or self._reads.is_being_told(c)  # as in `pong`
+            waits = c.queue or self._reads.has_pending_events(c)  # as in `pong`
             self._reads.reply_with_age(c, XID_PING, 0, 0 if waits else self._reads.tree.zxid)
         elif op == OP_CLOSE_SESSION:
             self._table.reply(c, xid, 0, self._reads.tree.zxid)

@@ -118,7 +118,7 @@ class Ready:
         "client_closes",
         "client_output",
         "client_pauses",
-        "forgetful",
+        "disk_rolled_back",
         "log_reads",
         "messages",
         "more",
@@ -147,7 +147,7 @@ class Ready:
         self.snapshot_install: SnapshotInstall | None = None
         self.notes: tuple[Note, ...] = ()
         self.peer_closes: tuple[ReplicaId, ...] = ()
-        self.forgetful = False
+        self.disk_rolled_back = False
         self.more = False
         self.stop: str | None = None
 
@@ -158,3 +158,7 @@ class Ready:
     def note(self, kind: str, text: str) -> None:
         """Tell the operator something; see `Note`."""
         self.notes += (Note(kind, text),)
+
+    @property
+    def forgetful(self) -> bool:  # TEMPORARY
+        return self.disk_rolled_back

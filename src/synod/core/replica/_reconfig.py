@@ -37,12 +37,12 @@ from synod.wire import (
 )
 
 from ._connection import Connection
-from ._front import CONFIG, Front
+from ._frontend import CONFIG, Frontend
 
 _CONFIG: Final = CONFIG.encode()
 _HOST: Final = re.compile(r"[A-Za-z0-9_]([A-Za-z0-9_.-]{0,238}[A-Za-z0-9_.])?|\[[0-9A-Fa-f:.]{2,45}\]")
 
-PATIENCE: Final = 5 * SECOND
+RECONFIG_TIMEOUT: Final = 5 * SECOND
 """Longest time until a request is answered: longer than an election takes."""
 
 ASKS_EVERY: Final = 500 * MILLISECOND
@@ -119,7 +119,7 @@ class _Asked:
         self.change = change
         self.may_be_proposed = False
         self.next_at = now
-        self.until = now + PATIENCE
+        self.until = now + RECONFIG_TIMEOUT
 
 
 class Reconfigs:
@@ -135,14 +135,14 @@ class Reconfigs:
 
     def __init__(
         self,
-        front: Front,
+        frontend: Frontend,
         disk_of: Callable[[ReplicaId], int | None],
         *,
         is_made: Callable[[Change], bool],
         is_known: Callable[[Change], bool],
         note: Callable[[str], None],
     ) -> None:
-        self._front = front
+        self._frontend = frontend
         self._disk_of = disk_of
         self._is_made = is_made
         self._is_known = is_known
@@ -156,23 +156,23 @@ class Reconfigs:
 
     def step(self, tree: Tree, now: Micros, leader: ReplicaId | None, propose: Propose) -> None:
         """Begin what has come, ask the leader, and answer what is decided."""
-        front = self._front
+        frontend = self._frontend
         if tree.watches.audience is not None:
             return  # clients are being told of changes that an answer would show
-        for c, frame in front.take_reconfigs():
-            if front.is_next(c, frame):
+        for c, frame in frontend.take_reconfigs():
+            if frontend.is_next(c, frame):
                 self._begin(c, frame, tree, now, leader)
-            elif front.waits(c, frame):
-                front.requeue_reconfig(c, frame)  # the requests before it are answered first
+            elif frontend.waits(c, frame):
+                frontend.requeue_reconfig(c, frame)  # the requests before it are answered first
         under_way, self.under_way = self.under_way, []
         for asked in under_way:
-            if front.is_next(asked.c, asked.frame) and not self._is_decided(asked, tree, now, propose):
+            if frontend.is_next(asked.c, asked.frame) and not self._is_decided(asked, tree, now, propose):
                 self.under_way.append(asked)
 
     def _begin(self, c: Connection, frame: bytes, tree: Tree, now: Micros, leader: ReplicaId | None) -> None:
         """Work out the change, or refuse it."""
-        front = self._front
-        answer = front.answer_reconfig
+        frontend = self._frontend
+        answer = frontend.answer_reconfig
         if not tree.may(c.session, _CONFIG, PERM_WRITE):
             answer(c, ERR_NO_AUTH)
             return
@@ -194,7 +194,7 @@ class Reconfigs:
             self._note(f"a client's reconfig is refused: {wrong}")
             answer(c, ERR_BAD_ARGUMENTS)
             return
-        change = Change(after, before.digest(), front.draw_secret(16))
+        change = Change(after, before.digest(), frontend.draw_secret(16))
         self.under_way.append(_Asked(c, frame, tree.configuration, change, now))
 
     def _is_decided(self, asked: _Asked, tree: Tree, now: Micros, propose: Propose) -> bool:
@@ -203,7 +203,7 @@ class Reconfigs:
         A change that may have been proposed is refused only when another one was made in its place. Success waits
         until a quorum knows the change: before that, the others would need a quorum of the former voters to go on.
         """
-        answer = self._front.answer_reconfig
+        answer = self._frontend.answer_reconfig
         is_made = self._is_made(asked.change)
         if is_made and self._is_known(asked.change):
             answer(asked.c, 0)

@@ -9,7 +9,7 @@ Read `ready` and `_turn` first: they are the whole cycle. They call these parts:
     -----------------  -------------------------------------------------------------------------
     `paxos`, `tree`    what is chosen, and the state that follows from it
     `_unapplied`       the chosen slots that wait to be applied
-    `front`            the clients: their requests, their answers, their pings
+    `frontend`            the clients: their requests, their answers, their pings
     `peers`            the members, the connections to them, and what their disks have shown
     `voting`           when this replica may vote after its start
     `disk`             what this replica's disk holds
@@ -67,12 +67,12 @@ from synod.core.tree import (
 )
 
 from ._age import UNWATCHED_MAX, StateAge
-from ._backlog import Backlog, LagPatience
+from ._backlog import Backlog, LagTolerance
 from ._backup import Backup
 from ._clock import CellClock
 from ._digests import IDLE_STEP_GAP, DigestBoard, DigestSchedule
 from ._forwarder import Forwarder
-from ._front import Front
+from ._frontend import Frontend
 from ._leadership import Leadership
 from ._member_change import ChangeStatus, Lagging, MemberChange
 from ._messages import (
@@ -86,10 +86,10 @@ from ._messages import (
     Hello,
     Met,
     ReplicaMessage,
+    SessionHeartbeat,
+    SessionHeartbeatAck,
     SnapshotAsk,
     SnapshotChunk,
-    Touch,
-    TouchAck,
     decode_message,
     encode_message,
 )
@@ -145,7 +145,7 @@ class Replica:
     # Interpreted, an object with more than 30 attributes in its dict has slower calls and reads.
     __slots__ = (
         "_disk_number",
-        "_lag_patience",
+        "_lag_tolerance",
         "_now",
         "_out",
         "_served_at",
@@ -160,7 +160,7 @@ class Replica:
         "disk",
         "first",
         "forwarder",
-        "front",
+        "frontend",
         "granted_ask",
         "id",
         "incarnation",
@@ -250,18 +250,20 @@ class Replica:
             if ballot.replica not in (0, id):
                 history.raised(ballot)
         self.age = StateAge(history.current, now, wall_ms)
-        self.front = Front(origin=id, boot=boot, tree=tree, options=options, draw_secret=draw_secret, age=self.age)
+        self.frontend = Frontend(
+            origin=id, boot=boot, tree=tree, options=options, draw_secret=draw_secret, age=self.age
+        )
         if self.has_left:
-            self.front.close_for_removal()
+            self.frontend.close_for_removal()
         self._out = Ready()
         self._unapplied = Backlog(options.unapplied_bytes_max, options.paxos.election_timeout, self.paxos.chosen_mark)
-        self._lag_patience = LagPatience()
+        self._lag_tolerance = LagTolerance()
         self.digest_board = DigestBoard(id, self.configuration.voters)
         self.member_change = MemberChange(
-            self.peers, self.paxos, tree.configuration, disk=disk, patience=options.paxos.election_timeout
+            self.peers, self.paxos, tree.configuration, disk=disk, timeout=options.paxos.election_timeout
         )
         self.reconfigs = Reconfigs(
-            self.front,
+            self.frontend,
             self.disk_of,
             is_made=self.member_change.is_made,
             is_known=self.member_change.is_known,
@@ -270,7 +272,7 @@ class Replica:
         outage = OUTAGE_TIMEOUTS * options.paxos.election_timeout
         self.clock = CellClock(tree.cell_time_ms, outage, now)
         self.forwarder = Forwarder(
-            self.front, self.peers, self.paxos, outage=outage, options=options, age=self.age, now=now
+            self.frontend, self.peers, self.paxos, outage=outage, options=options, age=self.age, now=now
         )
         self.leadership: Leadership | None = None  # while this replica leads
         self.granted_ask = 0
@@ -291,7 +293,7 @@ class Replica:
         disks and peers before the last one is applied, and between the pieces of a long backlog the host looks at its
         sockets.
         """
-        now = self.front.reads.now = self._now
+        now = self.frontend.reads.now = self._now
         transfer = self.transfer
         if transfer.loading is not None or transfer.dissolving is not None:
             self._load_some(now)
@@ -306,24 +308,26 @@ class Replica:
             self.paxos.lags = self.paxos.is_saturated = False
         restless = False
         if self.stopped is None:
-            if self.front.forgotten:
-                self.front.forget_more()
-            if self.front.table.later:
-                self.front.go_on(now)
+            if self.frontend.unwatched_paths:
+                self.frontend.remove_more_watches()
+            if self.frontend.table.deferred:
+                self.frontend.resume_deferred(now)
             for _ in range(TURNS_MAX):
                 restless = self._turn(now)
                 if not restless:
                     break
             if transfer.installing is None and self.snapshots.is_due(self.tree, now):
-                waits = self.disk.is_writing or len(self.front.outbox) > 0
+                waits = self.disk.is_writing or len(self.frontend.outbox) > 0
                 self.snapshots.step(
-                    self.tree, now, self._out, served_at=self._served_at, waits=waits, has_room=self.voting.has_room
+                    self.tree, now, self._out, served_at=self._served_at, waits=waits, has_space=self.voting.has_space
                 )
         out, self._out = self._out, Ready()
-        self.front.table.drain(out)
+        self.frontend.table.drain(out)
         if self.stopped is not None:
             out.client_output.clear()  # answers of a replica that must stop may be wrong; its clients ask another one
-        busy = restless or bool(self._unapplied.has_slots or self.front.table.later or self.front.gone)
+        busy = restless or bool(
+            self._unapplied.has_slots or self.frontend.table.deferred or self.frontend.closed_watchers
+        )
         busy = busy or transfer.loading is not None or transfer.dissolving is not None
         out.more = busy and self.stopped is None
         out.stop = self.stopped
@@ -331,32 +335,32 @@ class Replica:
 
     def _turn(self, now: Micros) -> bool:
         """Send the clients' requests towards the log, and take what Paxos has done. True if another turn is needed."""
-        front, paxos, forwarder = self.front, self.paxos, self.forwarder
+        frontend, paxos, forwarder = self.frontend, self.paxos, self.forwarder
         # Members, leader and room on the disks may be others than in the last turn.
         if self.peers.has_strangers or paxos.configuration is not self.peers.configuration:
             self._follow_members()
         # As long as a ballot stands it is the same object: then there is nothing to compare.
         is_known = paxos.leader == forwarder.leader and paxos.ballot is forwarder.ballot
-        if not is_known or (self.leadership is not None and front.leadership is None):
+        if not is_known or (self.leadership is not None and frontend.leadership is None):
             self._follow_leader()
         read_only = paxos.read_only
-        if read_only != front.read_only:
-            front.set_read_only(read_only, now)
-        if front.items:
-            front.seal(now)
+        if read_only != frontend.read_only:
+            frontend.set_read_only(read_only, now)
+        if frontend.items:
+            frontend.seal(now)
         # Requests, touches and asks go to the leader. If this replica leads, it proposes what has come.
         leadership = self.leadership
-        if front.outbox.bytes and front.outbox.has_unsent:
+        if frontend.outbox.bytes and frontend.outbox.has_unsent:
             forwarder.forward(leadership, self.tree, self.disk.promised, self._out)
-        if now >= front.touches.next_at and front.touches.has_news(now):  # at most every 100 ms
-            forwarder.touch(leadership, self.tree, now, self._out)
-        if front.reads.reads_gathered:
-            forwarder.ask(now)
-        if front.reconfigs or self.reconfigs.under_way:
+        if now >= frontend.heartbeats.next_at and frontend.heartbeats.has_news(now):  # at most every 100 ms
+            forwarder.send_heartbeats(leadership, self.tree, now, self._out)
+        if frontend.reads.reads_gathered:
+            forwarder.request_read_index(now)
+        if frontend.reconfigs or self.reconfigs.under_way:
             self.reconfigs.step(self.tree, now, forwarder.leader, self._propose_for_client)
         if leadership is not None:
-            if leadership.touches:
-                leadership.ask(now)
+            if leadership.pending_acks:
+                leadership.request_read_index(now)
             self._lead(leadership, now)
         # Paxos hands out what to write and send, the slots that are chosen, and the answers to asks.
         made = paxos.ready()
@@ -367,32 +371,32 @@ class Replica:
             if message is not told:  # a message to all peers is encoded once
                 told, data = message, encode_paxos(message)
                 if isinstance(message, Slots) and message.entries:  # those from memory need the log behind them, too
-                    self.snapshots.loans.reads_log(peer, message.slot, now)
+                    self.snapshots.sender.reads_log(peer, message.slot, now)
             self._out.messages.append((peer, data, False))
         if made.log_reads:
             self._out.log_reads += tuple(made.log_reads)
             for read in made.log_reads:
-                self.snapshots.loans.reads_log(read.peer, read.from_slot, now)
+                self.snapshots.sender.reads_log(read.peer, read.from_slot, now)
         if made.notes:
             self._out.notes += tuple(made.notes)
         asked = made.snapshot_wanted is not None and self.transfer.want(
-            made.snapshot_wanted, self.peers.connected, now, self._out, has_room=self.voting.has_room
+            made.snapshot_wanted, self.peers.connected, now, self._out, has_space=self.voting.has_space
         )
         if made.chosen and self.outdated is None:
             self._unapplied.add(made.chosen, now)
         for ask, slot in made.grants:
-            self._grant(ask, slot)
+            self._on_read_index(ask, slot)
         if made.grants:
             forwarder.serve_reads(self.tree.slot)
-            front.after_apply(now)
-        if front.outbox.bytes or front.room < self.options.outbox_bytes_max:
-            front.bound_writes(now)
-        return bool(made.grants or front.items or asked)
+            frontend.after_apply(now)
+        if frontend.outbox.bytes or frontend.write_budget < self.options.outbox_bytes_max:
+            frontend.bound_writes(now)
+        return bool(made.grants or frontend.items or asked)
 
     def _apply_some(self, now: Micros) -> None:
         """Apply chosen slots, up to a bound, and answer the clients that waited for them."""
         size = 0
-        self.front.applying_at = now
+        self.frontend.applying_at = now
         # A slot that is finished here ends the turn: a snapshot can begin only between two slots.
         was_applying = self.tree.is_applying
         while self._unapplied.has_slots and size < APPLY_BYTES_PER_TURN and self.stopped is None:
@@ -406,7 +410,7 @@ class Replica:
         if self.leadership is not None:
             self.leadership.settle(self.tree, now)
         self.forwarder.serve_reads(self.tree.slot)
-        self.front.after_apply(now)
+        self.frontend.after_apply(now)
 
     def _write(self, id_: int, promised: Ballot, mark: Slot, entries: tuple[Entry, ...]) -> None:
         """Have the host write to the log, and note what will be durable then."""
@@ -427,17 +431,17 @@ class Replica:
         if self.observer is not None and not self.tree.is_applying:
             self.observer(entry.slot, entry.value)
         own_before = None
-        if self.front.batch is not None:
-            self.front.batch, own_before = entry.value, self.tree.origins.get(self.id)
+        if self.frontend.batch is not None:
+            self.frontend.batch, own_before = entry.value, self.tree.origins.get(self.id)
         level, cell_ms = self.tree.feature_level, self.tree.cell_time_ms
         try:
-            whole = self.tree.apply(entry.slot, entry.value, self.front, APPLY_BYTES_PER_TURN)
+            whole = self.tree.apply(entry.slot, entry.value, self.frontend, APPLY_BYTES_PER_TURN)
         except UnknownCommand as unknown:
             self._stop_or_stand_still(f"it cannot apply slot {entry.slot} of the log: {unknown}")
             return self.outdated is None
         if not whole:
-            self.front.group_begun(own_before)
-        if self.front.boot_is_taken:
+            self.frontend.group_begun(own_before)
+        if self.frontend.boot_is_taken:
             self._stop_for_earlier_life()
         if self.tree.cell_time_ms != cell_ms:
             self.clock.applied_slot(
@@ -450,7 +454,7 @@ class Replica:
             )
         if self.tree.feature_level != level:
             self._out.note("level", f"the cell runs at feature level {self.tree.feature_level} from now on")
-            self.front.level_raised()
+            self.frontend.level_raised()
         if self.tree.quotas.notices:
             for notice in self.tree.quotas.notices:
                 self._out.note("quota", notice)
@@ -513,7 +517,7 @@ class Replica:
         leads = leader == self.id
         if leadership is not None and not (leads and ballot == leadership.ballot):
             leadership = self.leadership = None
-            self.front.set_leadership(None)
+            self.frontend.set_leadership(None)
             self.member_change.abandon()
         if leadership is None and leads:
             leadership = self.leadership = Leadership(
@@ -522,12 +526,12 @@ class Replica:
                 peers=self.peers,
                 clock=self.clock,
                 options=self.options,
-                patience=self._lag_patience,
+                tolerance=self._lag_tolerance,
                 now=self._now,
             )
         if leadership is not None and leadership.deadlines is None and paxos.serving:
             serves = leadership.serve(self.tree, self._now)
-            self.front.set_leadership(leadership if serves else None)
+            self.frontend.set_leadership(leadership if serves else None)
         forwarder.follow(leader, ballot)
 
     def _lead(self, leadership: Leadership, now: Micros) -> None:
@@ -548,18 +552,18 @@ class Replica:
             f"the log has requests of an earlier life of replica {self.id}, with another disk: this disk was emptied or "
             f"replaced; `synod member replace {self.id}` re-admits it"
         )
-        self._out.forgetful = True
+        self._out.disk_rolled_back = True
 
-    def _grant(self, ask: int, slot: Slot) -> None:
+    def _on_read_index(self, ask: int, slot: Slot) -> None:
         """A quorum has answered an ask: it was for reads, for the backup, for an operator, or for touches."""
         self.granted_ask = ask
-        self.forwarder.granted(ask, slot, self._now)
+        self.forwarder.read_index_received(ask, slot, self._now)
         if self.backup is not None and ask == self.backup.ask:
             self.backup.read_index_known(slot)
             self._ask_for_backup_slot(self._now)
-        for peer, ack in () if self.leadership is None else self.leadership.granted(ask):
+        for peer, ack in () if self.leadership is None else self.leadership.read_index_received(ask):
             if peer == self.id:
-                self.forwarder.touch_answered(ack.round, ack.refused, self.tree, self._now)
+                self.forwarder.heartbeat_acked(ack.round, ack.refused, self.tree, self._now)
             else:
                 self._out.send(peer, ack)
 
@@ -627,7 +631,7 @@ class Replica:
         self.digest_board.set_voters(peers.configuration.voters)
         self.voting.members_changed(self._now, self._out)
         if peers.has_left:
-            self.front.close_for_removal()
+            self.frontend.close_for_removal()
 
     # -- inputs: peers -----------------------------------------------------------------------------------
 
@@ -654,7 +658,7 @@ class Replica:
             self.paxos.write_soon()  # which disk a peer has must be known here after a restart as well
         return hello
 
-    def forgotten(self, peer: ReplicaId, reason: str, now: Micros) -> bool:
+    def disk_rolled_back(self, peer: ReplicaId, reason: str, now: Micros) -> bool:
         """A peer has seen more of this disk than there is: it was rolled back, and must not vote any more.
 
         Other peers may not have seen it, and would count its vote. A replica that starts from nothing does not vote
@@ -670,7 +674,7 @@ class Replica:
         stop = self.voting.refused(peer, reason, self._out)
         if stop is not None and self.stopped is None:
             self.stopped = stop
-            self._out.forgetful = True
+            self._out.disk_rolled_back = True
         return True
 
     def refused(self, peer: ReplicaId, departed: bool, now: Micros) -> None:
@@ -690,11 +694,11 @@ class Replica:
         if self.peers.released(peer, departed) and self.stopped is None:
             self.stopped = "it was removed from the cell, or another disk has taken its place; its data can be deleted"
 
-    def welcomed(self, peer: ReplicaId, changes: int, now: Micros) -> None:
+    def disk_accepted(self, peer: ReplicaId, changes: int, now: Micros) -> None:
         """A peer has accepted this disk on a connection that does not stay; it knows this many changes of members."""
         self._now = now
         self.disk.accepted_by(peer)
-        self.voting.looked(peer, changes, now, self._out)
+        self.voting.disk_checked(peer, changes, now, self._out)
 
     def peer_connected(self, hello: Hello, now: Micros) -> None:
         """The main connection to a peer stands, and this hello of it was accepted."""
@@ -748,11 +752,11 @@ class Replica:
             case Forward(groups):
                 if self.leadership is not None:
                     self.leadership.take_groups(groups, self.tree)
-            case Touch():
+            case SessionHeartbeat():
                 if self.leadership is not None:
-                    self.leadership.take_touch(peer, message, self.tree, now)
-            case TouchAck(round_, refused):
-                self.forwarder.touch_answered(round_, refused, self.tree, now)
+                    self.leadership.take_heartbeat(peer, message, self.tree, now)
+            case SessionHeartbeatAck(round_, refused):
+                self.forwarder.heartbeat_acked(round_, refused, self.tree, now)
             case DigestReport(slot, digest):
                 self._compare(peer, slot, digest)
             case ChangeAsk(change):
@@ -761,7 +765,7 @@ class Replica:
                 if self.leadership is not None:
                     self.leadership.log_digest()
             case SnapshotAsk():
-                self.snapshots.loans.serve(peer, message, self.snapshots.slot, now, self._out)
+                self.snapshots.sender.serve(peer, message, self.snapshots.slot, now, self._out)
             case SnapshotChunk():
                 self.transfer.take(peer, message, self.tree.slot, now, self._out)
             case Met(flags):
@@ -782,7 +786,7 @@ class Replica:
     def client_opened(self, conn: int, now: Micros, address: str = "") -> None:
         """A client connected; `conn` is a number that this process has not used before."""
         self._now = now
-        self.front.opened_connection(conn, address, now)
+        self.frontend.opened_connection(conn, address, now)
 
     def client_proved(self, conn: int, subject: str, operator: bool, now: Micros) -> None:
         """A client has shown a certificate that the cell's CA has signed, or needs none. Comes before its first bytes.
@@ -794,27 +798,27 @@ class Replica:
             now: the time.
         """
         self._now = now
-        self.front.proved(conn, subject.encode(), operator)
+        self.frontend.proved(conn, subject.encode(), operator)
 
     def take_super_users(self, identities: Sequence[str], now: Micros) -> None:
         """Credentials of the scheme `digest` that prove one of these, `user:hash`, let their client pass every access list."""
         self._now = now
-        self.front.set_super_users(frozenset(identity.encode() for identity in identities))
+        self.frontend.set_super_users(frozenset(identity.encode() for identity in identities))
 
     def client_data(self, conn: int, data: bytes, now: Micros) -> None:
         """Bytes from a client."""
         self._now = self._served_at = now
-        self.front.data(conn, data, now)
+        self.frontend.data(conn, data, now)
 
     def client_closed(self, conn: int, now: Micros) -> None:
         """A client's connection is gone, closed by either side."""
         self._now = now
-        self.front.closed_connection(conn)
+        self.frontend.closed_connection(conn)
 
     def client_flow(self, conn: int, full: bool, now: Micros) -> None:
         """A client's connection has no more room for answers, or has room again."""
         self._now = now
-        self.front.flow(conn, full, now)
+        self.frontend.flow(conn, full, now)
 
     # -- inputs: results of the host's work ----------------------------------------------------------------
 
@@ -849,7 +853,7 @@ class Replica:
     def snapshot_read(self, request_id: int, data: bytes, total: int, now: Micros) -> None:
         """The answer to a `SnapshotRead`; no data, and a `total` of 0, when that snapshot is deleted or damaged."""
         self._now = now
-        slot = self.snapshots.loans.read(request_id, data, total, now, self._out)
+        slot = self.snapshots.sender.read(request_id, data, total, now, self._out)
         if not total:
             self.snapshots.unreadable(slot, now, self._out)
 
@@ -899,11 +903,11 @@ class Replica:
         Clients are disconnected: their watches lived in the old state, and they set them again elsewhere.
         """
         slot = tree.slot
-        self.front.table.close_all("this replica takes over a snapshot")
+        self.frontend.table.close_all("this replica takes over a snapshot")
         old, self.tree = self.tree, tree
         self.transfer.state_replaced(old)
         self.snapshots.state_replaced(slot)
-        self.front.serve_from(tree, now)
+        self.frontend.serve_from(tree, now)
         self.clock.applied(tree.cell_time_ms, now, followed=self.paxos.leader is not None)
         # Slots past the snapshot may have come from another peer's log while it was loaded.
         self._unapplied.forget_upto(slot)
@@ -911,15 +915,15 @@ class Replica:
         self.digests.state_replaced(tree.digest_slot)
         self.disk.state_replaced(slot)
         boot, seq = tree.origins.get(self.id, (0, 0))
-        if boot > self.boot or (boot == self.boot and seq > self.front.outbox.last):
+        if boot > self.boot or (boot == self.boot and seq > self.frontend.outbox.last):
             self._stop_for_earlier_life()
             return
         # This does not prove that the groups came from this disk, so the next group is still checked.
-        self.front.outbox.skip_to((boot, seq))
+        self.frontend.outbox.skip_to((boot, seq))
         self.member_change.state_replaced(slot, tree.configuration)
         self.paxos.installed(slot, Configuration.decode(tree.configuration), now)
 
-    def snapshot_refused(self, slot: Slot, upto: int, no_room: bool, now: Micros) -> None:
+    def snapshot_refused(self, slot: Slot, upto: int, disk_full: bool, now: Micros) -> None:
         """A peer's snapshot could not be installed: fetch it again, from another peer if there is one.
 
         It may be damaged on that peer's disk, and stay so. If there was no room for it here, the next try comes after a
@@ -929,11 +933,11 @@ class Replica:
             slot: of the snapshot.
             upto: how many bytes of it would have been on the disk; 0 if the whole snapshot was refused. A slow disk may
                 refuse a part of a download that was given up in between, which says nothing of the present one.
-            no_room: whether the disk is full.
+            disk_full: whether the disk is full.
             now: the time.
         """
         self._now = now
-        self.transfer.refused(slot, upto, no_room, now)
+        self.transfer.refused(slot, upto, disk_full, now)
 
     # -- inputs: time ------------------------------------------------------------------------------------
 
@@ -943,14 +947,14 @@ class Replica:
         self._wall_offset_ms = wall_ms - now // MILLISECOND
         self.age.pass_time(now, wall_ms)
         if now - self._ticked_at > 2 * TICK_AT_LATEST:
-            self.front.touches.note_pause(self._ticked_at, now)
+            self.frontend.heartbeats.note_pause(self._ticked_at, now)
         self._ticked_at = now
         if self.stopped is not None:
             return
-        self.voting.look(now)
+        self.voting.tick(now)
         self.voting.admit(now, self._out)
         self.voting.watch_disk(self.disk.waiting_bytes, now)
-        if self._unapplied.judge():
+        if self._unapplied.update_lateness():
             self._note_backlog()
         if self.peers.history.changed and self._has_data and self.disk.may_write_more(now):
             self.paxos.write_soon()  # what the peers have shown must be known here after a restart as well
@@ -960,7 +964,7 @@ class Replica:
             if now - self.disk.reported_at >= self.options.paxos.heartbeat:
                 mark = self.paxos.chosen_mark
                 self.disk.report(leadership.ballot, mark, self.peers.connected, now, self._out)
-                leadership.heartbeat(mark)
+                leadership.record_mark(mark)
                 leadership.log_addresses(self.tree)
             leadership.watch_sessions(self.tree, now)
             if len(self.paxos.voters) > 1 and leadership.is_slow(now, lags=self._unapplied.lags(now)):
@@ -972,16 +976,16 @@ class Replica:
         if self.forwarder.is_cut_off(can_read, now):
             why = "applies more slowly than the cell writes" if self._unapplied.is_late else self.voting.why_cut_off
             self.forwarder.close_waiting(can_read, why, now)
-        self.front.leases.close_untrusted(now, is_behind=self.paxos.behind, read_only=self.front.read_only)
+        self.frontend.leases.close_untrusted(now, is_behind=self.paxos.behind, read_only=self.frontend.read_only)
         self._watch_age(can_read, now)
-        if self.front.table.ahead:
-            self.front.admit_ahead(now)
-        if self.front.table.moved:
-            self.front.let_go_of_the_moved(now)
+        if self.frontend.table.ahead:
+            self.frontend.admit_ahead(now)
+        if self.frontend.table.moved:
+            self.frontend.close_moved(now)
         self.forwarder.resend(now)
         if self.backup is not None:
             self._ask_for_backup_slot(now)
-        self.transfer.tick(self.tree.slot, now, self._out, has_room=self.voting.has_room)
+        self.transfer.tick(self.tree.slot, now, self._out, has_space=self.voting.has_space)
         self._digest()
 
     def _note_backlog(self) -> None:
@@ -993,10 +997,10 @@ class Replica:
 
     def _watch_age(self, can_read: bool, now: Micros) -> None:
         """Ask how old the state is, if anybody may need it, and look after the clients that read it in any case."""
-        front, age = self.front, self.age
+        frontend, age = self.frontend, self.age
         grows_old = can_read and age.at_least(now, self.tree.slot) >= min(UNWATCHED_MAX, self.options.stale_max // 4)
         if (self.watches_age or grows_old) and age.is_due(now):
-            front.reads.request_round()
+            frontend.reads.request_round()
         if self.role == "observer":
             record = age.record(now, self.tree.slot)
             if record is not None:
@@ -1005,8 +1009,10 @@ class Replica:
                     self._ask_for_digest()  # these records fill the log of an idle cell, and a digest takes a slot
             elif self.disk.mark < self.tree.slot and self.disk.may_write_more(now):
                 self.paxos.write_soon()  # after a restart without a leader, the state is what clients have seen
-        front.read_only_sessions.check_staleness(now, was_current=self.paxos.votes and self.admitted and self._has_data)
-        front.read_only_sessions.tick(
+        frontend.read_only_sessions.check_staleness(
+            now, was_current=self.paxos.votes and self.admitted and self._has_data
+        )
+        frontend.read_only_sessions.tick(
             can_read=can_read,
             isolated=not can_read and self.forwarder.is_isolated(now),
             is_behind=self.forwarder.is_behind(now),
@@ -1023,13 +1029,13 @@ class Replica:
         lead_at = None if self.leadership is None else self.leadership.next_deadline(self._now)
         if lead_at is not None and lead_at < due:
             due = lead_at
-        touch_at = self.forwarder.next_touch_at(self.leadership)
-        if touch_at is not None and touch_at < due:
-            due = touch_at
-        close_at = self.front.leases.next_close_at(self._ticked_at, read_only=self.front.read_only)
+        heartbeat_at = self.forwarder.next_heartbeat_at(self.leadership)
+        if heartbeat_at is not None and heartbeat_at < due:
+            due = heartbeat_at
+        close_at = self.frontend.leases.next_close_at(self._ticked_at, read_only=self.frontend.read_only)
         if close_at is not None and close_at < due:
             due = close_at
-        ask_at = self.forwarder.next_ask_at() if self.front.reads.reads_gathered else None
+        ask_at = self.forwarder.next_ask_at() if self.frontend.reads.reads_gathered else None
         if ask_at is not None and ask_at < due:
             due = ask_at
         snapshot_at = self.snapshots.next_deadline()
@@ -1195,8 +1201,8 @@ class Replica:
     def watches_age(self) -> bool:
         """Whether this replica asks for the age of its state all the time. Others than observers do while it is needed."""
         return (
-            self.front.read_only_sessions.isolated
-            or bool(self.front.read_only_sessions.local)
+            self.frontend.read_only_sessions.isolated
+            or bool(self.frontend.read_only_sessions.local)
             or self.role == "observer"
         )
 
@@ -1212,3 +1218,15 @@ class Replica:
             return self.paxos.role
         member = self.configuration.member(self.id)
         return "observer" if member is not None and member.role == "observer" else "learner"
+
+    @property
+    def front(self) -> Frontend:  # TEMPORARY
+        return self.frontend
+
+    @property
+    def forgotten(self) -> Callable[[ReplicaId, str, Micros], bool]:  # TEMPORARY
+        return self.disk_rolled_back
+
+    @property
+    def welcomed(self) -> Callable[[ReplicaId, int, Micros], None]:  # TEMPORARY
+        return self.disk_accepted

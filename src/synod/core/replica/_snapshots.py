@@ -12,10 +12,10 @@ from synod.base import SECOND, Micros, Slot
 from synod.core.tree import Tree
 
 from ._backup import Backup
-from ._loans import Loans
 from ._options import ReplicaOptions
 from ._own_disk import Recovered
 from ._ready import Ready, SnapshotWrite
+from ._snapshot_sender import SnapshotSender
 
 BUSY_PACES: Final = 5
 """How many times as long a snapshot may take while clients are served or wait, since its steps and syncs delay them.
@@ -53,7 +53,7 @@ class Snapshots:
         self._next_step_at: Micros = 0
         self._last_step_at = now
         self._last_step_slot: Slot = 0  # the last slot that was applied at that time
-        self.loans = Loans(options.transfer_chunk_bytes)
+        self.sender = SnapshotSender(options.transfer_chunk_bytes)
         self.backup: Backup | None = None
 
     @property
@@ -86,7 +86,7 @@ class Snapshots:
         """When the next step is due."""
         return None if self._writing is None or self._awaits_disk else self._next_step_at
 
-    def step(self, tree: Tree, now: Micros, out: Ready, *, served_at: Micros, waits: bool, has_room: bool) -> None:
+    def step(self, tree: Tree, now: Micros, out: Ready, *, served_at: Micros, waits: bool, has_space: bool) -> None:
         """Hand out the next part of a snapshot; begin one if none is under way.
 
         Args:
@@ -95,7 +95,7 @@ class Snapshots:
             out: gets the part.
             served_at: when a client was heard last.
             waits: whether anything waits for a disk.
-            has_room: whether the disk has room to keep the snapshots that peers are fetching.
+            has_space: whether the disk has room to keep the snapshots that peers are fetching.
         """
         if self._writing is None:
             self._begin(tree)
@@ -104,7 +104,7 @@ class Snapshots:
         self._next_step_at = now + self._options.snapshot_pace * (BUSY_PACES if is_busy else 1)
         chunk = tree.snapshot_step(self._options.snapshot_step_bytes)
         is_last = chunk is None
-        keep = self.loans.slots(tree.slot, now) if is_last and has_room else ()
+        keep = self.sender.slots(tree.slot, now) if is_last and has_space else ()
         slot = self._writing or tree.slot
         out.snapshot_writes += (SnapshotWrite(slot, chunk or b"", first=self._is_first_step, last=is_last, keep=keep),)
         self._awaits_disk = not is_last

@@ -5,7 +5,7 @@ come from the same peer: snapshots of one slot hold the same state on all replic
 
 A chunk goes to the disk at once, and the next one is asked for when it is written. So a replica never has more than a
 chunk of a snapshot in memory, and a slow disk slows the transfer. The peer fits the size of a chunk to the link
-(`_loans`), and a replica that gets a chunk twice waits longer for the next one.
+(`_snapshot_sender`), and a replica that gets a chunk twice waits longer for the next one.
 
 The whole file is loaded first and installed then. Its checksums may fit although it holds no valid state, and installing
 deletes this replica's own log.
@@ -27,17 +27,19 @@ ASK_AGAIN_AFTER: Final = 2 * SECOND
 """Time after which a chunk that did not come is asked for again, until a chunk has come twice."""
 
 ASK_AGAIN_AFTER_MAX: Final = 8 * SECOND
-"""Maximum of that time. It is below `HOPELESS_AFTER`, so that a lost chunk does not end a download."""
+"""Maximum of that time. It is below `DOWNLOAD_TIMEOUT`, so that a lost chunk does not end a download."""
 
 BULK_WITHIN: Final = 200 * MILLISECOND
 """Time that the second connection to a peer is given, counted from the first."""
 
-HOPELESS_AFTER: Final = 10 * SECOND
+DOWNLOAD_TIMEOUT: Final = 10 * SECOND
 """Time without an answer after which a download is given up, so that another peer can be asked: this one may be away,
 or hang."""
 
-ROOM_PAUSE: Final = 10 * SECOND
+DISK_FULL_PAUSE: Final = 10 * SECOND
 """Time after which a snapshot that found no room on the disk is fetched again: each try fills the disk completely."""
+
+ROOM_PAUSE: Final = DISK_FULL_PAUSE  # TEMPORARY
 
 SNAPSHOT_BYTES_MAX: Final = 8 << 30
 """Maximum size of a snapshot: a chunk that announces more is refused."""
@@ -56,7 +58,7 @@ class Download:
 
     __slots__ = (
         "_asked_at",
-        "_patience",
+        "_chunk_timeout",
         "_retried",
         "_unanswered_since",
         "is_writing",
@@ -76,7 +78,7 @@ class Download:
         self.is_writing = False
         """Whether the disk has not written the last chunk yet: nothing is asked until then."""
         self._asked_at = now
-        self._patience = ASK_AGAIN_AFTER
+        self._chunk_timeout = ASK_AGAIN_AFTER
         self._unanswered_since: Micros | None = None
         self._retried = False  # since the last part came
 
@@ -90,11 +92,11 @@ class Download:
 
     def ask_again_at(self) -> Micros:
         """When a peer that did not answer is asked again."""
-        return self._asked_at + self._patience
+        return self._asked_at + self._chunk_timeout
 
     def came_twice(self, now: Micros) -> None:
         """A chunk was late, and not lost: wait longer for the next one, which is on its way behind this copy."""
-        self._patience = min(2 * self._patience, ASK_AGAIN_AFTER_MAX)
+        self._chunk_timeout = min(2 * self._chunk_timeout, ASK_AGAIN_AFTER_MAX)
         self._asked_at = now
         if self._unanswered_since is not None:
             self._unanswered_since = now
@@ -102,8 +104,8 @@ class Download:
     def came(self, now: Micros) -> None:
         """The next chunk is with the disk. If it came quickly, wait less for the one after it."""
         self.is_writing = True
-        if now - self._asked_at < self._patience // 8:
-            self._patience = max(self._patience // 2, ASK_AGAIN_AFTER)
+        if now - self._asked_at < self._chunk_timeout // 8:
+            self._chunk_timeout = max(self._chunk_timeout // 2, ASK_AGAIN_AFTER)
 
     def retry_soon(self, now: Micros) -> None:
         """The peer is back: ask it for the rest as soon as its second connection should stand.
@@ -111,14 +113,14 @@ class Download:
         It gets the whole time to answer again, but only once until it has sent something: a peer that comes back
         repeatedly may never answer.
         """
-        self._asked_at = min(self._asked_at, now - self._patience + BULK_WITHIN)
+        self._asked_at = min(self._asked_at, now - self._chunk_timeout + BULK_WITHIN)
         if not self._retried:
             self._retried = True
             self._unanswered_since = None
 
-    def is_hopeless(self, now: Micros) -> bool:
+    def has_timed_out(self, now: Micros) -> bool:
         """Whether the peer has not answered for too long. While the disk here is slow nothing is asked."""
-        return self._unanswered_since is not None and now - self._unanswered_since >= HOPELESS_AFTER
+        return self._unanswered_since is not None and now - self._unanswered_since >= DOWNLOAD_TIMEOUT
 
     def is_late(self, chunk: SnapshotChunk) -> bool:
         """Whether this answers an ask of an earlier download; to start again would make the next chunk late, too."""
@@ -144,7 +146,7 @@ class Download:
         return self.received == self.total > 0
 
 
-LENDER_ASKED_MAX: Final = 5
+LOG_SOURCE_TRIES_MAX: Final = 5
 """How often the peer that keeps the log for this replica is asked for the next slot. It may answer late on a narrow link."""
 
 
@@ -170,33 +172,33 @@ class StateTransfer:
         self.bad_sources: dict[ReplicaId, None] = {}
         """Peers whose snapshot is no help: they hang, or it is damaged, or holds nothing that is missing here."""
         self._asked_others: tuple[Slot, int] = (0, 0)  # the mark at that time, and the peer
-        self._lender: ReplicaId | None = None  # whose snapshot was taken over: it keeps the log behind that
-        self._lender_asked: tuple[Slot, int] = (0, 0)  # the mark at that time, and how often since
+        self._log_source: ReplicaId | None = None  # whose snapshot was taken over: it keeps the log behind that
+        self._log_source_asked: tuple[Slot, int] = (0, 0)  # the mark at that time, and how often since
         self._not_before = now
 
     # -- fetching ------------------------------------------------------------------------------------------
 
     def want(
-        self, peer: ReplicaId, connected: Collection[ReplicaId], now: Micros, out: Ready, *, has_room: bool
+        self, peer: ReplicaId, connected: Collection[ReplicaId], now: Micros, out: Ready, *, has_space: bool
     ) -> bool:
         """Fetch a snapshot from a peer whose log no longer has the next slot. One that is under way goes on if it can.
 
         Returns whether another peer is asked for its log instead.
         """
-        self._drop_if_hopeless(now, out)
-        if now < self._not_before or not has_room:
+        self._drop_if_timed_out(now, out)
+        if now < self._not_before or not has_space:
             return False
         if self.installing is None and self.download is None:
             mark = self._paxos.chosen_mark
-            at, asked = self._lender_asked
+            at, asked = self._log_source_asked
             asked = asked if at == mark else 0
-            if self._lender not in (None, peer) and self._lender in connected and asked < LENDER_ASKED_MAX:
+            if self._log_source not in (None, peer) and self._log_source in connected and asked < LOG_SOURCE_TRIES_MAX:
                 # The leader may have changed while the snapshot came, and the new one need not have the log behind it.
-                if self._paxos.asked != self._lender:
-                    self._lender_asked = (mark, asked + 1)
-                    self._paxos.fetch_from(self._lender)
+                if self._paxos.asked != self._log_source:
+                    self._log_source_asked = (mark, asked + 1)
+                    self._paxos.fetch_from(self._log_source)
                 return True
-            self._lender = None
+            self._log_source = None
             if peer in self.bad_sources:
                 # Another peer may have the log, or say that its snapshot holds what is missing here.
                 known, asked = self._asked_others
@@ -217,19 +219,19 @@ class StateTransfer:
             out.send(peer, self.download.ask(now), bulk=True)
         return False
 
-    def _drop_if_hopeless(self, now: Micros, out: Ready) -> None:
-        if self.download is not None and self.download.is_hopeless(now):
+    def _drop_if_timed_out(self, now: Micros, out: Ready) -> None:
+        if self.download is not None and self.download.has_timed_out(now):
             self.bad_sources[self.download.peer] = None  # away, or there and stuck
             self._drop(out)
 
-    def tick(self, applied: Slot, now: Micros, out: Ready, *, has_room: bool) -> None:
+    def tick(self, applied: Slot, now: Micros, out: Ready, *, has_space: bool) -> None:
         """Give up a download that is not needed any more; ask again for a part that did not come.
 
         A download from a silent peer waits until another peer offers a snapshot, except on a full disk. A replica without
         room fetches nothing, so it gets no offer, and the received part may hold the room that it waits for.
         """
-        if not has_room:
-            self._drop_if_hopeless(now, out)
+        if not has_space:
+            self._drop_if_timed_out(now, out)
         download = self.download
         if download is None:
             return
@@ -294,15 +296,15 @@ class StateTransfer:
         out.transfer_read = TransferRead(slot)
         return True
 
-    def refused(self, slot: Slot, upto: int, no_room: bool, now: Micros) -> None:
+    def refused(self, slot: Slot, upto: int, disk_full: bool, now: Micros) -> None:
         """See `Replica.snapshot_refused`."""
         download = self.download
         if self.installing != slot and (download is None or download.slot != slot or upto > download.received):
             return
         self.download = None
         self.give_up()
-        if no_room:
-            self._not_before = now + ROOM_PAUSE
+        if disk_full:
+            self._not_before = now + DISK_FULL_PAUSE
         elif self._source is not None:
             self.bad_sources[self._source] = None
 
@@ -364,7 +366,7 @@ class StateTransfer:
         self.installing = None
         self.loaded = None
         self.dissolving = old.dissolve()
-        self._lender = self._source
-        self._lender_asked = (0, 0)
+        self._log_source = self._source
+        self._log_source_asked = (0, 0)
         self.bad_sources.clear()
         self._asked_others = (0, 0)

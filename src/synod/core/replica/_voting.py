@@ -51,7 +51,7 @@ class Voting:
         self._paxos = paxos
         self._options = options
         self._has_never_voted = has_never_voted
-        self.has_room = True
+        self.has_space = True
         """Whether the disk has room to write."""
         self._is_late = False  # the disk: too much waits for it
         me, first, members = peers.me, peers.first, peers.configuration
@@ -66,8 +66,8 @@ class Voting:
         self.admission = Admission(
             others,
             fresh=fresh,
-            patience=options.first_wait if fresh else self._patience(is_alone=is_alone),
-            patience_known=options.paxos.election_timeout,
+            timeout=options.first_wait if fresh else self._timeout(is_alone=is_alone),
+            timeout_if_known=options.paxos.election_timeout,
             may_be_called=is_alone,
             refused_by=peers.history.refused_by if fresh else (),
             members_changed=fresh and peers.history.members_changed,
@@ -94,7 +94,7 @@ class Voting:
         """Whether this voter must wait for calls of later members because no other voter can tell it of them."""
         return self._options.first_wait > 0 and len(self._peers.configuration.voters) == 1
 
-    def _patience(self, *, is_alone: bool) -> Micros:
+    def _timeout(self, *, is_alone: bool) -> Micros:
         """How long a disk with data waits: for the other voters, and no less for later members if it may be alone."""
         timeout = self._options.paxos.election_timeout
         return max(self._options.first_wait, timeout) if is_alone else timeout
@@ -137,11 +137,11 @@ class Voting:
         founding.accepters.pop(peer, None)
         if was_founder:
             self.admission = Admission(
-                founding.others, fresh=True, patience=0, patience_known=self._options.paxos.election_timeout
+                founding.others, fresh=True, timeout=0, timeout_if_known=self._options.paxos.election_timeout
             )
-            self.admission.look(now)
+            self.admission.tick(now)
             for accepter in founding.accepters:
-                self.admission.welcomed(accepter)
+                self.admission.disk_accepted(accepter)
             self._paxos.abstain(True, now, f"replica {peer} was formatted again: all must meet it", remembers=False)
 
     def connected(self, peer: ReplicaId, out: Ready) -> None:
@@ -158,7 +158,7 @@ class Voting:
             self.founding is not None and not self._peers.history.is_founder and peer not in self.founding.accepters
         )
 
-    def looked(self, peer: ReplicaId, changes: int, now: Micros, out: Ready) -> None:
+    def disk_checked(self, peer: ReplicaId, changes: int, now: Micros, out: Ready) -> None:
         """A peer has accepted this disk on a connection that does not stay; it knows this many changes of members."""
         self._told_of(changes)
         self._accepted(peer, vouches(self._greeted_with.get(peer, 0)), now, out)
@@ -178,19 +178,19 @@ class Voting:
             founding.accepted_by(peer)
             if self.admission.fresh and self._has_never_voted and by_founder:
                 self.admission.is_known()
-        self._welcomed(peer)
+        self._stop_waiting_for(peer)
         self._peers.history.accepts(peer)
         self.admit(now, out)
         self.found(out)
 
-    def _welcomed(self, peer: ReplicaId) -> None:
+    def _stop_waiting_for(self, peer: ReplicaId) -> None:
         """Wait no longer for a peer that has accepted this disk, unless the peer's own disk may be an emptied one.
 
         Such a peer may have been removed since. It has forgotten the changes of the members that it had accepted.
         """
         hello = self._last_hellos.get(peer)
         if self.admission.fresh or hello is None or self._peers.has_own_disk(hello):
-            self.admission.welcomed(peer)
+            self.admission.disk_accepted(peer)
 
     def says(self, peer: ReplicaId, flags: int, now: Micros, out: Ready) -> None:
         """A peer says which first voters it has met: see `_founding`."""
@@ -199,7 +199,7 @@ class Voting:
             self.accepted_by(peer, now, out)
 
     def refused(self, peer: ReplicaId, reason: str, out: Ready) -> str | None:
-        """A peer says that this disk was rolled back; returns why this replica must stop. See `Replica.forgotten`."""
+        """A peer says that this disk was rolled back; returns why this replica must stop. See `Replica.disk_rolled_back`."""
         text = f"replica {peer} refuses it: {reason}; `synod member replace {self._peers.me}` does that"
         if not self.admission.fresh:
             return text
@@ -213,11 +213,11 @@ class Voting:
 
     # -- what follows from it ----------------------------------------------------------------------------
 
-    def look(self, now: Micros) -> None:
+    def tick(self, now: Micros) -> None:
         """Let time pass for the waits before a vote."""
-        self._later_members.look(now)
+        self._later_members.tick(now)
         if self.admission.pending:
-            self.admission.look(now)
+            self.admission.tick(now)
 
     def admit(self, now: Micros, out: Ready) -> None:
         """Vote, once enough peers have looked at this disk."""
@@ -237,7 +237,7 @@ class Voting:
         waits_again = fresh and (peers.configuration.generation > 0 or self._misses_members())
         paxos.only_learn(waits_again)
         peers.history.admitted()
-        if fresh and self.has_room:
+        if fresh and self.has_space:
             paxos.abstain(False, now)
             paxos.write_soon()  # after a restart it need not wait for all others again
         self.found(out)
@@ -297,17 +297,17 @@ class Voting:
             return
         others = (voter for voter in peers.configuration.voters if voter != peers.me)
         is_alone = self._paxos.votes and self._may_be_alone()
-        patience = self._patience(is_alone=is_alone)
-        self.admission = Admission(others, fresh=False, patience=patience, may_be_called=is_alone)
-        self.admission.look(now)
+        timeout = self._timeout(is_alone=is_alone)
+        self.admission = Admission(others, fresh=False, timeout=timeout, may_be_called=is_alone)
+        self.admission.tick(now)
         for peer in peers.connected:
             if peer in peers.heard:
-                self._welcomed(peer)
+                self._stop_waiting_for(peer)
         self.admit(now, out)
 
     def abstain(self, abstaining: bool, now: Micros) -> None:
         """There is no room to write, or there is again."""
-        self.has_room = not abstaining
+        self.has_space = not abstaining
         self._take_part(now)
 
     def watch_disk(self, waiting_bytes: int, now: Micros) -> None:
@@ -321,8 +321,8 @@ class Voting:
     def _take_part(self, now: Micros) -> None:
         """Begin or end to abstain, as the disk allows. A replica that may not vote yet abstains anyway."""
         if not self.admission.fresh:
-            why = "no room to write" if not self.has_room else "the disk hangs, or is too slow"
-            self._paxos.abstain(self._is_late or not self.has_room, now, why)
+            why = "no room to write" if not self.has_space else "the disk hangs, or is too slow"
+            self._paxos.abstain(self._is_late or not self.has_space, now, why)
 
     # -- for people --------------------------------------------------------------------------------------
 
@@ -341,9 +341,13 @@ class Voting:
             return "may not vote"
         if self._is_late:
             return "has a disk that hangs, or is too slow"
-        return "hears no leader" if self.has_room else "has no room to write"
+        return "hears no leader" if self.has_space else "has no room to write"
 
     def why_not(self) -> str:
         """What a disk that holds nothing waits for."""
         strangers = () if self.founding is None else self.founding.lacks(self._peers.connected)
         return f"this disk holds nothing: {self.admission.why(strangers)}"
+
+    @property
+    def has_room(self) -> bool:  # TEMPORARY
+        return self.has_space

@@ -19,13 +19,13 @@ from typing import Final
 from synod.base import Micros
 
 from ._connection import Connection
-from ._messages import Touch
+from ._messages import SessionHeartbeat
 
 LATE_MAX: Final = 8
 """Maximum number of rounds whose late answer is noted, and maximum wait for an answer as a multiple of the shortest one."""
 
 
-class Touches:
+class SessionHeartbeats:
     """The sessions of this replica's clients, as far as the leader must hear of them.
 
     Args:
@@ -49,7 +49,7 @@ class Touches:
         self._round = (boot & 0xFFFF_FFFF) << 32
         self._sessions: dict[int, Micros] = {}  # of the round, and when each was heard
         self._awaits_answer = False
-        self._patience = retry
+        self._ack_timeout = retry
         self._late: deque[tuple[int, Micros]] = deque(maxlen=LATE_MAX)  # rounds that were repeated, and when each began
         self.next_at: Micros = 0
         """When the next round may start: the last one is answered, or its answer is late."""
@@ -98,7 +98,7 @@ class Touches:
             return self.next_at
         return max(self._again_at, self.next_at) if self.refused else None
 
-    def start(self, live: Container[int], now: Micros, oldest: Micros = 0) -> Touch:
+    def start(self, live: Container[int], now: Micros, oldest: Micros = 0) -> SessionHeartbeat:
         """Start a round with everything that was heard; the sessions of an unanswered round go along.
 
         Args:
@@ -116,12 +116,12 @@ class Touches:
         if self._awaits_answer:
             self._late.append((self._round, self._began_at))
             if self.next_at:
-                self._patience = max(self._patience, 2 * self._retry)
+                self._ack_timeout = max(self._ack_timeout, 2 * self._retry)
         self._round += 1
         self._awaits_answer = True
         self._began_at = now
-        self.next_at = now + self._patience
-        return Touch(self._round, tuple(self._sessions))
+        self.next_at = now + self._ack_timeout
+        return SessionHeartbeat(self._round, tuple(self._sessions))
 
     def awaits(self, round_: int) -> bool:
         """Whether an answer to this round counts: it is the latest one, and has no answer yet."""
@@ -133,14 +133,14 @@ class Touches:
             # It does not count, since the sessions of the latest round were heard later. But it shows how long the way is.
             for late, began_at in self._late:
                 if late == round_:
-                    self._patience = min(max(self._patience, 2 * (now - began_at)), LATE_MAX * self._retry)
+                    self._ack_timeout = min(max(self._ack_timeout, 2 * (now - began_at)), LATE_MAX * self._retry)
             return ()
         self._awaits_answer = False
         self._late.clear()
         self.waits_since = self._began_at if self.heard or self.pings else None
         self.next_at = self._began_at + self._interval
         if now - self._began_at < self._retry:
-            self._patience = self._retry
+            self._ack_timeout = self._retry
         self.answered_at = now
         refusals = frozenset(refused)
         return tuple(session for session in self._sessions if session not in refusals)
@@ -190,7 +190,7 @@ class Touches:
         """The leader is another, or its connection was lost: report everything again at once."""
         if self._awaits_answer:
             self.next_at = 0
-        self._patience = self._retry
+        self._ack_timeout = self._retry
         self._late.clear()
         self._backoff = self._interval
         self.ask_again()

@@ -67,7 +67,7 @@ from ._login import proved
 from ._options import GROUP_BYTES_MAX, ReplicaOptions
 from ._outbox import Outbox
 from ._read_only import BUFFER_BYTES_MAX, SESSION_FIRST, ReadOnlySessions
-from ._touches import Touches
+from ._session_heartbeats import SessionHeartbeats
 
 if TYPE_CHECKING:
     from mypy_extensions import i64
@@ -97,12 +97,12 @@ session and to end it, and as long as ZooKeeper's Java client waits at most befo
 ROUNDS_PER_TIMEOUT: Final = 10
 """Minimum number of rounds of touches that fit into the shortest session timeout. A ping may wait for one interval."""
 
-FORGOTTEN_PATHS_MAX: Final = 20_000
+UNWATCHED_PATHS_MAX: Final = 20_000
 """Number of watched paths after which the watches of closed connections are removed in the next turn: about 20 ms. A
 hundred clients that each follow thousands of znodes may end at once, with their machine."""
 
 
-class Front:
+class Frontend:
     """All client connections of one replica, and the `Sink` of its state machine.
 
     Args:
@@ -129,10 +129,10 @@ class Front:
         self.tree = tree
         timeout_min = options.session_timeout_ms_min * MILLISECOND
         interval = min(options.touch_interval, timeout_min // ROUNDS_PER_TIMEOUT)
-        self.touches = Touches(interval, options.paxos.election_timeout, boot)
+        self.heartbeats = SessionHeartbeats(interval, options.paxos.election_timeout, boot)
         self.table = ConnectionTable()
         self.reads = ClientReads(self.table, tree, age or StateAge(None, now, 0))
-        self.leases = LeaseMonitor(self.table, self.touches, options)
+        self.leases = LeaseMonitor(self.table, self.heartbeats, options)
         self.read_only_sessions = ReadOnlySessions(self.table, self.reads, options)
         self.connections = self.table.connections
         self.watcher: Callable[[int], list[bytes] | None] = self.table.watcher
@@ -155,12 +155,12 @@ class Front:
         self.reconfigs: list[tuple[Connection, bytes]] = []
         """Requests to change the members that `Reconfigs` has not looked at."""
         # Size of the writes that may be taken before `bound_writes` counts again.
-        self.room: i64 = options.outbox_bytes_max
+        self.write_budget: i64 = options.outbox_bytes_max
         self._share: i64 = 1 << 62  # the same for one connection, while several have waited for room
         self.received = 0
-        self.gone: deque[int] = deque()
+        self.closed_watchers: deque[int] = deque()
         """Closed connections whose watches are still there. They get no events."""
-        self.forgotten = 0
+        self.unwatched_paths = 0
         """Number of paths whose watches were removed in this turn, with their connections."""
         self.batch: bytes | None = b""
         """The batch that is being applied, until the log has a group of this process: see `group_applied`."""
@@ -203,7 +203,7 @@ class Front:
         if c.is_local:
             c.heard_at = now
         elif c.state == OPEN and (c.buffer or self.overloaded or c.held):
-            self.touches.heard[c.session] = now  # its writes wait, or a large one is on its way: its client lives
+            self.heartbeats.heard[c.session] = now  # its writes wait, or a large one is on its way: its client lives
         c.buffer = c.buffer + data if c.buffer else data
         self._parse(c, now)
         if len(c.buffer) > BUFFER_BYTES_MAX:
@@ -230,9 +230,9 @@ class Front:
         run: i64 = 0
         requests = 0
         writes = _NOTHING if self.read_only else self._writes
-        room = room_before = self._options.outstanding_requests_max - c.outstanding
+        budget = budget_before = self._options.outstanding_requests_max - c.outstanding
         share = self._share
-        while size - at >= 12 and at < share and room > 0 and c.read_bytes <= BUFFER_BYTES_MAX:
+        while size - at >= 12 and at < share and budget > 0 and c.read_bytes <= BUFFER_BYTES_MAX:
             length, xid, op = three_int32_at(data, at)
             if length < 8 or length > FRAME_BYTES_MAX:
                 self.table.refuse(c, f"a frame of {length} bytes")
@@ -240,13 +240,13 @@ class Front:
             end = at + 4 + length
             if end > size or (overloaded and (op in _WRITES or op == OP_AUTH)):
                 break
-            if op == OP_AUTH and (c.queue or requests) and self._answers_at_once(data[at:end]):
+            if op == OP_AUTH and (c.queue or requests) and self._skips_log(data[at:end]):
                 break  # the earlier requests are answered first
             if not requests and c.weight > ANSWER_BYTES_MAX and (op in writes or op == OP_AUTH):
                 if c.queue:
                     break  # the reads before it are answered first, in portions, and not all at once when it is applied
                 c.weight = 0
-            room -= 1
+            budget -= 1
             if op in writes:
                 if requests and end - run > GROUP_BYTES_MAX:
                     self._slice(c, data[run:at], requests)
@@ -256,7 +256,7 @@ class Front:
                 if requests:
                     self._slice(c, data[run:at], requests)
                     requests = 0
-                self._other(c, xid, op, data[at:end])
+                self._handle_non_write(c, xid, op, data[at:end])
                 if c.state != OPEN:
                     return
                 overloaded = overloaded or c.changes_members
@@ -265,20 +265,22 @@ class Front:
         if requests:
             self._slice(c, data[run:at], requests)
         if at:
-            c.buffer, c.looked = data[at:], 0
+            c.buffer, c.ping_scanned = data[at:], 0
         if overloaded and c.buffer:
             self._take_pings(c, now)
         if at:
-            c.received += room_before - room
-            self.received += room_before - room
-            self.touches.heard[c.session] = now
+            c.received += budget_before - budget
+            self.received += budget_before - budget
+            self.heartbeats.heard[c.session] = now
         elif size >= 4 and not 8 <= LENGTH.unpack_from(data)[0] <= FRAME_BYTES_MAX:
             self.table.refuse(c, f"a frame of {LENGTH.unpack_from(data)[0]} bytes")
             return
         if c.outstanding >= self._options.outstanding_requests_max or c.read_bytes > BUFFER_BYTES_MAX:
             self.table.pause(c)
-        elif room <= 0:
-            self.table.later[c.id] = c  # requests that were answered at once have left room: parse on in the next turn
+        elif budget <= 0:
+            self.table.deferred[c.id] = (
+                c  # requests that were answered at once have left room: parse on in the next turn
+            )
 
     def _take_pings(self, c: Connection, now: Micros) -> None:
         """Take the pings from behind the writes that wait.
@@ -286,7 +288,7 @@ class Front:
         A ping tells the cell that the client lives, and its answer tells the client that the cell does.
         """
         data = c.buffer
-        at: i64 = c.looked
+        at: i64 = c.ping_scanned
         kept: i64 = 0  # up to here it is in `parts`
         taken: i64 = 0
         parts: list[bytes] = []
@@ -301,9 +303,9 @@ class Front:
                 parts.append(data[kept:at])
                 kept = end
             at = end
-        c.looked = at - taken
+        c.ping_scanned = at - taken
         if taken:
-            self.touches.heard[c.session] = now
+            self.heartbeats.heard[c.session] = now
             parts.append(data[kept:])
             c.buffer = b"".join(parts)
 
@@ -317,7 +319,7 @@ class Front:
                 at += 12
             if at:
                 c.buffer = data[at:]
-                self.touches.heard[c.session] = now
+                self.heartbeats.heard[c.session] = now
                 continue
             length, xid, op = HEAD.unpack_from(c.buffer)
             if not 8 <= length <= FRAME_BYTES_MAX:
@@ -334,27 +336,27 @@ class Front:
             if c.outstanding >= self._options.outstanding_requests_max:
                 self.table.pause(c)
                 return
-            if op == OP_AUTH and c.queue and self._answers_at_once(c.buffer[: 4 + length]):
+            if op == OP_AUTH and c.queue and self._skips_log(c.buffer[: 4 + length]):
                 return  # as in `_parse`
             frame, c.buffer = c.buffer[: 4 + length], c.buffer[4 + length :]
             c.received += 1
             self.received += 1
-            self.touches.heard[c.session] = now
+            self.heartbeats.heard[c.session] = now
             if op == OP_CLOSE_SESSION and not self.read_only:
                 self._slice(c, frame, 1)
             else:
-                self._other(c, xid, op, frame)
+                self._handle_non_write(c, xid, op, frame)
         if c.state == OPEN and c.may_ask:
             self._parse(c, now)
 
     def _slice(self, c: Connection, frames: bytes, requests: int) -> None:
         self.items.append(encode_slice_of(c.slice_owner, requests, frames))
         c.add_slice(requests)
-        self.room -= len(frames)
-        if self.room <= 0:
+        self.write_budget -= len(frames)
+        if self.write_budget <= 0:
             self.overloaded = True
 
-    def _other(self, c: Connection, xid: int, op: int, frame: bytes) -> None:
+    def _handle_non_write(self, c: Connection, xid: int, op: int, frame: bytes) -> None:
         if self.read_only and op == OP_AUTH:
             # An answer that the credentials are bad would make clients end their session.
             self.table.close(c, READ_ONLY)
@@ -414,7 +416,7 @@ class Front:
         self.reads.await_round(c)
         c.changes_members = False
         if c.buffer or c.paused:
-            self.table.later[c.id] = c
+            self.table.deferred[c.id] = c
 
     def seal(self, now: Micros) -> None:
         """Make groups of the requests of this turn."""
@@ -435,8 +437,8 @@ class Front:
         elif c.state == OPEN and c.buffer.endswith(_CLOSES) and _ends_with_close(c.buffer):
             self._slice(c, c.buffer[-HEAD.size :], 1)  # the client ends its session, and its writes had to wait
         self.table.remove(c)
-        self.gone.append(conn)
-        self._forget_gone()
+        self.closed_watchers.append(conn)
+        self._remove_closed_watches()
         if not c.attachment:
             return
         if c.sealed_before == self.outbox.last:
@@ -444,15 +446,15 @@ class Front:
         else:
             self.outbox.withdraw(c.attachment, c.sealed_before)
 
-    def _forget_gone(self) -> None:
+    def _remove_closed_watches(self) -> None:
         """Remove the watches of closed connections, as many as this turn has room for."""
-        while self.gone and self.forgotten < FORGOTTEN_PATHS_MAX:
-            self.forgotten += self.tree.forget(self.gone.popleft())
+        while self.closed_watchers and self.unwatched_paths < UNWATCHED_PATHS_MAX:
+            self.unwatched_paths += self.tree.forget(self.closed_watchers.popleft())
 
-    def forget_more(self) -> None:
+    def remove_more_watches(self) -> None:
         """Go on with the watches of closed connections, in a new turn."""
-        self.forgotten = 0
-        self._forget_gone()
+        self.unwatched_paths = 0
+        self._remove_closed_watches()
 
     # -- limits: which connections are read, and when they go on ----------------------------------------
 
@@ -460,10 +462,10 @@ class Front:
         """Parse what waits in the buffer, and read on from the socket when enough of it is gone."""
         if c.state == OPEN and c.progress and not c.is_local:
             c.progress = False
-            self.touches.heard[c.session] = now  # its pings may stand behind requests that are answered only now
+            self.heartbeats.heard[c.session] = now  # its pings may stand behind requests that are answered only now
         if c.state != OPEN or c.outstanding > self._options.outstanding_requests_max // 2:
             return
-        if c.buffer and c.id not in self.table.later:
+        if c.buffer and c.id not in self.table.deferred:
             self._parse(c, now)
         if (
             c.paused
@@ -479,20 +481,20 @@ class Front:
         if c is None or (c.state == CLOSED and not c.held):
             return
         if c.full and c.state == OPEN and not c.is_local:
-            self.touches.heard[c.session] = now  # the client reads; its pings may wait behind its requests
+            self.heartbeats.heard[c.session] = now  # the client reads; its pings may wait behind its requests
         c.full = full
         if not full:
             c.answer_bytes = 0
-            self.table.later[conn] = c
+            self.table.deferred[conn] = c
 
-    def go_on(self, now: Micros) -> None:
+    def resume_deferred(self, now: Micros) -> None:
         """Serve and parse the connections that had work left when a limit of the last turn was reached.
 
         Those that get nothing, because others use up this turn, come first in the next one.
         """
-        later = self.table.take_deferred()
+        deferred = self.table.take_deferred()
         served: list[int] = []
-        for c in later.values():
+        for c in deferred.values():
             if c.held:
                 self.table.mark(c)
             elif c.state == OPEN and not c.full:
@@ -504,9 +506,9 @@ class Front:
                 if self.table.turn_bytes > before:
                     served.append(c.id)
         for id_ in served:
-            again = self.table.later.pop(id_, None)
+            again = self.table.deferred.pop(id_, None)
             if again is not None:
-                self.table.later[id_] = again
+                self.table.deferred[id_] = again
 
     def after_apply(self, now: Micros) -> None:
         """Serve the reads that waited for what was applied, and parse on where a limit had been reached."""
@@ -542,30 +544,30 @@ class Front:
 
     def bound_writes(self, now: Micros) -> None:
         """Take no more writes while too many are on their way, and go on when half of them are applied."""
-        room = self._options.outbox_bytes_max - self.outbox.bytes
+        budget = self._options.outbox_bytes_max - self.outbox.bytes
         if not self.overloaded:
-            self.room = room
-            self.overloaded = room < 0
+            self.write_budget = budget
+            self.overloaded = budget < 0
         elif self.outbox.bytes <= self._options.outbox_bytes_max // 2:
-            self.room = room
+            self.write_budget = budget
             self.overloaded = False
             self.resume_parsing(now)
 
     # -- pings ------------------------------------------------------------------------------------------
 
     def _ping(self, c: Connection) -> None:
-        self.touches.pings.setdefault(c.session, []).append(c)
+        self.heartbeats.pings.setdefault(c.session, []).append(c)
 
     def pong(self, session: int) -> None:
         """The leader has acknowledged the touch of a session: the pings that went with it may be answered."""
         if (client := self.table.by_session.get(session)) is not None:
-            self.leases.renew(client, self.touches.reported_at(session))
-        waiting = self.touches.take_pings(session)
+            self.leases.renew(client, self.heartbeats.reported_at(session))
+        waiting = self.heartbeats.take_pings(session)
         for c in dict.fromkeys(waiting):
             if c.state == OPEN:
                 # Earlier requests may be answered later. A client that has seen this zxid would take their results, and
                 # events before it, for known: so it gets 0.
-                waits = c.queue or c.buffer or self.reads.is_being_told(c)
+                waits = c.queue or c.buffer or self.reads.has_pending_events(c)
                 # One answer for each ping, made in one step however many there are.
                 c.out.append(REPLY.pack(REPLY_BYTES, XID_PING, 0 if waits else self.tree.zxid, 0) * waiting.count(c))
                 self.table.mark(c)
@@ -576,7 +578,7 @@ class Front:
         A client that lives attaches its session again. It could not while the cell is read-only.
         """
         if not self.read_only:
-            for c in self.touches.take_unheard(oldest):
+            for c in self.heartbeats.take_unheard(oldest):
                 self.table.close(c, "this replica had no leader for too long to vouch for the client's last ping")
 
     # -- sessions ---------------------------------------------------------------------------------------
@@ -662,7 +664,7 @@ class Front:
                 del self.table.ahead[c.id]
                 self.table.close(c, "the client has seen a later state than this replica")
 
-    def let_go_of_the_moved(self, now: Micros) -> None:
+    def close_moved(self, now: Micros) -> None:
         """Close connections whose sessions have been attached elsewhere for a while."""
         for c in list(self.table.moved.values()):
             if not c.opened_at:
@@ -723,7 +725,7 @@ class Front:
         self.items.append(encode_auth(c.session, c.attach_epoch, xid, request.scheme.encode(), identity))
         c.add_slice(1)
 
-    def _answers_at_once(self, frame: bytes) -> bool:
+    def _skips_log(self, frame: bytes) -> bool:
         """Whether these credentials are answered without the log; then they first wait for earlier requests."""
         try:
             request = decode_auth_request(frame[12:])
@@ -762,17 +764,17 @@ class Front:
 
     def sessions_touched(self, sessions: list[int]) -> None:
         """Logged frames showed that the sessions' clients live."""
-        if self.touches.refused:
+        if self.heartbeats.refused:
             for session in sessions:
-                if session in self.touches.refused:
-                    self.touches.ask_again(session)
+                if session in self.heartbeats.refused:
+                    self.heartbeats.ask_again(session)
         if self.leadership is not None:
             self.leadership.sessions_touched(sessions, self.applying_at)
 
     def session_awake(self, session: int) -> None:
         """The session is marked silent no longer: the leader acknowledges its touches again."""
-        if session in self.touches.refused:
-            self.touches.ask_again(session)
+        if session in self.heartbeats.refused:
+            self.heartbeats.ask_again(session)
 
     def session_moved(self, session: int, attach_epoch: int) -> None:
         """The session is attached to another connection: close an older one here.
@@ -790,8 +792,8 @@ class Front:
                 c.state = MOVED
                 c.opened_at = 0
                 self.table.moved[session] = c
-        if session in self.touches.refused:
-            self.touches.ask_again(session)
+        if session in self.heartbeats.refused:
+            self.heartbeats.ask_again(session)
         if self.leadership is not None:
             self.leadership.session_moved(session, self.tree.sessions[session].timeout_ms, self.applying_at)
 
@@ -800,7 +802,7 @@ class Front:
         for c in (self.table.by_session.get(session), self.table.moved.get(session)):
             if c is not None:
                 self.table.close(c, "the session is over")
-        self.touches.ended(session)
+        self.heartbeats.ended(session)
         if self.leadership is not None:
             self.leadership.session_ended(session)
 
@@ -867,6 +869,34 @@ class Front:
             known = self.tree.origins.get(origin, (0, 0))
             if seq > (known[1] if known[0] == boot else 0):
                 self.outbox.send_again()
+
+    @property
+    def isolated(self) -> bool:  # TEMPORARY
+        return self.read_only_sessions.isolated
+
+    @property
+    def cannot_serve(self) -> str:  # TEMPORARY
+        return self.read_only_sessions.cannot_serve
+
+    @property
+    def local(self) -> dict[int, Connection]:  # TEMPORARY
+        return self.read_only_sessions.local
+
+    @property
+    def touches(self) -> SessionHeartbeats:  # TEMPORARY
+        return self.heartbeats
+
+    @property
+    def events(self) -> int:  # TEMPORARY
+        return self.table.events
+
+    @property
+    def refused_frames(self) -> int:  # TEMPORARY
+        return self.table.refused_frames
+
+    @refused_frames.setter
+    def refused_frames(self, count: int) -> None:  # TEMPORARY
+        self.table.refused_frames = count
 
 
 def _ends_with_close(data: bytes) -> bool:
