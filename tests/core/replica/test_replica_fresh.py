@@ -162,7 +162,7 @@ def test_a_late_hello_of_an_earlier_disk_does_not_keep_a_new_cell_from_beginning
     two.start()
     world.run(world.now + 1_000_000)
     assert 2 in one.replica.peers.connected
-    world.network.looks.on_look(1, 2, 0, late, 0)
+    world.network.disk_checks.on_hello(1, 2, 0, late, 0)
     three.start()
     world.run(world.now + 5_000_000)
     assert all(m.replica.is_founder for m in (one, two, three))

@@ -346,4 +346,4 @@ def test_a_snapshot_holds_whole_slots() -> None:
     for slot, value in log[: taken.slot]:
         before.apply(slot, value, Silent())
     assert before.slot == taken.slot == steps[0].slot
-    assert before.digest_anew() == taken.digest_anew()
+    assert before.compute_digest() == taken.compute_digest()

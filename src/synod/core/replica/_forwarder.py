@@ -147,7 +147,9 @@ class Forwarder:
         due = self.next_ask_at()
         if due is not None and now >= due:
             self._frontend.reads.reads_gathered = False
-            self._read_asks.append((self._paxos.ask(now), self._frontend.reads.reading, now, self._age.ask(now)))
+            self._read_asks.append(
+                (self._paxos.request_read_index(now), self._frontend.reads.reading, now, self._age.ask(now))
+            )
             self._frontend.reads.reading += 1
 
     def next_ask_at(self) -> Micros | None:

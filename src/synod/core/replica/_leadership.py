@@ -211,7 +211,7 @@ class Leadership:
         proposed. An expiry also waits for the groups of clients that had come and were not proposed yet. False while
         that lasts.
         """
-        if not self._paxos.at_rest or tree.slot < self._paxos.chosen_mark:
+        if not self._paxos.is_idle or tree.slot < self._paxos.chosen_mark:
             return False
         sessions, batcher = tree.sessions, self.batcher
         while self._expiry_candidates and batcher.taken >= self._expiry_candidates[0][0]:
@@ -229,7 +229,7 @@ class Leadership:
         paxos, batcher, delay, deadlines = self._paxos, self.batcher, self.batch_delay, self.deadlines
         if tree.feature_level < tree.supported_level:
             self._raise_level(tree, now)
-        if delay.under_way and paxos.at_rest:
+        if delay.under_way and paxos.is_idle:
             delay.chosen(batcher.items, now)
         while paxos.can_propose and (batcher or self._time_is_due(tree, now)) and not self._waits(now):
             if tree.feature_level < PROPOSER_LEVEL and self._drains(now):
@@ -242,7 +242,7 @@ class Leadership:
 
     def _drains(self, now: Micros) -> bool:
         """Whether the next batch waits until the open slots are chosen, so that cell time is logged: see `_next_batch`."""
-        if self._paxos.at_rest:
+        if self._paxos.is_idle:
             self._rested_at = now
         return now - self._rested_at >= self._options.paxos.election_timeout
 
@@ -256,7 +256,7 @@ class Leadership:
         proposer: Ballot | None = None
         if tree.feature_level >= PROPOSER_LEVEL:
             proposer = self.ballot
-        elif not self._paxos.at_rest:
+        elif not self._paxos.is_idle:
             cell_time_ms = tree.cell_time_ms
         return self.batcher.take(
             feature_level=tree.feature_level, cell_time_ms=cell_time_ms, wall_ms=wall_ms, proposer=proposer
@@ -364,7 +364,7 @@ class Leadership:
 
     def request_read_index(self, now: Micros) -> None:
         """Ask the quorum on behalf of all touches that have come."""
-        self._acks_by_request[self._paxos.ask(now)] = self.pending_acks
+        self._acks_by_request[self._paxos.request_read_index(now)] = self.pending_acks
         self.pending_acks = []
 
     def read_index_received(self, ask: int) -> Iterable[tuple[ReplicaId, SessionHeartbeatAck]]:

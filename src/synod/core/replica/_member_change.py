@@ -103,7 +103,7 @@ class MemberChange:
         """Whether a quorum knows a change that `is_made` for a client. Until then `ask_who_knows` asks the voters."""
         made = self._made[change.id]
         self._awaited = max(self._awaited, made)
-        return made <= self._known or self._paxos.known(made)
+        return made <= self._known or self._paxos.quorum_knows_chosen(made)
 
     def change_status(self, change: Change, applied: Slot) -> ChangeStatus:
         """Whether a change that this replica was asked to propose has been applied.
@@ -113,7 +113,7 @@ class MemberChange:
         """
         made = self._made.get(change.id)
         if made is not None:
-            return "applied" if made <= self._known or self._paxos.known(made) else "pending"
+            return "applied" if made <= self._known or self._paxos.quorum_knows_chosen(made) else "pending"
         if change is self.wanted:
             return "pending"
         if change is not self._asked_for or not self._proposed:
@@ -149,7 +149,7 @@ class MemberChange:
         made = max(made, self._awaited)
         if made <= self._known:
             return
-        if self._paxos.known(made):
+        if self._paxos.quorum_knows_chosen(made):
             self._known = made
             return
         for peer in self._peers.connected:
@@ -194,7 +194,7 @@ class MemberChange:
             return f"replica {peers.me} leads: another one must lead before it is removed or replaced"
         for member in new.members:
             old = peers.configuration.member(member.id)
-            if old is not None and old.incarnation < member.incarnation and paxos.takes_part(member.id):
+            if old is not None and old.incarnation < member.incarnation and paxos.is_accepting(member.id):
                 return (
                     f"replica {member.id} is there and takes part: only one that is stopped or has lost its disk "
                     f"can be replaced; stop it first"
@@ -232,7 +232,7 @@ class MemberChange:
         late = [
             voter
             for voter, lag in lags.items()
-            if lag is None or chosen - lag < upto or not paxos.takes_part(voter)  # it may hold them in memory only
+            if lag is None or chosen - lag < upto or not paxos.is_accepting(voter)  # it may hold them in memory only
         ]
         for voter in late:
             if voter not in old:
@@ -259,7 +259,7 @@ class MemberChange:
         Phase 1 could not decide that slot, and without a leader no write would repair the record.
         """
         paxos, me = self._paxos, self._peers.me
-        able = [voter for voter in new.voters if voter == me or paxos.takes_part(voter)]
+        able = [voter for voter in new.voters if voter == me or paxos.is_accepting(voter)]
         old = self._peers.configuration.voters
         damaged = [voter for voter in able if voter != me and voter in old and not paxos.remembers(voter)]
         if not damaged or is_quorum([voter for voter in able if voter not in damaged], new.voters):
@@ -271,7 +271,7 @@ class MemberChange:
 
     def no_quorum(self, new: Configuration) -> str | None:
         """Why the cell would stand still with other members, as this leader sees it."""
-        if self._paxos.reaches(new.voters):
+        if self._paxos.reaches_quorum_of(new.voters):
             return None
         return (
             f"with the voters {', '.join(map(str, new.voters))} the cell would have no quorum that is connected "

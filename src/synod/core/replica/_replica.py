@@ -227,8 +227,8 @@ class Replica:
             applied=tree.slot,
             rng=rng,
             now=now,
+            await_disk_check=True,
         )
-        self.paxos.looks_first = True
         # A disk of the first members that holds nothing, or only the backup that its cell began with, may be an emptied
         # one.
         has_begun = recovered.log_start > configuration.begins_at
@@ -583,7 +583,7 @@ class Replica:
     def ask_quorum(self, now: Micros) -> int:
         """Ask a quorum whether this leader's view is current. It is once `granted_ask` reaches the returned number."""
         self._now = now
-        return self.paxos.ask(now)
+        return self.paxos.request_read_index(now)
 
     def _ask_for_change(self, data: bytes) -> None:
         """A client of a peer changes the members. If it cannot be done yet, that replica asks again."""
@@ -706,8 +706,8 @@ class Replica:
         peer = hello.id
         if self.peers.connect(hello) and self.leadership is not None:
             self.leadership.process_ended(peer)
-        self.paxos.knows_changes(peer, hello.changes_chosen)
-        self.paxos.hears_chosen(hello.chosen)
+        self.paxos.note_peer_generation(peer, hello.changes_chosen)
+        self.paxos.note_chosen(hello.chosen)
         self.paxos.connected(peer, now)
         self.voting.connected(peer, self._out)
         if peer == self.forwarder.leader:
@@ -1062,7 +1062,7 @@ class Replica:
         self._now = now
         if self.backup is not None:
             return False
-        self.snapshots.set_backup(Backup(self.paxos.ask(now), now, wall_ms))
+        self.snapshots.set_backup(Backup(self.paxos.request_read_index(now), now, wall_ms))
         return True
 
     def end_backup(self) -> None:

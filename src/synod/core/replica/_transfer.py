@@ -356,7 +356,7 @@ class StateTransfer:
     def give_up(self) -> None:
         """Forget the snapshot that has come, and free the memory of its state."""
         if self.loaded is not None:
-            self.dissolving = self.loaded.dissolve()
+            self.dissolving = self.loaded.free_in_steps()
         self.installing = None
         self.loading = None
         self.loaded = None
@@ -365,7 +365,7 @@ class StateTransfer:
         """A peer's state has taken the place of the old one."""
         self.installing = None
         self.loaded = None
-        self.dissolving = old.dissolve()
+        self.dissolving = old.free_in_steps()
         self._log_source = self._source
         self._log_source_asked = (0, 0)
         self.bad_sources.clear()
