@@ -1,9 +1,14 @@
-"""The client of a cell, which also works with Apache ZooKeeper.
+"""The client of a cell, for asyncio and for threads. It also works with Apache ZooKeeper.
 
-Read `_session` first: the protocol of a session without I/O, and the lease on which locks rely. `_driver` connects it
-to asyncio. On top of these, `_requests` sends requests, `_operations` has the methods that read and change znodes, and
-`_cell` opens and closes a client. `_watch` watches a znode. `_lock` has the lock and the election that a client hands
-out, `_claim` the right to run a job's tick; the other recipes are in `synod.recipes`, which uses `waiting`, `directories` and `Contender` as well.
+The client has three layers. From the bottom up:
+
+- `_session` is the protocol state machine, without I/O. `_keepalive` computes the lease on which locks rely.
+- `_driver` connects a session to asyncio: one connection and one timer.
+- `_cell` is the API, `Cell`: the client's lifecycle and the znode operations. `_blocking` wraps it for threads.
+
+Built on `Cell` are locks and elections (`_lock`), claims of scheduled job runs (`_claim`), rate limits (`_limit`) and
+iterators over a znode's changes (`_watch`). The other recipes are in `synod.recipes`, which shares `waiting`,
+`directories` and `Contender` with this package.
 """
 
 from __future__ import annotations

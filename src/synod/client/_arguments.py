@@ -1,7 +1,7 @@
-"""Checks of argument types, each with the error message for a wrong one.
+"""Argument validation that the client, the recipes and `synod.service` share.
 
-A wrong argument is refused in the call that has it. Otherwise it would raise an unclear error later, or be stored in
-the cell. The recipes and `synod.service` use the same functions.
+An invalid argument is rejected by the call that receives it. Otherwise it would cause an obscure error later, or be
+stored in the cell.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from typing import Any
 
 
 class Callbacks:
-    """Runs the callbacks of one client. An error of one of them is reported, and affects nothing else.
+    """Runs the callbacks of one client. An exception in a callback is reported and does not affect the others.
 
     Args:
         what: names a callback in a report to the loop's exception handler.

@@ -1,8 +1,11 @@
-"""The asyncio client of a cell: `connect`, and the life of a client, `Cell`.
+"""`Cell`, the asyncio client, and `connect`, which creates it.
 
-A client connects, keeps its session, tells listeners and leases what happens to it, and closes. Read `Cell.start`,
-`close`, then `_on_event`. Its other methods are in `_operations`, and `_requests` sends what they ask for. The session is
-in `_session`, its connections are in `_driver`.
+A call such as `get` builds a request and passes it to `submit`. That method checks the caller, sets the deadline and
+queues the request in the `Session`, in call order. The `Driver` sends it and resolves its future. Watch events and
+changes of the session's state come back through `_on_event`.
+
+The class has these sections: opening and closing, the session, the znode operations, locks, sending requests,
+background tasks and events. The cleanup after a cancelled create is in `_orphans`.
 """
 
 # ruff: noqa: ASYNC109 - the deadline belongs to the request, and also holds while that waits for a connection
@@ -119,7 +122,7 @@ _TIMEOUT_MAX_S: Final = 1e9
 """Maximum timeout of a request, thirty years. It stands for infinity, which no integer can hold."""
 
 _CREATE_OPS: Final = frozenset({OP_CREATE, OP_CREATE2})
-"""Requests that are refused while `detach` runs: the client may still delete znodes, and not create new ones."""
+"""Requests that are rejected while `detach` runs: the client may still delete znodes, but not create them."""
 
 
 _STOP_TIME_S: Final = 1.0
@@ -142,11 +145,11 @@ _ROUND_TRIPS: Final = 3
 to give up: it lists the contenders again, finds that it must still wait, and deletes its znode."""
 
 _TURNS: Final = 5
-"""Turns of the event loop that `detach` leaves to a caller to send its next request after an answer."""
+"""Turns of the event loop that `detach` leaves to a caller to send its next request after a response."""
 
 
 class SessionInfo(NamedTuple):
-    """A session as its client knows it. Any client that has `id` and `password` can resume it."""
+    """A snapshot of a client's session. Any client that has `id` and `password` can resume the session."""
 
     id: int
     password: bytes
@@ -163,7 +166,7 @@ class Cell:
     `OutcomeUnknown`, as it may or may not have been applied. When the session expires, the client opens a new one. The
     ephemerals, locks and watches of the old session end with a clear error or a `gap`, never silently.
 
-    Not thread-safe: a client belongs to the event loop and the process that started it, and refuses calls from others.
+    Not thread-safe: a client belongs to the event loop and the process that started it, and rejects calls from others.
     A closed client cannot be started again: create a new one.
 
     Args:
@@ -171,21 +174,21 @@ class Cell:
             in `a:2181,b:2181/team`, is a chroot: the client sees that znode as `/`, and creates it if it is missing.
             `local` is a cell inside this process, for development. None uses the cell that `SYNOD_CELL` or the user's
             `client.toml` names.
-        timeout: seconds that a request waits for its answer, unless the call gives another timeout.
+        timeout: seconds that a request waits for its response, unless the call gives another timeout.
         session_timeout_ms: how long the cell keeps the session when it receives nothing from this client. The cell may
             grant another value.
         auth: (scheme, credentials) pairs, sent before any request; without any, the login of `client.toml`.
         tls: the TLS settings. None uses those of `client.toml`, or plain text if it has none. False uses plain text,
             and no login.
         session: a `SessionInfo`: resume this session instead of opening a new one.
-        read_only: only read, from the replica that the client reaches, and go on while that is cut off from its cell.
+        read_only: only read, from the replica that the client reaches, and continue while it is partitioned from its cell.
             The cell does not know such a client. What it reads may be old: see `age`.
 
     Attributes:
         hosts: the addresses of the replicas.
         is_in_process: whether the cell is `local`, which no other process shares.
 
-    `start` raises AuthFailed when the credentials are refused, and SessionExpired when the session to resume has
+    `start` raises AuthFailed when the credentials are rejected, and SessionExpired when the session to resume has
     expired.
     """
 
@@ -257,7 +260,7 @@ class Cell:
         self._background: set[asyncio.Task[Any]] = set()
         self._orphans = OrphanCleaner(self, self._session)
         self._cleaning: dict[asyncio.Task[None], Sequence[str]] = {}  # see `clean_up`
-        self._leaving = False  # `detach` waits until locks and other znodes are given back
+        self._leaving = False  # `detach` waits until locks and other znodes are released
         self._is_forked_child = False  # this process is a child of the one that started the client
         self._session.is_gone = _is_gone
         self._callbacks = Callbacks(f"a listener of the cell {self._addresses}")
@@ -277,7 +280,7 @@ class Cell:
 
         Raises:
             Unavailable: no replica did within the client's timeout, or the client was closed; nothing was done.
-            AuthFailed: the credentials were refused.
+            AuthFailed: the credentials were rejected.
             SessionExpired: the session to resume has expired.
             ConfigError: the chroot znode is missing, and this client cannot create it.
         """
@@ -345,7 +348,7 @@ class Cell:
             )
 
     def _renew_login(self) -> None:
-        """Use the present token and addresses of the user's login, whose file may have been renewed."""
+        """Reload the token and the addresses from the user's credentials, whose file may have been replaced."""
         if self._login is None:
             return
         self._login.renew()
@@ -359,7 +362,7 @@ class Cell:
             self._auth = renewed
 
     def _detect_server(self) -> None:
-        """Find out in the background whether the server's answers to pings renew the lease."""
+        """Find out in the background whether the server is synod's, whose ping responses renew the lease."""
         with contextlib.suppress(SynodError):  # the client was closed
             self.submit(
                 Exists(SYNOD_MARKER_PATH), SYNOD_MARKER_PATH, take_stat, forever=True, repeatable=True, in_chroot=False
@@ -390,10 +393,10 @@ class Cell:
                 raise  # an error of the body matters more than this one
 
     async def close(self) -> None:
-        """End the session at the cell, which deletes its ephemerals and releases its locks at once.
+        """End the session. The cell immediately deletes its ephemerals and releases its locks.
 
-        May be called again. If the caller is cancelled, closing goes on in the background. In a child process of the
-        one that started the client, this does nothing.
+        Calling this again is safe. If the caller is cancelled, closing continues in the background. In a forked child
+        of the process that started the client, this does nothing.
         """
         if self._is_forked_child:
             return
@@ -443,7 +446,7 @@ class Cell:
             self._driver.shut()
 
     async def _leave(self) -> None:
-        """Let all work end that cannot go on in the next client, and refuse to begin new work."""
+        """Finish all work that the next client cannot continue, and reject new work."""
         assert self._driver is not None
         self._leaving = True
         self._session.tell_leaving()
@@ -452,7 +455,7 @@ class Cell:
             with contextlib.suppress(TimeoutError, SynodError):
                 async with asyncio.timeout(self.session_timeout_ms / 3_000):
                     for _ in range(_ROUND_TRIPS):
-                        # Its answer comes after those to all earlier requests, whose callers then go on or clean up.
+                        # Its response comes after those to all earlier requests, whose callers then continue or clean up.
                         await self.sync()
                         for _ in range(_TURNS):
                             await asyncio.sleep(0)
@@ -485,7 +488,7 @@ class Cell:
 
     @property
     def is_closed(self) -> bool:
-        """Whether `close` or `detach` was called, or the client cannot go on: nothing more is sent."""
+        """Whether `close` or `detach` was called, or the client cannot continue: nothing more is sent."""
         return self._leaving or self._session.is_over
 
     @property
@@ -499,7 +502,7 @@ class Cell:
         return self._session.options.chroot
 
     def now(self) -> Micros:
-        """The session's clock in microseconds, which goes on while the machine is suspended."""
+        """The session's clock in microseconds, which continues while the machine is suspended."""
         return self._clock.monotonic()
 
     @property
@@ -530,7 +533,7 @@ class Cell:
     def age(self) -> float | None:
         """How many seconds the state that this client reads is old at most; None if that is unknown.
 
-        Only a client with `read_only=True` learns it, once a second. The others read the present state, unless their
+        Only a client with `read_only=True` learns it, once per second. The others read the current state, unless their
         cell is configured otherwise.
         """
         age = self._session.age(self.now())
@@ -538,7 +541,7 @@ class Cell:
 
     @property
     def lease_deadline(self) -> Micros:
-        """Until when the session is safe if the cell does not answer any more; in microseconds, as `now`."""
+        """Until when the session is safe if the cell does not respond any more; in microseconds, as `now`."""
         return self._session.lease_deadline
 
     def draw_name(self) -> str:
@@ -567,7 +570,7 @@ class Cell:
         return lease
 
     def let_go(self, lease: Lease) -> None:
-        """Stop watching over this lease; for `Lease` itself."""
+        """Stop tracking this lease; for `Lease` itself."""
         if lease in self._leases:
             self._leases.remove(lease)
             self._guard(-1)
@@ -743,7 +746,7 @@ class Cell:
             path: of the znode; for a sequential one, the part before the number.
             data: its content.
             ephemeral: the cell deletes the znode when the session ends.
-            sequential: the cell appends a rising number of ten digits to the path.
+            sequential: the cell appends an increasing ten-digit number to the path.
             container: the cell deletes the znode some time after its last child was deleted.
             ttl_ms: the cell deletes the znode when it has had no children and no change for this time.
             makepath: create missing parents as well.
@@ -903,7 +906,7 @@ class Cell:
             await self._delete_children(path, until)
 
     async def _delete_children(self, path: str, until: Micros | None) -> None:
-        """Delete all children, many at once. Only those that have children themselves are handled one by one."""
+        """Delete all children, many concurrently. Only those that have children themselves are handled one by one."""
         try:
             names = iter(await self.children(path, timeout=self._remaining(until)))
         except NoNode:
@@ -930,7 +933,7 @@ class Cell:
         validate_path(path)
         await self._call(Sync(path), path, take_path, timeout, repeatable=True)
 
-    # -- several at once ------------------------------------------------------------------------------
+    # -- transactions ---------------------------------------------------------------------------------
 
     async def multi(
         self, changes: Sequence[WireChange], *, timeout: float | None = None, give_back: bool = True
@@ -941,7 +944,7 @@ class Cell:
             One result per change: the path of a create, the stat of a set, else None.
 
         Raises:
-            NotApplied: a change was refused, so none was applied. The error has the type that belongs to that change.
+            NotApplied: a change was rejected, so none was applied. The error has the type that belongs to that change.
             OutcomeUnknown: either all or none of the changes were applied.
         """
         return (await self._multi(tuple(changes), timeout=timeout, give_back=give_back))[0]
@@ -996,7 +999,7 @@ class Cell:
         """Authenticate, now and after every reconnect.
 
         Raises:
-            AuthFailed: the credentials were refused; the client reconnects without them.
+            AuthFailed: the credentials were rejected; the client reconnects without them.
         """
         driver, loop = self._started()
         future: asyncio.Future[None] = loop.create_future()
@@ -1013,11 +1016,11 @@ class Cell:
     # -- watching -------------------------------------------------------------------------------------
 
     def watch(self, path: str, *, children: bool = False) -> Changes:
-        """Iterate over the states of a znode: first the present one, then one after every change.
+        """Iterate over the states of a znode: first the current one, then one after every change.
 
         When changes come faster than they are read, several are merged into one `Change`, whose `gap` is true. `gap` is
         also true after the session was replaced by a new one. The iterator ends when the client is closed. A step may
-        time out, as in `asyncio.wait_for(anext(changes), 5)`: the next step goes on from there.
+        time out, as in `asyncio.wait_for(anext(changes), 5)`: the next step continues from there.
 
         Args:
             path: of the znode, which need not exist.
@@ -1033,10 +1036,22 @@ class Cell:
     async def _settle_untold(self, untold: Sequence[Any]) -> None:  # TEMPORARY
         await self._orphans.resolve_unreported(untold)
 
-    # -- locks ----------------------------------------------------------------------------------------
+    # -- locks, limits and claims ---------------------------------------------------------------------
 
     def lock(self, path: str, *, identifier: str = "", timeout: float | None = None) -> Lock:
-        """A fenced lock: `async with cell.lock(path) as lock: lock.fencing_token`; see `Lock`."""
+        """Create a distributed lock on `path`; see `Lock`.
+
+            async with cell.lock("/orders/1") as lock:
+                await store.write(order, lock.fencing_token)
+
+        The block raises `LockNotAcquired` if `timeout` passes first, and `LockLost` if the lock is lost while you hold
+        it.
+
+        Args:
+            path: the lock's znode.
+            identifier: describes this holder to other clients.
+            timeout: seconds to wait for the lock; None waits indefinitely.
+        """
         return Lock(self, path, identifier=identifier, timeout=timeout)
 
     def elect(self, path: str, *, identifier: str = "", timeout: float | None = None) -> Election:
@@ -1046,17 +1061,18 @@ class Cell:
     def limit(
         self, path: str, *, rate: float, burst: float | None = None, without_cell: WithoutCell = "share"
     ) -> Limit:
-        """A limit over all copies of a program: `await cell.limit(path, rate=50).take()`; see `Limit`.
+        """Create a rate limit that all processes share: `await cell.limit(path, rate=50).take()`; see `Limit`.
 
         Call it again with another rate or burst to change the limit; while instances differ, the lowest values apply.
         The znode is removed once the limit is unused and full again.
 
         Args:
-            path: of the limit's znode.
-            rate: permits a second, for all copies together.
-            burst: permits that all copies together can take at once after a quiet time; None is those of one second.
-            without_cell: what a copy does when the cell has not answered for longer than its share lasts, ten seconds:
-                "share" goes on with the last share, "refuse" raises Unavailable, "allow" goes on without a limit.
+            path: the limit's znode.
+            rate: permits per second, for all processes together.
+            burst: permits that all processes together can take immediately after an idle period; None means one
+                second's worth.
+            without_cell: what a process does when the cell has not responded for longer than its share lasts, ten
+                seconds: "share" keeps using the last share, "refuse" raises Unavailable, "allow" stops limiting.
         """
         demand_writer(self, "a limit")
         return limit_of(self, path, rate=rate, burst=burst, without_cell=without_cell)
@@ -1083,7 +1099,7 @@ class Cell:
                 1970. None is now.
             apart: refuse a tick that is less than this number of seconds after the last one.
             by: a text that names this process for others; host and process id without it.
-            schedule: a text for the record that tells when the job is due; None keeps the present one.
+            schedule: a text for the record that tells when the job is due; None keeps the current one.
             again: also claim the last tick once more if its run was interrupted, unless 3 processes have died in it.
             revision: claim the work for this revision instead of a tick: it is given out until one run is `done`.
             timeout: in seconds; None uses the client's timeout.
@@ -1094,7 +1110,7 @@ class Cell:
 
         Raises:
             BadArguments: an argument has a wrong type or value.
-            Unavailable: the cell did not answer in time; nothing has begun.
+            Unavailable: the cell did not respond in time; nothing has begun.
         """
         demand_writer(self, "a claim")
         tick = tick_of(due, apart=apart, again=again, by=by, schedule=schedule, revision=revision)
@@ -1127,7 +1143,7 @@ class Cell:
             watcher: called once, when the watch fires that the request sets.
             kind: the kind of watch, DATA or CHILD.
             repeatable: whether the request is a read, which is sent again after a lost connection.
-            max_age: in seconds: how old the state may be that a read is answered from; None if that does not matter.
+            max_age: in seconds: the maximum staleness of a read; None if that does not matter.
             in_chroot: False takes the paths as the cell has them, even if this client has a chroot. Not for watches.
 
         Raises:
@@ -1173,7 +1189,7 @@ class Cell:
         """Check that the client may still hand out something that depends on its session, such as "the item a".
 
         Raises:
-            UserError: `close` or `detach` was called; the caller gives it back.
+            UserError: `close` or `detach` was called; the caller must release what it got.
         """
         if self.is_closed:
             raise UserError(f"this client was closed when it got {what}, which is given back: connect again")
@@ -1225,7 +1241,7 @@ class Cell:
                 max_age=max_age,
             )
         except asyncio.CancelledError:
-            if not is_shared and reading.count(watcher) == 1:  # the answer may have come at the same time
+            if not is_shared and reading.count(watcher) == 1:  # the response may have come at the same time
                 self.unwatch(path, watcher)
             raise
         finally:
@@ -1269,16 +1285,17 @@ class Cell:
                 self._loop.call_soon_threadsafe(function)
 
     def clean_up(self, paths: Sequence[str], work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
-        """Undo in the background what a call has left at these paths whose caller was cancelled or has given up."""
+        """Undo in the background what a cancelled or timed-out call has left at these paths."""
         task = self.run_in_background(work)
         self._cleaning[task] = paths
         task.add_done_callback(self._cleaning.pop)
         return task
 
     async def _wait_clean(self, path: str, timeout: float | None) -> bool:
-        """Wait until nothing is left at a path by an earlier call of this client; False if nothing was.
+        """Wait for the cleanup of this client's earlier calls at a path. Return False if there was none.
 
-        It is in the way of the caller's next attempt, who would take it for another client's, or for its own.
+        A leftover znode would block the caller's next attempt, which would mistake it for another client's znode or for
+        its own.
 
         Raises:
             Unavailable: it took longer than the timeout.
@@ -1306,7 +1323,7 @@ class Cell:
             for watcher in event.watchers:
                 self._callbacks.call(watcher, event.event)
         elif isinstance(event, Changed | LeaseExpired):
-            # Leases first: the work that depends on them must stop before another client begins its own.
+            # Leases first: the work that depends on them must stop before another client starts its own.
             for lease in tuple(self._leases):
                 lease.heard(event)
             if isinstance(event, Changed):
@@ -1337,10 +1354,10 @@ class Cell:
 
 
 class InnerCell(Cell):
-    """A client of a replica in this process.
+    """A client that connects to a replica in this process without using the network.
 
     Args:
-        connect: connects a protocol to the replica; the login is its concern.
+        connect: connects a protocol to the replica, and is responsible for authentication.
     """
 
     def __init__(self, connect: Connect) -> None:

@@ -1,7 +1,7 @@
-"""The clock of a client: monotonic, and running also while the machine is suspended.
+"""The client's clocks. The monotonic clock keeps running while the machine is suspended.
 
-Schedules go by the wall clock. A test moves that of its process with `advance_wall`. Sessions and leases do not notice
-it, as they go by the monotonic clock.
+Sessions and leases use the monotonic clock. Schedules use the wall clock, which a test can move for its process with
+`advance_wall` without affecting sessions and leases.
 """
 
 from __future__ import annotations

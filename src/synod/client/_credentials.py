@@ -1,14 +1,15 @@
-"""The default cell and login of a program, from `client.toml` and environment variables.
+"""Finds the default cell and the credentials of an application in `client.toml` and in environment variables.
 
     cell = "db1.example.com:2181,db2.example.com:2181"
-    ca = "ca.pem"           # a path relative to this file, or PEM text; with it the connection uses TLS
+    ca = "ca.pem"           # a path relative to this file, or PEM text; enables TLS
     cert = "app.pem"        # likewise, with its key
     key = "app.key"
     user = "app"            # or a name with a token
     token = "..."
 
-Arguments override variables, and variables override the file. Without file and variables there is no login and no TLS.
-A file or variable that is there and names no cell is an error, as it is usually a failed template or a missing secret.
+Arguments override variables, and variables override the file. Without a file or variables, the client uses neither
+credentials nor TLS. A file or variable that exists but specifies no cell is an error, because the cause is usually a
+failed template or a missing secret.
 """
 
 from __future__ import annotations
@@ -67,7 +68,7 @@ class _Setting:
 
 
 class Credentials:
-    """The login for a cell. Its files are read at once, and again by `tls` when they have changed.
+    """The credentials for a cell. Their files are read immediately, and `tls` reloads them when they change.
 
     Args:
         hosts: the cell's addresses; None uses those of the settings, if they have any.

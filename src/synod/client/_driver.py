@@ -1,6 +1,7 @@
-"""The I/O half of a session: one asyncio connection at a time, one timer, no task per request.
+"""The I/O half of a session: one asyncio connection at a time, one timer, and no task per request.
 
-It sends the bytes that `_session` produces, and delivers answers and events to their callers. Read `_pump`.
+The driver sends the bytes that `Session` produces, and delivers responses and events to their callers. All of that
+happens in `Driver._pump`.
 """
 
 from __future__ import annotations
@@ -22,7 +23,7 @@ from ._pending import Answer, Event
 from ._session import Session
 
 _GUARDED_TICK: Final = 100 * MILLISECOND
-"""Maximum time between two looks at the session's clock while a lock or other lease depends on it. The event loop's own
+"""Maximum time between two checks of the session's clock while a lock or other lease depends on it. The event loop's own
 timers stop while the machine is suspended; the session's clock does not."""
 
 
@@ -50,7 +51,7 @@ class Driver:
         session: the sans-IO half.
         clock: the session's clock.
         tls: the TLS context, or a function that returns it for each new connection; None is plain TCP.
-        on_event: called with each event that is not an answer, in order.
+        on_event: called with each event that is not a response, in order.
         on_dial: called before each new connection.
         connect: makes the connections; None is over TCP.
     """
@@ -76,7 +77,7 @@ class Driver:
         self._protocol: _Protocol | None = None
         self._dialling: asyncio.Task[None] | None = None
         self._timer: asyncio.TimerHandle | None = None
-        self._timer_at = 0.0  # kept here, because uvloop's timer does not know it when it is due at once
+        self._timer_at = 0.0  # kept here, because uvloop's timer does not know it when it is due immediately
         self._is_put_off = False  # the timer was late, and fires again when the event loop has read from its sockets
         self._flush_due = False
         self._turn_at: Micros = 0
@@ -87,7 +88,7 @@ class Driver:
         return self.clock.monotonic()
 
     def start(self) -> None:
-        """Begin to connect."""
+        """Start connecting."""
         self._pump()
 
     def turn(self) -> Micros:
@@ -159,7 +160,7 @@ class Driver:
                 protocol.transport.write(data)
         elif self._dialling is None and (address := session.dial(self.now())) is not None:
             dialling = self._loop.create_task(self._dial(address))
-            if not dialling.done():  # an eager task may have failed at once, and have begun the next attempt
+            if not dialling.done():  # an eager task may have failed immediately, and have started the next attempt
                 dialling._log_destroy_pending = False  # type: ignore[attr-defined]  # noqa: SLF001 -- else asyncio logs an error
                 self._dialling = dialling
         self._arm()
@@ -186,7 +187,7 @@ class Driver:
         if self._idle:
             return
         if not self._is_put_off and self._loop.time() - self._timer_at > _LATE_S:
-            # The process was paused. Answers may wait in the socket, but uvloop runs its timers before it reads. This is
+            # The process was paused. Responses may wait in the socket, but uvloop runs its timers before it reads. This is
             # done once: where each turn of the loop takes long, every timer is late.
             self._is_put_off = True
             self._timer_at = self._loop.time() + _MOMENT_S
@@ -271,7 +272,7 @@ class Driver:
                 protocol.transport.abort()
 
     def received(self, protocol: _Protocol, data: bytes) -> None:
-        """Pass on bytes of the present connection; those of an earlier one are dropped."""
+        """Forward bytes of the current connection; those of an earlier one are dropped."""
         if protocol is self._protocol and not self._idle:
             self.session.received(data, self.now())
             self._pump()
@@ -284,14 +285,14 @@ class Driver:
             self._pump()
 
     def writable(self, protocol: _Protocol, *, writable: bool) -> None:
-        """Note that the socket's buffer is full, or has room again."""
+        """Note that the socket's buffer is full, or has drained."""
         if protocol is self._protocol:
             self.session.set_writable(writable)
             self._pump()
 
 
 def not_connected(failure: Exception, *, has_tls: bool) -> str:
-    """Say why a connection could not be made.
+    """Explain why a connection could not be made.
 
     Args:
         failure: the exception of the attempt.
@@ -318,7 +319,7 @@ class _Protocol(asyncio.Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         self.closed = True
-        # With TLS 1.3, a server refuses a client's certificate only after the client's handshake has succeeded.
+        # With TLS 1.3, a server rejects a client's certificate only after the client's handshake has succeeded.
         self._driver.lost(self, not_connected(exc, has_tls=isinstance(exc, ssl.SSLError)) if exc else CLOSED)
 
     def pause_writing(self) -> None:

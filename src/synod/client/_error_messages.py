@@ -1,4 +1,4 @@
-"""The errors for a reply's error codes.
+"""Turns the error codes of responses into exceptions.
 
 Each message says what happened, whether the request was applied, and what to do next.
 """

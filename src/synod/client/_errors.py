@@ -1,4 +1,4 @@
-"""The one error that only a client can raise."""
+"""`Unavailable`, the only error that originates in the client. The other errors are in `synod.base`."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""The addresses of a cell: in which order to try them, and the backoff between rounds.
+"""Parses a cell's addresses, and chooses the order and the backoff of connection attempts.
 
-Sans-IO: the random generator is an argument. Read `Hosts`.
+This module does no I/O; the random generator is an argument.
 """
 
 from __future__ import annotations

@@ -4,7 +4,7 @@ All clients share one cell, because two parts of a program that lock the same ke
 child starts its own cell, because the parent may exit at any time.
 
 Its sessions do not time out. No other process waits for their locks, and a breakpoint in a debugger must not cost them.
-A session expires only after its client has become unable to continue it: see `_Shared.expire_abandoned`.
+A session expires only after its client can no longer use it: see `_Shared.expire_abandoned`.
 
 The cell starts with its first client and stops with its last one, so that an application that is started again, as in
 the next test, finds an empty cell. A plain `connect()` is often short-lived and expects to find its data again, so it
@@ -45,7 +45,7 @@ class _Replica(Protocol):
 
 @dataclass(eq=False, slots=True, kw_only=True)
 class User:
-    """One client of the in-process cell. Its functions are called in another thread.
+    """One client of the in-process cell. Its callbacks are called from another thread.
 
     Args:
         session_id: returns the id of the client's session, or 0.

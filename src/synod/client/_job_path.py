@@ -1,4 +1,4 @@
-"""Where the record of a job is, for libraries whose job names are free texts."""
+"""Maps a job name to the path of its record, for libraries that allow arbitrary strings as job names."""
 
 from __future__ import annotations
 

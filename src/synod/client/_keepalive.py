@@ -1,10 +1,11 @@
-"""When a session's pings are due, when silence means a broken connection, and until when its lease holds.
+"""The ping schedule of a session, the detection of a dead connection, and the session's lease.
 
-The cell counts the session timeout from the arrival of a ping. A client cannot know that moment, so its lease counts from
-when the ping was sent. Read `Keepalive.prolong`.
+The cell measures the session timeout from the moment a ping arrives. The client cannot know that moment, so it measures
+its lease from the moment it sent the ping, which is earlier. The lease therefore ends before the session can expire.
+`Keepalive.prolong` has the formula.
 
-Apache ZooKeeper's servers answer pings without asking their leader, also for some time after a partition from it. There
-only an answered write shows that the ensemble keeps the session, and the lease is half as long.
+Apache ZooKeeper's servers respond to pings without contacting their leader, even for some time after being partitioned
+from it. With ZooKeeper, only an acknowledged write proves that the session is alive, and the lease is half as long.
 """
 
 from __future__ import annotations
@@ -22,11 +23,11 @@ PING_SHARE: Final = 6
 """Pings in one session timeout, also on a busy connection: only an answered ping renews the lease."""
 
 SLOW_LINE: Final = 100_000
-"""The slowest link that is assumed, in bytes a second. A ping is overdue only after the requests before it had the
+"""The slowest link that is assumed, in bytes per second. A ping is overdue only after the requests before it had the
 time to arrive over such a link."""
 
 SILENCE_MIN: Final = 3 * SECOND // 2
-"""Minimum time to wait for the answer to a ping. A cell answers no pings during an election, so another replica would
+"""Minimum time to wait for the response to a ping. A cell answers no pings during an election, so another replica would
 not help."""
 
 
@@ -44,11 +45,11 @@ class Keepalive:
         self.timeout = timeout
         self.lease_deadline = now
         self.holds = False
-        """Whether the host believes in the lease: it was not told yet that it is over."""
+        """Whether the lease is in effect: the host was not yet told that it has expired."""
         self.vouched = True
         """Whether an answered ping shows that the cell keeps the session. False against Apache ZooKeeper."""
         self.pings: deque[Micros] = deque()
-        """When the pings were sent that have no answer yet."""
+        """When the pings were sent that have no response yet."""
         self.due: Micros = 0
         """When the next ping is due."""
         self.before = 0
@@ -57,7 +58,7 @@ class Keepalive:
         """When something was received on the connection."""
 
     def connected(self, since: Micros, due: Micros) -> None:
-        """A replica serves the session since the connection was greeted."""
+        """A replica serves the session since the handshake."""
         self.due = due
         self.prolong(since)
 
@@ -69,7 +70,7 @@ class Keepalive:
         self.due = now + (interval if interval_max is None else min(interval, interval_max))
 
     def answered(self) -> Micros:
-        """Note an answer to the oldest ping; return when that was sent.
+        """Note a response to the oldest ping; return when that was sent.
 
         Raises:
             RemoteProtocolError: there is none.
@@ -79,7 +80,7 @@ class Keepalive:
         return self.pings.popleft()
 
     def prolong(self, since: Micros) -> None:
-        """Renew the lease: at this time the client sent what the cell has answered.
+        """Renew the lease from `since`, the time at which the client sent what the cell has acknowledged.
 
         ZooKeeper's leader learns of the pings to a follower up to half a session timeout late.
         """
@@ -89,7 +90,7 @@ class Keepalive:
 
     @property
     def deadline(self) -> Micros:
-        """When the next ping is due, or the connection is given up because the last one has no answer.
+        """When the next ping is due, or the connection is given up because the last one has no response.
 
         That leaves a third of the session timeout to connect to another replica. If nothing at all was received since
         the ping, the connection is given up sooner: a third of the timeout after the previous ping, or a little later
@@ -101,7 +102,7 @@ class Keepalive:
         ping = self.pings[0]
         latest = min(self.heard_at, ping) + self.timeout * 2 // 3
         if self.heard_at > ping:
-            # On a slow link the answer may come after large ones: then the ping may take the whole session timeout.
+            # On a slow link the response may come after large ones: then the ping may take the whole session timeout.
             return max(latest, min(self.heard_at + self.timeout // 3, ping + self.timeout))
         if not self.vouched:
             return latest

@@ -1,12 +1,13 @@
-"""A limit over all copies of a program: `Cell.limit`, its queue of calls, and the task that looks after its share.
+"""Distributed rate limits: `Limit`, its queue of waiting calls, and the task that maintains its share.
 
-The copies divide the limit among themselves (`_limit_shares`). A call is served from the share of its copy, without asking the
-cell. Calls of one process wait in the order in which they came.
+The processes divide the limit among themselves (`_limit_shares`). A call is served from its process's share, without a
+round trip to the cell. The calls of one process are served in FIFO order.
 
-A share ties up permits that other copies cannot use, which matters for a small limit such as five logins per hour. For
-such a limit a copy fetches only the permits of its waiting calls, and releases its share immediately; see `_keeps_share`.
+A share ties up permits that other processes cannot use, which matters for a small limit such as five logins per hour.
+For such a limit a process fetches only the permits for its waiting calls, and releases its share immediately; see
+`_keeps_share`.
 
-Read `Limit.take`, `_serve`, then `_keep`, which looks at the znode once a second while there are calls.
+Start with `Limit.take` and `_serve`. `_keep` polls the znode once per second while there are calls.
 """
 
 from __future__ import annotations
@@ -117,10 +118,13 @@ class _Call:
 
 
 class Limit:
-    """A limit for all copies of a program together. Created by `Cell.limit`.
+    """A rate limit that all processes of an application share. Create it with `Cell.limit`.
 
-    All copies together take at most `rate` permits a second, and `burst` more after a quiet time: in any T seconds at
-    most `rate * T + burst`. docs/guide/limits.md has an example, and what is not promised.
+        limit = cell.limit("/limits/mail", rate=50)
+        await limit.take()
+
+    Together, the processes take at most `rate` permits per second, plus `burst` after an idle period: at most `rate * T
+    + burst` in any T seconds. docs/guide/limits.md describes what is not guaranteed.
 
     Args:
         cell: a started client.
@@ -695,7 +699,7 @@ def _number(value: object, what: str) -> float:
 
 
 class BlockingLimit:
-    """A limit of a `BlockingCell`; see `Limit`. Threads wait in the order in which they came."""
+    """The rate limit of a `BlockingCell`; see `Limit`. Threads are served in FIFO order."""
 
     def __init__(self, cell: BlockingCell, limit: Limit) -> None:
         self._cell = arguments.blocking_client(cell, "BlockingLimit")

@@ -1,20 +1,23 @@
-"""How the copies of a program divide one limit: each has a share, and no permit is asked for one by one.
+"""The algorithm that divides a rate limit among processes, so that taking a permit needs no round trip.
 
-A limit is a rate, in permits a second, and a burst. One znode, the `Ledger`, says how much of both each copy has. A copy
-is a token bucket of its own: it gains `rate` permits a second and keeps up to `hold` of them. The rates of all copies
-together are at most the limit's, and what they may hold, with the free permits of the ledger, is at most the burst. So
-in any time T all copies together use at most `rate * T + burst` permits, without a clock that they share.
+A limit is a rate, in permits per second, and a burst. One znode, the `Ledger`, records each process's part of both.
+Each process is a separate token bucket: it gains `rate` permits per second and keeps up to `hold` of them. The rates of
+all processes add up to at most the limit's rate. What they may hold, plus the ledger's free permits, adds up to at most
+the burst. So in any interval T the processes together use at most `rate * T + burst` permits, without a shared clock.
 
-Once a second each copy looks at the ledger and writes what it wants. The rate is divided max-min fair: a copy that wants
-less than an equal part gets what it wants, and the others divide the rest. A copy gives up a part of its share before it
-sends the write that says so, and uses a larger share only after the answer.
+Once per second, each process reads the ledger and writes its demand. The rate is divided with max-min fairness: a
+process that wants less than an equal part gets what it wants, and the others divide the rest. A process reduces its
+share before it sends the write that announces this, and uses a larger share only after the response.
 
-A copy that is silent loses its share: to others after `KEEP_S` on their clocks, to itself a little earlier on its own.
+An unresponsive process loses its share. The others reclaim it after `KEEP_S` on their clocks; the process itself stops
+using it slightly earlier on its own clock.
 
-The rate and the burst can change. Each copy records the values that it was given, its `Terms`, and the lowest values
-apply. Copies of release 0.2 record no terms and reject other values, so the ledger keeps its values while one is listed.
+The rate and the burst can change. Each process records the values that it was given, its `Terms`, and the lowest values
+apply. Processes of release 0.2 record no terms and reject other values, so the ledger keeps its values while such a
+process is listed.
 
-Read `divide`, then `Share.plan`. `_limit` reads and writes the znode.
+Start with `divide`, then `Share.plan`. `_limit` reads and writes the znode.
+
 Ref: Bertsekas & Gallager 1992 s6.5.2 (max-min fairness); Gray & Cheriton 1989 (leases).
 """
 
@@ -64,7 +67,7 @@ DRIFT: Final = 1.01
 
 
 class Portion(NamedTuple):
-    """What one copy has of the limit, and what it wants.
+    """One process's part of the limit, and its demand.
 
     Attributes:
         rate: permits that it gains a second.
@@ -84,21 +87,21 @@ class Portion(NamedTuple):
 
 
 class Mark(NamedTuple):
-    """Two independent clocks at the last change of the ledger, in seconds: a copy's, and the cell's."""
+    """The time of the ledger's last change, in seconds, on two independent clocks: a process's and the cell's."""
 
     own: float
     cell: float
 
 
 class Pause(NamedTuple):
-    """A pause of all copies: its number, and the seconds that were left at the last write."""
+    """A pause of all processes: its sequence number, and the seconds that remained at the last write."""
 
     number: int = 0
     left: float = 0.0
 
 
 class Terms(NamedTuple):
-    """The rate and burst that one copy was given, and the two clocks of a `Mark` at that copy's last write."""
+    """The rate and burst that one process was given, and the two clocks of a `Mark` at its last write."""
 
     rate: float
     burst: float
@@ -213,7 +216,7 @@ def divide(total: float, wants: Mapping[str, float]) -> dict[str, float]:
 
 
 class Demand(NamedTuple):
-    """What the calls of one copy ask for.
+    """What the calls of one process request.
 
     Attributes:
         want: permits a second that it would use; 0 if it only fetches the permits for its waiting calls.
@@ -227,10 +230,10 @@ class Demand(NamedTuple):
 
 
 class Meter:
-    """Measures the demand of the calls of one copy.
+    """Measures the demand of one process.
 
-    Each measurement takes until there were `METER_CALLS` calls: a copy that takes one permit a second has two in some
-    seconds, and would hold a share for two that others could use.
+    Each measurement lasts until there were `METER_CALLS` calls. Otherwise a process that takes one permit per second
+    would count two in some seconds, and would hold a share for two that others could use.
     """
 
     def __init__(self) -> None:
@@ -262,7 +265,7 @@ class Meter:
 
 
 class _Promise(NamedTuple):
-    """What a write that was sent changes when it is applied, and when it is refused."""
+    """The effects of a write in flight: what changes if it is applied, and what if it is rejected."""
 
     sent_at: float
     new: Portion
@@ -275,7 +278,7 @@ class _Promise(NamedTuple):
 
 
 class Share:
-    """The share of one copy: a token bucket, and what the copy knows of the others. All times are its own clock's.
+    """One process's share: a token bucket, and its view of the other processes. Times are on its own clock.
 
     Args:
         name: of the copy, unique.

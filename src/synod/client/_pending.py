@@ -1,4 +1,4 @@
-"""A request of a session while it has no answer, and what a session tells its host."""
+"""A request that awaits its response, and the events that a `Session` reports to its host."""
 
 from __future__ import annotations
 
@@ -17,10 +17,10 @@ _EPHEMERAL: Final = (CREATE_EPHEMERAL, CREATE_EPHEMERAL | CREATE_SEQUENTIAL)
 
 
 class Pending:
-    """A request that has no answer yet.
+    """A request that has no response yet.
 
-    `sink` belongs to the host. `done` is true once the request was answered or its caller has gone away. `sets_watch`
-    stays true after the watcher was removed, because the server still sets the watch.
+    `sink` is opaque to the session and belongs to the host. `done` is true once the response has arrived or the caller
+    has stopped waiting. `sets_watch` stays true after the watcher was removed, because the server still sets the watch.
     """
 
     __slots__ = (
@@ -52,7 +52,7 @@ class Pending:
         self.sets_watch = watcher is not None
         self.kind = kind
         self.repeatable = repeatable
-        self.proves = not repeatable  # a write: its answer shows that the cell has the session
+        self.proves = not repeatable  # a write: its response shows that the cell has the session
         self.xid = 0
         self.sent_at: Micros  # set when the request is sent
         self.done = False
@@ -63,7 +63,7 @@ class Pending:
         return describe(self.op, self.path)
 
     def unreadable(self, kind: type[SynodError], what: str) -> SynodError:
-        """Return the error for an answer that cannot be read: a write was done nevertheless."""
+        """Return the error for a response that cannot be read: a write was done nevertheless."""
         if self.repeatable:
             return kind(f"{self.name}: {what}; nothing was changed: ask for less at once")
         return OutcomeUnknown(f"{self.name}: {what}, but it was done: read the result")
@@ -77,7 +77,7 @@ def makes_ephemerals(request: Request) -> bool:
 
 
 class Answer(NamedTuple):
-    """A request has ended, with a value or with an error."""
+    """A request has completed, with a value or an error."""
 
     sink: Any
     value: Any
@@ -85,7 +85,7 @@ class Answer(NamedTuple):
 
 
 class WatchFired(NamedTuple):
-    """An event for these watchers. It comes before every answer that shows the change."""
+    """A watch event for these watchers. It precedes every response that reflects the change."""
 
     watchers: list[Watcher]
     event: WatcherEvent
@@ -99,7 +99,7 @@ class Changed(NamedTuple):
 
 
 class LeaseExpired(NamedTuple):
-    """The lease is over: from now on another client may hold the locks of this session."""
+    """The lease has expired: from now on, another client may hold the locks of this session."""
 
     session_id: int
 

@@ -1,7 +1,7 @@
-"""`process_cell()`: the one client that all threads of a process share, for views of Django or Flask and Celery tasks.
+"""`process_cell()`: one client that all threads of a process share, for Django or Flask views and Celery tasks.
 
 Such code has no place to open and close a client, and the server that runs it may fork at any time. So the client is
-made at the first call, and closed at the end of the program. A child process gets a client of its own.
+created on first use and closed when the process exits. A forked child gets a separate client.
 """
 
 from __future__ import annotations

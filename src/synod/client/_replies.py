@@ -1,7 +1,7 @@
-"""Splits the bytes of a connection into replies, and skips the body of a reply that is too long.
+"""Splits the bytes of a connection into replies, and skips the body of an oversized reply.
 
-The server does not limit the length of a list of children. Of a reply that is longer than the client accepts, only the
-header is returned: so only its request fails, and the connection and all other requests go on.
+The server does not limit the length of a list of children. If a reply is longer than the client accepts, only its
+header is returned. That request fails, while the connection and all other requests are unaffected.
 """
 
 from __future__ import annotations

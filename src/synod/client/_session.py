@@ -1,20 +1,24 @@
-"""A client's session with a cell, sans-IO: the bytes to send, the answers and events, and the lease.
+"""The state machine of a client's session: requests in, bytes out, plus the lease that makes locks safe.
 
-The host (`_cell` here, a test, the simulator) connects when `dial()` returns an address, passes received bytes to
+A session outlives its connections. This module has no I/O, clock or randomness, so that the asyncio driver, tests and
+the simulator can all *host* it. The host connects when `dial()` returns an address, passes incoming bytes to
 `received()`, sends the bytes of `data_to_send()`, calls `tick()` at `next_deadline()`, and handles the `events()`.
-There is no I/O, clock or randomness inside. Read `Session.submit`, then `received`, then `_drop` (what a lost
-connection means for the requests in flight) and `_on_ping_response` (how the lease is renewed).
 
-    CONNECTING --greeted--> CONNECTED --lost--> SUSPENDED --greeted--> CONNECTED
-                                |                   |
-                                +----- refused -----+--> EXPIRED --> CONNECTING (a new session)
+    CONNECTING --handshake--> CONNECTED --lost--> SUSPENDED --handshake--> CONNECTED
+                                  |                   |
+                                  +----- rejected ----+--> EXPIRED --> CONNECTING (a new session)
     any --close--> CLOSED
 
-SUSPENDED is Chubby's jeopardy: the session may still exist at the cell, but this client has no connection to it. The
-client's *lease* counts from the send time of the last answered ping. The cell counts the session timeout from the
+SUSPENDED is Chubby's jeopardy: the session may still exist in the cell, but this client is not connected. The client's
+*lease* runs from the time at which it sent the last acknowledged ping. The cell measures the session timeout from the
 arrival of that ping, which is later. So the session's locks and ephemerals are safe until the lease ends, whatever the
-network does (`_keepalive`).
+network does (see `_keepalive`).
+
+Start with `Session.submit` and `received`. `_drop` decides what a lost connection means for the requests in flight, and
+`_on_ping_response` renews the lease.
+
 Ref: Burrows 2006 s2.8 (KeepAlives, jeopardy, grace period); Hunt 2010 s2.2 (FIFO client order).
+
 Differs: Chubby's master grants each lease; here the lease is the negotiated timeout less a margin for clock drift.
 """
 
@@ -97,7 +101,7 @@ from ._replies import OversizedReply, ReplyBuffer
 from ._watches import DATA, EXIST, RESTORE_BYTES, CoalescedEvent, Watcher, WatchTable, type_of
 
 DEFAULT_TIMEOUT_S: Final = 10.0
-"""Seconds that a request waits for its answer, unless the client or the call gives another timeout."""
+"""Seconds that a request waits for its response, unless the client or the call gives another timeout."""
 
 DEFAULT_SESSION_TIMEOUT_MS: Final = 10_000
 """Session timeout in milliseconds that a client requests, unless it is given another one."""
@@ -122,7 +126,7 @@ ABANDONED_WATCHES_MAX: Final = 1_024
 few requests, and stays far below the 65,536 watches that a replica accepts from one connection."""
 
 DEADLINE_SCAN_INTERVAL: Final = 10 * MILLISECOND
-"""Minimum time between two looks for requests whose deadline is over. Each look goes through all that wait: ten thousand
+"""Minimum time between two scans for overdue requests. Each scan visits all waiting requests: ten thousand
 take a millisecond."""
 
 SHORT_LIFE: Final = SECOND
@@ -137,7 +141,7 @@ class SessionOptions:
     Args:
         session_timeout_ms: the requested timeout; the cell may grant another one.
         in_flight_requests_max: maximum number of requests sent and not answered; further ones wait in the client.
-        waiting_requests_max: maximum number of requests not sent yet; further ones are refused.
+        waiting_requests_max: maximum number of requests not sent yet; further ones are rejected.
         last_zxid_seen: a replica whose state is older than this zxid may not serve the session.
         read_only: ask for a read-only session, which one replica holds and the cell does not know. It ends with its
             connection, and the next one takes its place unnoticed.
@@ -161,10 +165,10 @@ class Session:
         addresses: of the cell's replicas.
         options: see `SessionOptions`.
         rng: random numbers for the order of the addresses and the backoff.
-        now: time of the host's monotonic clock, which must go on while the machine is suspended.
+        now: time of the host's monotonic clock, which must continue while the machine is suspended.
         session_id: with `password`: resume this session instead of opening one.
 
-    Invariant: `in_flight` holds the requests sent on this connection, in order; answers come in that order.
+    Invariant: `in_flight` holds the requests sent on this connection, in order; responses come in that order.
     Invariant: no request in `waiting` was sent before, except reads, which are safe to repeat.
     """
 
@@ -325,11 +329,11 @@ class Session:
             path: for error messages, and for the watch.
             take: reads the reply's body; None when it has none.
             sink: returned with the `Answer`.
-            deadline: without an answer by then, the request fails.
+            deadline: without a response by then, the request fails.
             watcher: registered when the reply shows that the server has set the watch.
             kind: DATA or CHILD: what the watcher watches.
             repeatable: whether the request is a read, which is sent again after a lost connection.
-            max_age: how old the state may be that a read is answered from; None if that does not matter.
+            max_age: the maximum staleness of a read; None if that does not matter.
             in_chroot: whether the paths are below the chroot, if there is one. A watch must be.
 
         Raises:
@@ -377,7 +381,7 @@ class Session:
         raise UserError(f"{describe(op, path)}: this client was closed{why}; nothing was sent: connect again")
 
     def cancel(self, pending: Pending) -> None:
-        """Forget a request whose caller has gone away: it is not sent if it still waits, and its answer is dropped."""
+        """Forget a request whose caller has gone away: it is not sent if it still waits, and its response is dropped."""
         pending.done = True
         pending.sink = None
         pending.watcher = None
@@ -409,7 +413,7 @@ class Session:
         return pending
 
     def renew_auth(self, scheme: str, before: bytes, now: bytes) -> None:
-        """Send these credentials from the next connection on, in place of the earlier ones."""
+        """Send these credentials from the next connection on, instead of the earlier ones."""
         for _, pending in self._credentials:
             if pending.record == AuthRequest(scheme, before).encode():
                 pending.record = AuthRequest(scheme, now).encode()
@@ -430,7 +434,7 @@ class Session:
         return True
 
     def _remove_abandoned(self, count: int) -> None:
-        """Remove abandoned watches from the server, without waiting for the answers."""
+        """Remove abandoned watches from the server, without waiting for the responses."""
         if self._phase != _OPEN:
             return  # on the next connection they are not set again
         restore = {(type_of(p.kind), p.path) for p in self.in_flight if p.sets_watch}
@@ -462,7 +466,7 @@ class Session:
         closing = Pending(OP_CLOSE_SESSION, "", b"", None, sink, now + CLOSE_TIME, None, DATA, repeatable=False)
         self._closing = closing
         over = not self.session_id or now >= self.lease_deadline  # never opened, or about to expire at the cell
-        self._expire_lease()  # the cell may grant a lock to the next client before its answer arrives here
+        self._expire_lease()  # the cell may grant a lock to the next client before its response arrives here
         if self._phase == _OPEN:
             self._send(closing)
         elif over:
@@ -476,7 +480,7 @@ class Session:
 
     @property
     def is_over(self) -> bool:
-        """Whether the host has closed or left the session, or it cannot go on: nothing more is sent."""
+        """Whether the host has closed or left the session, or it cannot continue: nothing more is sent."""
         return self.state == "closed" or self._closing is not None
 
     def left_to_parent(self) -> None:
@@ -553,11 +557,11 @@ class Session:
             self._drop(f"{self.target} broke the protocol: {broken}")
         if self._phase == _OPEN:
             self._send_waiting()
-        # Last, because the bytes may contain the answer to a ping that renews the lease of a process that was paused.
+        # Last, because the bytes may contain the response to a ping that renews the lease of a process that was paused.
         self._check_lease(now)
 
     def tick(self, now: Micros) -> None:
-        """Do what is due at this time: check the lease and the deadlines, send a ping."""
+        """Run the timers: check the lease and the deadlines, send a ping."""
         self._now = now
         self._check_lease(now)
         if self._phase == _OPEN:
@@ -596,14 +600,14 @@ class Session:
             self._prove()
 
     def _prove(self) -> None:
-        """Send a write that changes nothing: its answer shows that the ensemble keeps the session."""
+        """Send a write that changes nothing: its response shows that the ensemble keeps the session."""
         empty = Multi(())
         proof = Pending(empty.op, "", empty.encode(), None, None, None, None, DATA, repeatable=True)
         proof.done = proof.proves = True
         self._send(proof)
 
     def answers_for_itself(self) -> None:
-        """Note that the server is Apache ZooKeeper's, so that its answers to pings do not renew the lease."""
+        """Note that the server is Apache ZooKeeper's, so that its responses to pings do not renew the lease."""
         self._alive.vouched = False
         if self._phase == _OPEN:
             self._alive.prolong(self._greeted_at)
@@ -637,7 +641,7 @@ class Session:
             self._send(self._closing)
             return
         self.failure = ""
-        # The answer to the first ping says how old the state is.
+        # The response to the first ping says how old the state is.
         self._alive.connected(
             self._greeted_at, now if self._is_local else self._greeted_at + self.timeout // PING_SHARE
         )
@@ -699,7 +703,7 @@ class Session:
             return
         if pending.sets_watch:
             if err == ERR_QUOTA_EXCEEDED and self.watches.abandoned and not pending.done:
-                # Make room: remove the watches that no caller here waits for, then try again.
+                # Free up quota: remove the watches that no caller here waits for, then try again.
                 self._remove_abandoned(self.watches.abandoned)
                 self._send(pending)
                 return
@@ -748,7 +752,7 @@ class Session:
             self.watches.add(kind, pending.path, pending.watcher)
 
     def _too_long(self, reply: OversizedReply, now: Micros) -> None:
-        """Fail the request whose answer is too long, and go on with the connection."""
+        """Fail the request whose response is too long, and continue with the connection."""
         header, reader = decode_reply(reply.header)
         if self.in_flight and self.in_flight[0].xid == header.xid:
             pending = self.in_flight[0]
@@ -790,7 +794,7 @@ class Session:
         self._drop("credentials that were accepted before are refused now")
         self._finish(f"the cell refuses the {pending.path} credentials now: connect again with valid ones")
 
-    # -- endings --------------------------------------------------------------------------------------
+    # -- disconnection and expiry ---------------------------------------------------------------------
 
     def _drop(self, reason: str) -> None:
         """Give up the connection. Reads in flight are sent again; writes in flight fail with an unknown outcome.
@@ -868,7 +872,7 @@ class Session:
         self._set_state("connecting", "a new session is opened")
 
     def _finish(self, reason: str) -> None:
-        """Close the session for good, without opening a new one."""
+        """Close the session permanently, without opening a new one."""
         if self.state == "closed":
             return
         self._phase = _IDLE

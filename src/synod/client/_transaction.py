@@ -1,4 +1,4 @@
-"""A transaction: changes that are collected one by one, then applied all or none."""
+"""`Transaction`: collects changes and applies them atomically."""
 
 from __future__ import annotations
 

@@ -1,9 +1,9 @@
-"""Watching one znode over any number of one-shot watches, connections and sessions.
+"""`Cell.watch`: iterates over the states of one znode, across one-shot watches, connections and sessions.
 
-A watch of the protocol fires once, and says only that something has changed. So `watch` reads the znode and sets the
+A protocol watch fires once, and reports only that something has changed. So the iterator reads the znode and sets the
 watch in one request, waits, and reads again. It never misses the latest state. The counters in the stat show whether it
-missed states in between. They start again when a znode is recreated, so after a creation or a deletion the zxid of the event
-is compared too.
+missed intermediate states. They restart when a znode is recreated, so after a creation or a deletion the zxid of the
+event is compared too.
 """
 
 from __future__ import annotations
@@ -58,8 +58,8 @@ class Change(NamedTuple):
 class Changes:
     """An iterator over the changes of one znode: see `Cell.watch`.
 
-    No change is lost when a step is cancelled or times out: the next step goes on from there. Steps of several callers
-    run one after the other.
+    No change is lost when a step is cancelled or times out: the next step resumes from the same point. Concurrent steps
+    are serialized.
     """
 
     def __init__(self, cell: Cell, path: str, *, children: bool) -> None:

@@ -1,11 +1,12 @@
-"""The watches of this client, and which of them an event ends.
+"""The table of a client's registered watches, and the rules for which of them an event triggers.
 
-The server's watches fire once and belong to a connection. After a reconnect the client sets them again (`restore`)
-and sends the last zxid that it has seen. For changes after that zxid, the server fires the watch at once.
+The server's watches fire once and belong to a connection. After a reconnect the client registers them again (`restore`)
+with the last zxid that it has seen. If a znode changed after that zxid, the server fires the watch immediately.
 
-A watch that has no watcher here any more stays on the server until it fires. Such *abandoned* watches are counted,
-because a replica accepts a limited number from one connection. When there are many, they are removed
-(`take_abandoned`). Ref: Apache ZooKeeper 3.8, `ZKWatchManager.materialize`; `removeWatches` of its protocol.
+A watch whose watchers were all removed stays on the server until it fires. Such *abandoned* watches are counted,
+because a replica limits the number of watches per connection. When there are many, they are removed (`take_abandoned`).
+
+Ref: Apache ZooKeeper 3.8, `ZKWatchManager.materialize`; `removeWatches` of its protocol.
 """
 
 from __future__ import annotations
@@ -32,7 +33,7 @@ session has ended (`state` says how), or a replica refused to set the watch agai
 
 
 class CoalescedEvent(WatcherEvent):
-    """An event that a client gets after a reconnect, for all that has happened to the znode while it was away."""
+    """An event after a reconnect. It stands for everything that happened to the znode during the disconnection."""
 
     __slots__ = ()
 

@@ -1,9 +1,8 @@
-"""`manage.py migrate_once`: of all copies that start at the same time, one migrates the database.
+"""`manage.py migrate_once`: when several instances start at the same time, only one migrates the database.
 
-The database knows which migrations are missing. So each copy looks there first, and only if something is missing does it
-ask the cell for the lock. With the lock it looks again, because another copy may have migrated in the meantime.
-
-Read `MigrateOnce.handle`.
+The database knows which migrations are missing. So each instance checks there first, and takes the lock only if
+something is missing. It checks again once it holds the lock, because another instance may have migrated in the
+meantime.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ _WAIT_S: Final = 3_600.0
 
 
 class MigrateOnce(BaseCommand):
-    """The command."""
+    """The management command `migrate_once`."""
 
     help = "Migrates the database as `migrate` does, in one copy of the program while the others wait for it."
     requires_system_checks = ()  # `migrate` runs those that it needs

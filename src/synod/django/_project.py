@@ -1,4 +1,4 @@
-"""The name of a Django project, by which its copies find each other in the cell."""
+"""The name of a Django project, which its instances share in the cell."""
 
 from __future__ import annotations
 

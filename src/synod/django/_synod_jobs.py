@@ -1,9 +1,7 @@
-"""`manage.py synod_jobs`: run the jobs of a Django project, in any number of copies.
+"""`manage.py synod_jobs`: run the jobs of a Django project, in any number of processes.
 
-The jobs are the functions that are marked in the module `jobs` of each installed application. They run in a process of
-their own, because servers for WSGI start and end their workers as they like.
-
-Read `SynodJobs.handle`, then `_with_database`.
+The jobs are the decorated functions in the module `jobs` of each installed application. They run in a dedicated
+process, because WSGI servers start and stop their workers at any time.
 """
 
 from __future__ import annotations
@@ -28,7 +26,7 @@ from ._project import project_name
 
 
 class SynodJobs(BaseCommand):
-    """The command."""
+    """The management command `synod_jobs`."""
 
     help = "Runs what is marked as a job in each application's jobs.py, until it is stopped. Start as many as you like."
 

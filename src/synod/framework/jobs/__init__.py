@@ -1,9 +1,11 @@
-"""Jobs that run once in the cluster: on a schedule, before a new revision serves, or in one process at a time.
+"""Jobs that run once per cluster: on a schedule, once per revision at startup, or in one process at a time.
 
-A service runs in several copies, and each of them has the same `Jobs`. The cell keeps for each job the last tick that was
-claimed, and a copy runs a tick only if it has claimed it: see `synod.client`'s `Cell.claim`.
+Every instance of an application runs the same `Jobs`. Each scheduled run is identified by its scheduled time, which the
+code calls a *tick*. A process must claim the tick in the cell before it starts the run, and only one process can win
+the claim (see `Cell.claim`). The cell remembers the last claimed tick of each job.
 
-Read `_jobs` for the object that runs them, `_planner` for what each process runs and when, and `_scheduler` for how.
+`_decorators` declares jobs and `_jobs` runs them. For scheduled jobs, `_planner` decides what each process does and
+when, and `_scheduler` carries that out. `_once` and `_leader` run the other two kinds.
 """
 
 from __future__ import annotations

@@ -1,9 +1,10 @@
-"""Run alembic's migrations in one of several instances that start at the same time.
+"""Run Alembic's migrations in only one of several instances that start at the same time.
 
-The database is the source of truth, not the cell: a database that was recreated or restored is migrated again. Each instance
-looks into the database first, and asks the cell for a lock only if a revision is missing. With the lock it looks again.
+The database is the source of truth, not the cell: a database that was recreated or restored is migrated again. Each
+instance checks the database first, and takes a lock only if a revision is missing. It checks again once it holds the
+lock.
 
-The project's own `env.py` makes every connection, so drivers, schemas and async engines work as with `alembic upgrade`.
+The project's own `env.py` opens every connection, so drivers, schemas and async engines work as with `alembic upgrade`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""How long to wait after an error of the cell: a job outlives every failure of the cell."""
+"""The backoff after an error from the cell. Jobs retry indefinitely, so that they survive any outage."""
 
 from __future__ import annotations
 

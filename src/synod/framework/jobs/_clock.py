@@ -1,10 +1,11 @@
-"""This process's wall clock, compared with the clocks of the cell and of the other members. Sans-IO.
+"""Decides whether this process's wall clock can be trusted, by comparing it with the cell and the other members.
 
-A process claims a tick when its own clock says that it is due. If that clock were a week ahead, it would use up all ticks
-of this week. So a process whose clock is too far from the others claims nothing. It finds out by a write, whose answer
-has the cell's time, before its first claim and whenever its wall clock has moved against its monotonic one.
+A process claims a tick when its own clock says that the tick is due. If that clock were a week ahead, the process would
+consume all of this week's ticks. So a process whose clock is too far from the others claims nothing. It measures its
+offset with a write, whose response has the cell's time. It does so before its first claim, and whenever its wall clock
+has jumped relative to its monotonic clock.
 
-Read `WallClock.is_known`, then `is_trusted`.
+This module does no I/O; `_clock_check` sends the write. Start with `WallClock.is_known` and `is_trusted`.
 """
 
 from __future__ import annotations

@@ -1,9 +1,8 @@
-"""Compare this machine's clock with the cell's, before it claims a time that it shows.
+"""Measures the offset between this machine's clock and the cell's clock before a scheduled time is claimed.
 
-A claim of the future uses up all times until then, in every process. A machine that boots may show a wrong time until it
-has asked a time server. `_clock` knows how far a clock is off, and when to compare it again.
-
-Read `compare`, then `CheckedClock`, which is for schedulers without `Jobs`.
+Claiming a time in the future consumes all scheduled times until then, for every process. A machine that has just booted
+may have the wrong time until it has contacted a time server. `_clock` tracks the offset, and decides when to measure it
+again.
 """
 
 from __future__ import annotations
@@ -55,7 +54,7 @@ async def compare(cell: Cell, directory: str, clock: WallClock) -> None:
 
 
 class CheckedClock:
-    """The clock of this machine, for those who claim the times that it shows."""
+    """This machine's clock, checked against the cell, for schedulers that claim runs without `Jobs`."""
 
     def __init__(self) -> None:
         self._clock = WallClock(clock_here())

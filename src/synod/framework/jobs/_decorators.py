@@ -1,9 +1,7 @@
-"""The decorators that mark functions as jobs: `cron`, `every`, `once`, `leader`.
+"""The decorators that declare jobs: `cron`, `every`, `once` and `leader`.
 
-A mark changes nothing: the function stays a function, and a test calls it. There is no registry, so importing a module
-starts no job. `Jobs` runs the functions that it is given, and reads their marks.
-
-Read `JobSpec`, then `cron`.
+A decorator only attaches a `JobSpec` to the function, so a test can still call the function directly. There is no
+registry, and importing a module starts no job. `Jobs` runs the functions that it is given.
 """
 
 from __future__ import annotations
@@ -49,7 +47,7 @@ _UTC: Final = _Default("UTC")
 
 @dataclass(frozen=True, kw_only=True)
 class JobSpec:
-    """What a decorator has noted about a function; see `cron` for the fields.
+    """The options that a decorator has attached to a function; see `cron` for the fields.
 
     Attributes:
         kind: the decorator.
@@ -71,7 +69,7 @@ class JobSpec:
 
 @dataclass(frozen=True)
 class Job:
-    """A marked function with its name and schedule."""
+    """A decorated function with its name and schedule."""
 
     name: str
     function: Callable[..., Any]
@@ -97,18 +95,19 @@ def cron(
     interrupted: Interrupted = "skip",
     timeout: float | None = None,
 ) -> Callable[[Function], Function]:
-    """Run the function at the times of a crontab's expression, in one process of all that have it.
+    """Run the function on a cron schedule. Each run executes in only one process.
 
     Args:
-        expression: minute, hour, day, month and weekday, as in "0 3 * * *"; with six fields the first one is the second.
-        tz: the time zone of the expression. The default is UTC, whatever the machine's zone or `TZ`.
-        name: names the job in the cell; without it, the module and the name of the function. With it the function can
-            move.
-        missed: what to do about ticks at which no process was up: run the `latest`, `all` of them in order, or `skip`.
-        late: a tick is not begun later than this number of seconds after its time; by default 3600, and without limit
-            with missed="all".
-        interrupted: what to do if the process dies or stops in the middle: `skip` the rest, or begin `again`, unless
-            three processes have died in it.
+        expression: minute, hour, day, month and weekday, as in "0 3 * * *". With six fields, seconds come first.
+        tz: the time zone of the expression. The default is UTC, regardless of the machine's zone or `TZ`.
+        name: the job's name in the cell; by default, the function's module and name. Set it to be able to move or
+            rename the function.
+        missed: what to do about runs that were due while no process was up: run the `latest`, run `all` of them in
+            order, or `skip` them.
+        late: a run does not start more than this many seconds after its scheduled time. The default is 3600, or
+            unlimited with missed="all".
+        interrupted: what to do if the process dies or stops during a run: `skip` the rest, or start `again`, unless
+            three processes have died in that run.
         timeout: seconds after which a run is stopped.
     """
     schedule = cron_schedule(expression, "UTC" if tz is _UTC else tz)
@@ -125,10 +124,10 @@ def every(
     interrupted: Interrupted = "skip",
     timeout: float | None = None,
 ) -> Callable[[Function], Function]:
-    """Run the function once in each period, in one process of all that have it.
+    """Run the function once per period. Each run executes in only one process.
 
-    The ticks are the multiples of the period since 1970, shifted by an amount that follows from the job's name. So all
-    processes know them, whenever they were started.
+    The scheduled times are the multiples of the period since 1970, shifted by an amount derived from the job's name. So
+    all processes agree on them, regardless of when they started.
 
     Args:
         period: in seconds, or as a timedelta.
@@ -162,10 +161,10 @@ def once(*, revision: str, name: str | None = None, timeout: float | None = None
 
 
 def leader(function: Function | None = None, /, *, name: str | None = None) -> Any:  # noqa: ANN401 -- with or without arguments
-    """Run the function in one process at a time, without end: `@leader`, or `@leader(name="...")`.
+    """Run the function continuously in one process at a time: `@leader`, or `@leader(name="...")`.
 
-    When that process stops or dies, another one begins. If the function returns, it begins again after a second. If it
-    raises, the pause doubles each time, up to a minute.
+    When that process stops or dies, another process takes over. If the function returns, it is called again after a
+    second. If it raises, it is retried with exponential backoff, up to a minute.
     """
     mark = _marked(JobSpec(kind="leader", name=_name(name)))
     return mark if function is None else mark(function)

@@ -1,6 +1,6 @@
-"""`Jobs`: the object that runs an application's jobs in one process, for as long as the application runs.
+"""`Jobs`: runs an application's jobs in one process, for the lifetime of the application.
 
-Read `Jobs.__aenter__`, then `__aexit__`. `_once`, `_scheduler` and `_leader` do the work.
+`Jobs.__aenter__` starts the jobs and `__aexit__` stops them. `_once`, `_scheduler` and `_leader` each run one kind.
 """
 
 from __future__ import annotations
@@ -37,30 +37,32 @@ COMMON_APP_NAMES: Final = frozenset({"app", "conf", "config", "core", "django", 
 
 
 class Jobs:
-    """Runs the marked functions of an application: each scheduled tick in one of all processes that run this.
+    """Run an application's decorated jobs.
+
+    Start the same `Jobs` in every process; each scheduled run executes in only one of them.
 
         jobs = synod.Jobs("shop", warm_up, nightly_report)
         app = FastAPI(lifespan=jobs.lifespan)
 
-    Use it as a `lifespan`, as `async with jobs:`, as `with jobs:` in a program without asyncio, or call `run`. The work
-    of `once` is done when the block begins. The other jobs run until its end, in the background.
+    Use it as a `lifespan`, as `async with jobs:`, as `with jobs:` in an application without asyncio, or call `run`. The
+    `once` jobs have finished when the block starts. The other jobs run in the background until the block ends.
 
-    A `Jobs` can be created before a fork, and is started in each child. One that was started before a fork belongs
-    to the parent.
+    A `Jobs` can be created before a fork and started in each child. If it was started before the fork, it belongs to
+    the parent.
 
     Args:
-        app: names the application in the cell; its processes share the jobs.
-        jobs: functions with a mark, or modules, which stand for all marked functions in them.
-        cell: the cell's addresses, or a client; None uses the cell that `SYNOD_CELL` or the user's `client.toml` names.
-            "local" is a cell inside this process, for development. A client that was not started is started here, and
-            closed at the end.
-        grace: seconds that runs may go on when the process stops, after which they are cancelled. The functions of
-            `leader` and `once` are cancelled at once. The end of the block waits for plain functions.
-        environment: such as "staging"; None takes it from `SYNOD_ENV`. The jobs refuse to start if their records belong to
-            another environment.
+        app: the application's name in the cell; processes with the same name share the jobs.
+        jobs: decorated functions, or modules, which stand for all decorated functions in them.
+        cell: the cell's addresses, or a client; None uses the cell that `SYNOD_CELL` or the user's `client.toml`
+            specifies. "local" is a cell inside this process, for development. A client that was not started is started
+            here, and closed at the end.
+        grace: seconds that runs may continue when the process stops, after which they are cancelled. `leader` and
+            `once` functions are cancelled immediately. The end of the block waits for sync functions.
+        environment: such as "staging"; None takes it from `SYNOD_ENV`. The jobs fail to start if their records belong
+            to another environment.
 
     Raises:
-        UserError: a function is not marked, or two jobs have one name.
+        UserError: a function is not decorated, or two jobs have the same name.
     """
 
     def __init__(
@@ -197,11 +199,11 @@ class Jobs:
 
 
 class _Runtime:
-    """What runs between the begin and the end of a block.
+    """The client and the tasks of one `Jobs` block.
 
     Attributes:
-        guard: detects a forked child, where nothing of this runs.
-        by: names this process for others.
+        guard: detects a forked child, where none of this runs.
+        by: identifies this process to other processes.
     """
 
     def __init__(self, cell: str | Cell | LocalCell | None) -> None:

@@ -1,8 +1,6 @@
-"""Work that one process does at a time, without end: an election whose leader calls the function again and again.
+"""`@leader` jobs: an election whose winner calls the function in an endless loop.
 
-The record of the job tells which process leads, since when, and with which error the function ended last.
-
-Read `lead`.
+The job's record shows which process leads, since when, and the function's last error.
 """
 
 from __future__ import annotations

@@ -1,10 +1,10 @@
-"""The processes that run an application's jobs: each one is an ephemeral znode, and all watch their directory.
+"""The membership of the processes that run an application's jobs.
 
-A member's name tells what the others need to know, so that one listing is enough: its build and the offset of its clock.
-A *build* is a hash of the jobs and their schedules. Members of one build share the jobs among themselves, so that during
-a rollout new jobs run at once and old ones go on.
+Each process keeps an ephemeral znode in a shared directory, and watches that directory. The znode's name encodes the
+process's build and clock offset, so that one listing tells the others all they need.
 
-Read `Membership.reconcile`, then `Membership.follow`.
+A *build* is a hash of the jobs and their schedules. Members with the same build share the jobs among themselves, so
+that during a rollout new jobs start immediately and old jobs keep running.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ _NAME: Final = re.compile(r"[0-9a-f]{32}\.(?P<build>[0-9a-f]+)\.(?P<offset>-?\d+
 
 
 class JobMember(NamedTuple):
-    """What a member's name tells."""
+    """The fields encoded in the name of a member's znode."""
 
     name: str
     build: str
@@ -47,15 +47,13 @@ def member_of(name: str) -> JobMember | None:
 
 
 class Membership(EphemeralNode):
-    """The members of one application, and this process among them.
+    """Keeps this process listed as a member of one application, and tracks the other members.
 
     Args:
-        cell: a started client.
-        path: of the application.
-        build: of this process.
+        path: the application's znode.
         by: host and process id.
-        clock: of this process; it must have been compared with the cell's.
-        changed: called after each change.
+        clock: this process's clock; it must have been compared with the cell's.
+        changed: called after each change of the membership.
     """
 
     def __init__(

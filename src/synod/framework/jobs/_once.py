@@ -1,10 +1,8 @@
-"""Work that is done once for each revision, before any process serves.
+"""`@once` jobs: work that is done once per revision, before any process starts serving.
 
-One process claims the revision and does the work; the others wait until the znode `run` is gone. Then the record tells
-them what became of it. If the work is done, they go on. If it failed, they raise the error instead of trying it in turn,
-so that N processes do not fail one after the other. If the process died, the next one begins.
-
-Read `do_once`.
+One process claims the revision and does the work. The others wait until the znode `run` is gone, and then read the
+outcome from the record. If the work succeeded, they continue. If it failed, they raise the error instead of retrying,
+so that N processes do not fail one after another. If the process died, the next process takes over.
 """
 
 from __future__ import annotations
@@ -30,7 +28,10 @@ TELL_EVERY_S: Final = 60.0
 
 
 class JobFailed(NotApplied):
-    """The work for this revision failed in another process, for which this one has waited; this one did not begin it."""
+    """This process waited while another process did the work for this revision, and that work failed.
+
+    This process did not start the work.
+    """
 
 
 async def do_once(cell: Cell, path: str, job: Job, caller: JobExecutor, by: str) -> None:

@@ -1,16 +1,18 @@
-"""The planner of one process: which tick a job owes, who tries to claim it, and when to look again. Sans-IO.
+"""The scheduling decisions of one process: which tick is due, who tries to claim it, and when to check again.
 
-No process decides for others. Each one computes the same order of the members for each job. The first one claims the
-job's ticks when they are due. The second one looks a session timeout later, so that a member that hangs, or whose clock
-is slow, delays a tick and loses none. Only the cell decides who runs a tick: if two try, one gets it.
+There is no coordinator. Every process computes the same order of the members for each job. The first member claims the
+job's ticks when they are due. The second member checks one session timeout later, so a member that hangs, or whose
+clock is slow, delays a tick but does not lose it. Only the cell decides who runs a tick: if two processes try, one
+wins.
 
-Nothing is queued. What a job owes follows from its record, which has the last tick that was claimed.
+Nothing is queued. The ticks that are due follow from the job's record, which has the last claimed tick. The planner
+does no I/O, and returns actions instead:
 
-    step(now) -> Look    read the job's record, then call `observe`
-                 Wait    the record says that the job runs: wait until it does not, then `observe`
-                 Claim   claim this tick and run it, then `observe`
+    step(now) -> ReadRecord   read the job's record, then call `observe`
+                 WaitForRun   the record says that the job is running: wait until it ends, then `observe`
+                 ClaimTick    claim this tick and run it, then `observe`
 
-Read `next_tick`, then `Planner.step`. Times are seconds since 1970, by this process's clock.
+Start with `next_tick`, then `Planner.step`. Times are seconds since 1970, on this process's clock.
 """
 
 from __future__ import annotations
@@ -41,7 +43,7 @@ _MOMENT_S: Final = 0.001
 
 @dataclass(frozen=True)
 class Rules:
-    """What the planner needs to know of a job; see `cron` for the fields."""
+    """A job's scheduling options; see `cron` for the fields."""
 
     schedule: Schedule
     missed: Missed = "latest"
@@ -137,7 +139,7 @@ class _State:
 
 
 class Planner:
-    """The jobs of one process.
+    """Decides the next action for each scheduled job of one process.
 
     Attributes:
         since: when this process began.

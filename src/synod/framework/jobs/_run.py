@@ -1,9 +1,9 @@
-"""One run of a job's function: what the function is told, and how it is called and stopped.
+"""Calls and stops a job's function, and describes the run to it (`JobRun`).
 
-A coroutine is cancelled when it must stop. A plain function runs in a thread, which cannot be stopped: it must call
-`JobRun.check`. The claim stays as long as the thread works, so that no other process begins.
+A coroutine is cancelled when it must stop. A sync function runs in a thread, which cannot be stopped, so it must call
+`JobRun.check`. The claim is held as long as the thread runs, so that no other process starts the job.
 
-Read `JobExecutor.call`.
+Start with `JobExecutor.call`.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ class RunPermit(Protocol):
 
 
 class JobRun:
-    """What a job's function may know of its run, if it takes an argument.
+    """Describes the current run. A job's function receives it if the function takes an argument.
 
     Attributes:
         name: of the job.
@@ -104,7 +104,7 @@ class JobRun:
 
 
 class JobExecutor:
-    """Calls the functions of jobs."""
+    """Calls job functions: coroutines in tasks, and sync functions in threads."""
 
     def __init__(self) -> None:
         self._pool: ThreadPoolExecutor | None = None
@@ -222,10 +222,10 @@ async def _in_task(run: JobRun, result: Awaitable[object]) -> None:
 
 
 class _ExitIfForked:
-    """The part of the program that a job's function runs in.
+    """Surrounds a job's function, and exits a child process that the function has forked.
 
-    If the function forks, its child is a copy of the whole application, with its server. Nothing else would end it, so it
-    ends here, with the exit code that a program would have.
+    Such a child is a copy of the whole application, including its server. Nothing else would stop it, so it exits when
+    it leaves the function, with the exit code that a script would have.
     """
 
     def __enter__(self) -> None:

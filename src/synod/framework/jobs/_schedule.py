@@ -1,13 +1,13 @@
-"""Schedules: at which times a job is due. No I/O and no clock here.
+"""Cron and interval schedules: pure functions that compute when a job is due.
 
-All processes must compute the same ticks without asking each other. So a schedule has a time zone of its own, not the
-machine's, and `every` counts from 1970, not from the start of the process.
+All processes must compute the same ticks without communicating. So a schedule has its own time zone instead of the
+machine's, and `every` counts from 1970 instead of from the start of the process.
 
-When clocks change, a cron schedule does what Debian's cron does. A time in the hour that is skipped is due right after
-it, and a time in the hour that is repeated is due once. Schedules with `*` for the minute or the hour follow real time.
-`cronsim` only computes what the clock on the wall shows, as it has these rules for five fields and whole hours.
+Daylight saving time is handled as in Debian's cron. A time in the skipped hour is due right after that hour, and a time
+in the repeated hour is due once. Schedules with `*` for the minute or the hour follow elapsed time. `cronsim` only
+computes local wall-clock times, because it implements these rules only for five fields and whole-hour shifts.
 
-Read `Cron.after`, then `latest`. All times are seconds since 1970.
+Start with `Cron.after`, then `latest`. All times are seconds since 1970.
 """
 
 from __future__ import annotations

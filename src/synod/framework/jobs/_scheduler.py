@@ -1,9 +1,9 @@
-"""Runs the jobs with a schedule in one process: carries out what the planner says.
+"""Runs the scheduled jobs of one process by carrying out the planner's actions.
 
-`_planner` decides what to do and when; `_members` knows the other processes; `synod.client` claims a tick. This module
-connects them, and writes to the log what became of each run.
+`_planner` decides what to do and when, `_members` tracks the other processes, and `synod.client` claims a tick. This
+module connects them, and logs the outcome of each run.
 
-Read `Scheduler._plan`, then `_claim`.
+Start with `Scheduler._plan`, then `_claim`.
 """
 
 from __future__ import annotations

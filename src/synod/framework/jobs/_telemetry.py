@@ -1,4 +1,4 @@
-"""What OpenTelemetry hears of a run: see docs/reference/telemetry.md."""
+"""The OpenTelemetry span and metrics of a job run: see docs/reference/telemetry.md."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""Live settings: a path of the cell as a typed object, which changes while the program runs.
+"""Dynamic configuration: a znode presented as a typed object that is updated while the application runs.
 
-Read `_settings.Settings` first. `_model` makes the typed object and says what is wrong with a value, `_layers` decides which
-value counts, `_document` is what the cell stores, `_trials` has a running instance try a change before it is published.
-`_shape` describes the class to programs that lack it, and `_input` reads what users type according to that description.
+Start with `Settings` in `_settings`. `_model` builds and validates the typed object, `_layers` decides which value
+takes precedence, and `_document` is the stored format. `_publish` writes new versions, and `_trials` has a running
+instance validate a change first. `_shape` describes the class to tools that cannot import it, and `_input` parses user
+input according to that description.
 """
 
 from __future__ import annotations

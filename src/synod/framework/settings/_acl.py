@@ -1,4 +1,4 @@
-"""Access lists for what lies below the settings, such as the history: a cell does not pass them on."""
+"""ACLs for the znodes below the settings, such as the history. Znodes do not inherit their parent's ACL."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The last good version on the disk of this machine, for a start without the cell."""
+"""Caches the last valid version on local disk, so that an application can start while the cell is unreachable."""
 
 from __future__ import annotations
 
@@ -14,10 +14,10 @@ _log = logging.getLogger("synod.settings._kept")
 
 
 class DiskCache:
-    """A file with one version.
+    """A file that holds one version.
 
     Args:
-        file: its path; None keeps nothing.
+        file: the file's path; None disables the cache.
     """
 
     def __init__(self, file: str | os.PathLike[str] | None) -> None:
@@ -34,7 +34,7 @@ class DiskCache:
             return None
 
     async def save(self, version: Version) -> None:
-        """Replace the file at once, so that a crash leaves the old or the new version. An error is only logged."""
+        """Replace the file atomically, so that a crash leaves the old or the new version. Errors are only logged."""
         data = version.encode()
         async with self._writing:
             if self._file is None or data == self._saved:

@@ -1,10 +1,10 @@
-"""What the cell stores of one object of settings, and how it is written.
+"""The JSON document in which the cell stores one version of the settings.
 
     {"version": 18, "values": {"discount": 10}, "environments": {"staging": {"discount": 50}},
      "at": "2027-01-01T12:00:00+00:00", "by": "anna", "why": "January sale"}
 
-Only what differs from the defaults is stored. Fields that this program does not know are kept, so that builds may differ while
-a new one is rolled out. A name such as "/pool/max_total" sets one value inside a field; see `_paths`.
+Only values that differ from the defaults are stored. Unknown fields are preserved, so that builds may differ during a
+rollout. A name such as "/pool/max_total" sets one value inside a field; see `_paths`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""One view of the fields of pydantic models, dataclasses and typed dictionaries."""
+"""A uniform view of the fields of pydantic models, dataclasses and typed dictionaries."""
 
 from __future__ import annotations
 

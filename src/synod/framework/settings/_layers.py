@@ -1,4 +1,4 @@
-"""Which value of a field counts: the latter of these that has one.
+"""Merges the sources of a field's value, of which the last one takes precedence.
 
 1. the default in the code,
 2. the cell,
@@ -25,7 +25,7 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Merged(Generic[T]):
-    """The settings as they count in one process.
+    """The effective settings of one process.
 
     Args:
         now: the user's object.

@@ -31,7 +31,7 @@ PLAIN: Final = (bool, int, float, str)
 
 
 class Model(Generic[T]):
-    """What the settings need to know of the user's class.
+    """Adapts the user's settings class: lists its fields, validates values and builds instances.
 
     Attributes:
         name: of the class.

@@ -1,4 +1,4 @@
-"""Publish versions of settings, with a history: by programs that have the user's class, and by those that have not."""
+"""Publishes versions of settings and keeps their history, with or without access to the user's class."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ _log = logging.getLogger("synod.settings._publish")
 
 
 class _NotThere(NotApplied):
-    """The cell has answered, and does not hold what was asked for."""
+    """The cell responded, but does not have the requested data."""
 
     code = NoNode.code  # not -1, which means that no replica was reached
 

@@ -1,6 +1,6 @@
-"""`Settings`: a typed object that follows a path of the cell.
+"""`Settings`: a typed object that is kept in sync with a znode.
 
-Read `Settings.__aenter__`, then `_follow`.
+`Settings.__aenter__` loads the first version, and `_follow` applies the later versions.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ STOP_S: Final = 5.0
 
 
 class Settings(Generic[T]):
-    """Settings that change while the program runs, as an object of your own class.
+    """Dynamic configuration: settings that change while the application runs, as an object of your own class.
 
         class Shop(BaseModel):                               # or a dataclass
             discount: float = Field(0, ge=0, le=50)
@@ -54,18 +54,18 @@ class Settings(Generic[T]):
         async def price():
             return 100 - shop.now.discount
 
-    Use it as a `lifespan`, as `async with shop:`, or as `with shop:` in a program without asyncio. A version that the class
-    refuses is logged, and the last good one stays.
+    Use it as a `lifespan`, as `async with shop:`, or as `with shop:` in an application without asyncio. If the class
+    rejects a version, the error is logged and the last valid version stays in effect.
 
     Args:
-        model: a pydantic model, or a dataclass with plain fields. Each field that may be missing in the cell has a default.
-        path: of the settings in the cell.
-        cell: the cell's addresses, or a client; None uses the cell that `SYNOD_CELL` or the user's `client.toml` names.
-            "local" is a cell inside this process, for development.
-        environment: such as "staging": takes what the cell has for that environment. None takes it from `SYNOD_ENV`.
-        keep: a file for the last good version. With it, the program also starts while the cell cannot be reached.
-        timeout: seconds to wait for the cell at the start.
-        on_change: called with the new object after each change, on the event loop.
+        model: a pydantic model, or a dataclass with plain fields. Fields that the cell may lack need a default.
+        path: the znode of the settings.
+        cell: the cell's addresses, or a client; None uses the cell that `SYNOD_CELL` or the user's `client.toml`
+            specifies. "local" is a cell inside this process, for development.
+        environment: such as "staging": applies the values for that environment. None takes it from `SYNOD_ENV`.
+        keep: a file that caches the last valid version, so that the application can start while the cell is down.
+        timeout: seconds to wait for the cell at startup.
+        on_change: called on the event loop with the new object after each change.
 
     Raises:
         UserError: the class or `on_change` cannot be used.

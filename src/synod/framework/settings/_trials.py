@@ -1,10 +1,11 @@
-"""Running instances try a version before it is published by a program that lacks the user's class, such as a command.
+"""Has running instances validate a version for a publisher that cannot import the user's class, such as the CLI.
 
-Each instance has an ephemeral znode below `instances`, which says which version it uses, what it refuses, and which fields its
-class has. A proposal is an ephemeral znode below `trials`, which names an instance. That one answers it, in the znode's own data.
-If it does not, the first one does after a moment, then the next one, and so on.
+Each instance keeps an ephemeral znode below `instances`, which reports the version that it uses, what it has rejected,
+and the fields of its class. A proposal is an ephemeral znode below `trials` that is addressed to one instance. That
+instance writes its verdict into the proposal's data. If it does not, the other instances step in one after another,
+each after a short delay.
 
-While a new build is rolled out, instances know different fields. So one instance of each kind is asked.
+During a rollout, instances know different fields. So one instance of each kind is asked.
 """
 
 from __future__ import annotations
@@ -53,7 +54,7 @@ Try = Callable[[Version], tuple[str, ...]]
 
 
 class Tried(NamedTuple):
-    """An instance can use a proposal.
+    """The result of a proposal that an instance has accepted.
 
     Args:
         by: names the instance; the one that knows most of what is changed, if several were asked.
@@ -65,17 +66,14 @@ class Tried(NamedTuple):
 
 
 class Refused(UserError):
-    """A running instance refuses a proposal. Nothing was published."""
+    """A running instance rejected a proposal. Nothing was published."""
 
 
 class SettingsInstance:
-    """This process, as others see it.
+    """Lists this process as an instance, and validates proposals.
 
     Args:
-        cell: a started client.
-        path: of the settings.
-        shape: of the class.
-        attempt: tries a version, and raises if that does not work.
+        attempt: validates a version, and raises if it cannot be used.
     """
 
     def __init__(self, cell: Cell, path: str, shape: Shape, attempt: Try) -> None:

@@ -1,10 +1,8 @@
-"""APScheduler 3 in several copies of a program: each run of a job happens in one of them.
+"""APScheduler 3 in several processes: each run of a job executes in only one of them.
 
-    from synod.integrations.apscheduler import Once
+from synod.apscheduler import Once
 
-    scheduler = AsyncIOScheduler(executors={"default": Once(AsyncIOExecutor())})
-
-Read `_once.Once`.
+scheduler = AsyncIOScheduler(executors={"default": Once(AsyncIOExecutor())})
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """The asyncio client that the runs of one executor share.
 
-It is made when the first coroutine is due, because a scheduler may be made before its event loop runs. It is closed when
-the scheduler shuts down and the last run has written its outcome.
+The client is created when the first coroutine is due, because a scheduler may be created before its event loop runs. It
+is closed once the scheduler has shut down and the last run has recorded its outcome.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from synod.client import Cell, connect
 
 
 class SharedClient:
-    """A client that is made at its first use. All methods run on one event loop."""
+    """A client that is created on first use. All methods run on one event loop."""
 
     def __init__(self) -> None:
         self._cell: asyncio.Task[Cell] | None = None

@@ -1,8 +1,8 @@
-"""Tell a run that someone has requested, with `modify_job(next_run_time=...)`, from a run that the trigger has scheduled.
+"""Distinguishes a manual run, requested with `modify_job(next_run_time=...)`, from a run that the trigger scheduled.
 
-Each process counts an interval from its own start, so a scheduled run is skipped if any process ran the job less than an
-interval ago. A requested run must not be skipped for that reason. APScheduler does not mark it, but it shows in the time: the
-run comes earlier than the job's next run was going to, and the trigger would not have chosen that time.
+Each process counts an interval from its own start, so a scheduled run is skipped if any process ran the job less than
+an interval ago. A manual run must not be skipped for that reason. APScheduler does not flag it, but its time gives it
+away: it is earlier than the job's planned next run, and the trigger would not have chosen it.
 """
 
 from __future__ import annotations

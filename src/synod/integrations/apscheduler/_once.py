@@ -1,11 +1,11 @@
-"""An executor for APScheduler 3 that runs a job only if this copy of the program gets the tick.
+"""An APScheduler 3 executor that runs a job only if this process wins the claim for the scheduled time.
 
-Every copy has the same scheduler with the same jobs, and each asks the cell when a job is due. Only an executor can do
-that: it is told the times at which a job is due, and it may refuse to run it. A listener cannot refuse, and a decorator
-does not know the time.
+Every process has the same scheduler with the same jobs, and each tries to claim a run when it is due. This has to be an
+executor, which both knows the scheduled times and may skip a run. A listener cannot skip a run, and a decorator does
+not know the scheduled time.
 
-`Once` passes the job on to the user's own executor, with another function in place of the job's. That function claims the
-tick first, unless this machine's clock is far ahead. Read `Once.submit_job`.
+`Once.submit_job` forwards the job to the user's own executor, with a wrapper around the job's function. The wrapper
+first claims the run, unless this machine's clock is far ahead.
 """
 
 from __future__ import annotations
@@ -77,18 +77,18 @@ SKIPPED: Final = _Skipped()
 
 
 class Once(BaseExecutor):
-    """Runs each job in one of several copies of a program, by another executor.
+    """Wraps another executor, so that each run of a job executes in only one process.
 
-    Times of `cron` and `date` are the same in all copies, so each of them is run once. With `interval`, every copy counts
-    from its own start. There, a run begins only if the last one in any copy was an interval ago. A job without a trigger is
-    due when a copy adds it, which is another time in each, so it may run in several of them. A run that is
-    requested with `modify_job(next_run_time=...)` starts even if the last one was less than an interval ago.
+    `cron` and `date` triggers fire at the same times in all processes, so each time is run once. With `interval`, every
+    process counts from its own start, so a run starts only if the last run in any process was at least an interval ago.
+    A run that is requested with `modify_job(next_run_time=...)` is exempt from that rule. A job without a trigger is
+    due when a process adds it. That time differs between processes, so the job may run in several of them.
 
-    A run whose process dies is not repeated. A run that cannot be claimed, because the cell does not answer, does not
-    begin, and APScheduler logs the error.
+    A run whose process dies is not retried. A run that cannot be claimed because the cell does not respond does not
+    start, and APScheduler logs the error.
 
-    The jobs of a program need an `id` in `add_job`, or a function that no other job has: this is how the copies know that
-    they mean the same job. A job that shall run in every copy gets an executor without `Once`.
+    Each job needs an `id` in `add_job`, or a function that no other job uses: this is how the processes identify the
+    same job. For a job that must run in every process, use an executor without `Once`.
 
     Args:
         executor: runs the jobs; it may use threads, an event loop or greenlets, but no processes.
@@ -305,9 +305,9 @@ def _calendar_distance(trigger: Any) -> float:  # noqa: ANN401 -- as above
 
 
 class _RunTimes:
-    """The times at which a job is due. `present` is the one that the executor runs now.
+    """The scheduled times of a job. `present` is the time that the executor is running.
 
-    An executor leaves out times that are too long ago, and does not tell the job's function which one it runs.
+    An executor skips times that are too far in the past, and does not tell the job's function which time it runs.
     """
 
     def __init__(self, times: Iterable[datetime]) -> None:
@@ -321,7 +321,7 @@ class _RunTimes:
 
 
 class _GuardedJob:
-    """A job of APScheduler with another function."""
+    """An APScheduler job whose function is replaced by the wrapper that claims the run."""
 
     def __init__(self, job: Any, function: Callable[..., Any]) -> None:  # noqa: ANN401 -- as above
         self._job = job

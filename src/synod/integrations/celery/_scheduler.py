@@ -1,16 +1,16 @@
-"""`celery beat -S synod`: every host runs a beat, and the one that leads sends the tasks.
+"""`celery beat -S synod`: every host runs a beat, and the elected leader sends the tasks.
 
-The cell has a record for each entry of the schedule, with the time at which it was sent last. The leader writes it before
-the message goes out, and only if no other beat has written since. So a leader that was paused sends nothing twice, and the
-next one knows what was sent. If the leader dies between the two, that message is lost.
+The cell records when each schedule entry was last sent (`_sent_times`). The leader writes the record before it sends
+the message, and only if no other beat has written it since. So a leader that was paused sends nothing twice, and its
+successor knows what was sent. If the leader dies between the write and the send, that message is lost.
 
-The message's id follows from the entry and the time before. It tells a consumer that a broker has delivered a message
-twice, or that beat has sent it twice because the broker did not answer.
+The message id is derived from the entry and its previous send time. A consumer can use it to detect that the broker
+delivered a message twice, or that beat sent it twice because the broker did not respond.
 
-A beat leads only while it reaches the broker: another host may reach it when this one does not. Nor does it lead while its
-clock is far ahead: after a message of the future, no beat would send that entry until then.
+A beat leads only while it can reach the broker, because another host may still be able to. It also does not lead while
+its clock is far ahead: after a send time in the future, no beat would send that entry until then.
 
-Read `Scheduler.tick`, then `apply_entry`. `_sent_times` has the records.
+Start with `Scheduler.tick`, then `apply_entry`.
 """
 
 from __future__ import annotations
@@ -49,13 +49,14 @@ _IDS: Final = uuid.UUID("6f0c9f5e-3f0b-4f53-9d0e-5a3c7a8c2b11")
 
 
 class Scheduler(beat.Scheduler):
-    """Beat's scheduler, for as long as this process leads.
+    """A beat scheduler that sends tasks only while this process is the leader.
 
-    The schedule is `beat_schedule`, as always, and must be the same on all hosts. A new entry, or one with a new schedule,
-    begins with its next time.
-    The cell is the one that `SYNOD_CELL` or `client.toml` names. The records are in `/jobs/APP`, where APP is the name of
-    the Celery application, or its setting `synod_app`. Two applications that use one cell need different names. Beat exits if
-    the name belongs to another value of `SYNOD_ENV`.
+    The schedule is the usual `beat_schedule`, and must be the same on all hosts. A new or rescheduled entry first runs
+    at its next scheduled time.
+
+    The cell is the one that `SYNOD_CELL` or `client.toml` specifies. The records are in `/jobs/APP`, where APP is the
+    name of the Celery application, or its setting `synod_app`. Two applications that use one cell need different names.
+    Beat exits if the name belongs to another value of `SYNOD_ENV`.
     """
 
     session_timeout_ms: ClassVar[int] = 10_000

@@ -1,7 +1,7 @@
-"""The cell's record of each entry of the schedule: when its message was sent last.
+"""The cell's record of when each schedule entry was last sent.
 
-Only the process that has read the latest version of a record can write the next one. So of two beats that each believe
-that they lead, one may send. Read `SentTimes.write`.
+`SentTimes.write` is a compare-and-set: only a process that has read the latest version of a record can write the next
+version. So if two beats both believe that they lead, only one of them may send.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from synod.client import Cell, JobRecord, Unavailable, job_path, waiting
 
 
 class SentTimes:
-    """The records as one leader knows them. Times are seconds since 1970.
+    """One leader's view of the records. Times are seconds since 1970.
 
     Args:
         cell: a started client.

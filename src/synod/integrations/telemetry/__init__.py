@@ -1,7 +1,7 @@
-"""Sends what synod measures to OpenTelemetry.
+"""Exports synod's metrics and spans to OpenTelemetry.
 
-`synod.base` imports this room when a program that has imported OpenTelemetry connects to a cell. Read `METRICS`, then
-`OpenTelemetry`.
+`synod.base` imports this package when an application that has imported OpenTelemetry connects to a cell. `METRICS`
+lists the metrics, and `OpenTelemetry` records them.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""The sink of `synod.base` that passes measurements on to the API of OpenTelemetry.
+"""The `synod.base` sink that forwards measurements to the OpenTelemetry API.
 
-The API's instruments do nothing until the program sets up an SDK, before or after this. Read `OpenTelemetry.measure`.
+The API's instruments do nothing until the application configures an SDK, which it may do before or after this.
 """
 
 from __future__ import annotations
@@ -33,7 +33,7 @@ DURATIONS_S: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25
 
 
 class OpenTelemetry:
-    """Makes the instruments of all metrics, and records in them.
+    """Creates an instrument for each metric, and records measurements in it.
 
     Args:
         meter: makes the instruments.

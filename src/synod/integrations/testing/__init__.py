@@ -1,11 +1,11 @@
-"""The pytest plugin: the fixture `synod_cell` gives each test a cell of its own.
+"""The pytest plugin: the fixture `synod_cell` gives each test a separate cell.
 
     def test_an_order_is_sent_once(synod_cell):
         with synod.process_cell().lock("/orders/1"):
             ...
 
 pytest loads this module in every project in which synod is installed. So it imports nothing of synod until a test uses
-a fixture. `_cell` has what the fixture returns, and `_no_rewrite` keeps pytest's hands off the other modules.
+a fixture. `_cell` has what the fixture returns, and `_no_rewrite` stops pytest from rewriting the other modules.
 """
 
 from __future__ import annotations

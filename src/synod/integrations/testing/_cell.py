@@ -1,6 +1,6 @@
-"""The cell of one test, and the faults that a test can cause: an expired session, a cut connection, a later time.
+"""The cell of one test, and the faults that a test can inject: session expiry, disconnection and clock jumps.
 
-Read `CellFixture.expire`, which ends a session as the cell would, whatever client has it.
+`CellFixture.expire` ends a session as the cell would, regardless of which client has it.
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ _closed: Final[dict[str, dict[str, str | None]]] = {}
 
 
 class CellClock:
-    """The clock of schedules, for this process and its cell. Sessions, timeouts and `time.time()` do not go by it."""
+    """The schedule clock of this process and its cell. It does not affect sessions, timeouts or `time.time()`."""
 
     def __init__(self, cell: CellFixture) -> None:
         self._cell = cell
@@ -85,9 +85,9 @@ class CellClock:
 
 
 class CellFixture:
-    """A cell of one replica in this process, which the fixture `synod_cell` makes for a test.
+    """An in-process cell with one replica, which the fixture `synod_cell` creates for a test.
 
-    Its methods can also be called from the test's event loop, which they block for some milliseconds.
+    Its methods can also be called from the test's event loop, which they block for a few milliseconds.
 
     Attributes:
         hosts: the address, for any ZooKeeper client.

@@ -1,10 +1,10 @@
-"""Keeps pytest from compiling all of synod again.
+"""Keeps pytest from recompiling all of synod to rewrite its asserts.
 
-pytest rewrites the asserts of each package that has a plugin for it, and so it would treat every module of synod. In a
-project that uses synod, the first import in each test run would take ten times as long where nothing is cached (3 s
-instead of 0.3 s, on a busy machine with two cores). So the modules are found here, before pytest looks for them.
+pytest rewrites the asserts of every package that provides a plugin, which would include every module of synod. With a
+cold cache, the first import in a test run would take ten times as long (3 s instead of 0.3 s, on a busy machine with
+two cores). So this finder locates the modules before pytest's finder does.
 
-`synod/__init__` is imported before this module. The mark PYTEST_DONT_REWRITE in its docstring has the same effect.
+`synod/__init__` is imported before this module. The marker PYTEST_DONT_REWRITE in its docstring has the same effect.
 """
 
 from __future__ import annotations
