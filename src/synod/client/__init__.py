@@ -9,6 +9,10 @@ The client has three layers. From the bottom up:
 Built on `Cell` are locks and elections (`_lock`), claims of scheduled job runs (`_claim`), rate limits (`_limit`) and
 iterators over a znode's changes (`_watch`). The other recipes are in `synod.recipes`, which shares `waiting`,
 `directories` and `Contender` with this package.
+
+To understand a lock, read `_lock` and then `_lease`; `_hold` is what locks, claims and queue items have in common. The
+handling of rare races is kept apart, in `_orphans`, `_lock_blocks`, `_lock_owner`, `_self_deadlock`, `_with_block` and
+`_hold_reaper`.
 """
 
 from __future__ import annotations

@@ -6,7 +6,6 @@ stored in the cell.
 
 from __future__ import annotations
 
-import functools
 import math
 import operator
 from collections.abc import Iterable
@@ -110,12 +109,12 @@ def credentials_bytes(credentials: str | bytes) -> bytes:
     return bytes(credentials)
 
 
-@functools.cache
-def _blocking_cell() -> type[BlockingCell]:
-    """Return the class of clients for threads, whose module imports this one. An import in each call would slow each lock."""
-    from ._blocking import BlockingCell
+def _is_blocking(cell: object) -> bool | None:
+    """Return True for a `BlockingCell`, False for a `Cell`, and None for anything else.
 
-    return BlockingCell
+    The two classes declare this themselves, because their modules import this module.
+    """
+    return getattr(cell.__class__, "_is_blocking", None)
 
 
 def asyncio_client(cell: Cell, what: str, instead: str, *, only_reads: bool = False) -> Cell:
@@ -131,7 +130,7 @@ def asyncio_client(cell: Cell, what: str, instead: str, *, only_reads: bool = Fa
         UserError: it is a client for threads, or an address, or it only reads.
     """
     given: object = cell
-    if isinstance(given, _blocking_cell()):
+    if _is_blocking(given):
         raise UserError(
             f"{what} is for asyncio, and a BlockingCell for threads; nothing was done: use {instead}, or a client made "
             f"with `async with synod.connect(...)`"
@@ -164,10 +163,8 @@ def blocking_client(cell: BlockingCell, what: str) -> BlockingCell:
     Raises:
         UserError: it is a client for asyncio, or an address.
     """
-    from ._cell import Cell
-
     given: object = cell
-    if isinstance(given, Cell | str):
+    if isinstance(given, str) or _is_blocking(given) is False:
         raise UserError(
             f"{what} is for threads and needs a BlockingCell, not {'an address' if isinstance(given, str) else 'a client for asyncio'}; "
             f"nothing was done: make one with synod.BlockingCell(...)"

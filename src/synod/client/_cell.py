@@ -94,7 +94,7 @@ from ._callbacks import Callbacks
 from ._claim import Claim, claim, tick_of
 from ._clock import clock_here, is_simulated, rng_here
 from ._credentials import Credentials, find_credentials
-from ._directory import Leavings
+from ._directory import EmptyDirectories
 from ._driver import CLOSED, Connect, Context, Driver
 from ._error_messages import name_of, refused
 from ._errors import Unavailable
@@ -413,7 +413,7 @@ class Cell:
     async def _end(self, driver: Driver, loop: asyncio.AbstractEventLoop) -> None:
         try:
             await self._stop_background()
-            await Leavings.of(self).end()
+            await EmptyDirectories.of(self).end()
             future: asyncio.Future[None] = loop.create_future()
             self._session.close(future, self.now())
             driver.touched()
@@ -1028,13 +1028,6 @@ class Cell:
         """
         validate_path(path)
         return Changes(self, path, children=children)
-
-    @property
-    def _for_thread(self) -> Callable[[Callable[[], Awaitable[T]], list[Any]], Coroutine[Any, Any, T]]:  # TEMPORARY
-        return self._orphans.call_for_thread
-
-    async def _settle_untold(self, untold: Sequence[Any]) -> None:  # TEMPORARY
-        await self._orphans.resolve_unreported(untold)
 
     # -- locks, limits and claims ---------------------------------------------------------------------
 

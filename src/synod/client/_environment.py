@@ -20,7 +20,7 @@ from typing import TYPE_CHECKING, Final
 from synod.base import ConfigError, NodeExists, NoNode, SessionExpired
 
 from ._errors import Unavailable
-from ._waiting import PASSING, ask_again, child_of
+from ._waiting import TRANSIENT_ERRORS, backoff, child_of
 
 if TYPE_CHECKING:
     from ._cell import Cell
@@ -93,5 +93,5 @@ async def _owner(cell: Cell, path: str, default: str) -> str:
             except NoNode:
                 with contextlib.suppress(NodeExists):
                     await cell.create(path, default.encode(errors="surrogateescape"), makepath=True)
-        except (*PASSING, SessionExpired) as error:
-            await ask_again(cell, error)
+        except (*TRANSIENT_ERRORS, SessionExpired) as error:
+            await backoff(cell, error)

@@ -41,7 +41,7 @@ from ._clock import clock_here, rng_here
 from ._errors import Unavailable
 from ._limit_expiry import Expiry
 from ._limit_shares import KEEP_S, Ledger, Mark, Meter, Share
-from ._waiting import FIRST_ANSWER_S, PASSING, RETRY_PAUSE_S
+from ._waiting import FIRST_REPLY_S, RETRY_PAUSE_S, TRANSIENT_ERRORS
 
 if TYPE_CHECKING:
     from ._blocking import BlockingCell
@@ -215,7 +215,7 @@ class Limit:
         has_share = self._keeps_share() and self._share.is_valid(now)
         is_probe = timeout == 0 and may_be_free and self._is_reachable() and not has_share
         if timeout is not None and may_be_free:
-            timeout = max(timeout, ANSWER_S if is_probe else FIRST_ANSWER_S)
+            timeout = max(timeout, ANSWER_S if is_probe else FIRST_REPLY_S)
         call = _Call(number, asyncio.get_running_loop().create_future(), is_probe=is_probe)
         self._calls.append(call)
         try:
@@ -445,7 +445,7 @@ class Limit:
         began = self._now()
         try:
             await self._look()
-        except (*PASSING, SessionExpired) as error:
+        except (*TRANSIENT_ERRORS, SessionExpired) as error:
             if self._cell.is_closed or not getattr(error, "passes", True):
                 raise
             self._share.returned = 0.0  # much later they would come on top of a burst

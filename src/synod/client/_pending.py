@@ -105,7 +105,3 @@ class LeaseExpired(NamedTuple):
 
 
 Event = Answer | WatchFired | Changed | LeaseExpired
-
-from ._pending import LeaseExpired as Lapsed  # noqa: E402  # TEMPORARY
-
-__all__ = ["Lapsed"]  # TEMPORARY

@@ -26,9 +26,9 @@ async def pause_after(cell: Cell, error: SynodError, what: str) -> None:
         error: of the request.
         what: names the request's subject in the log.
     """
-    if isinstance(error, (SessionExpired, *waiting.PASSING)):
+    if isinstance(error, (SessionExpired, *waiting.TRANSIENT_ERRORS)):
         try:
-            await waiting.ask_again(cell, error)
+            await waiting.backoff(cell, error)
         except SynodError as final:
             error = final
         else:

@@ -40,10 +40,10 @@ async def compare(cell: Cell, directory: str, clock: WallClock) -> None:
                 try:
                     stat = await cell.set(directory, b"")
                 except NoNode:
-                    with contextlib.suppress(*waiting.PASSING, SessionExpired):
+                    with contextlib.suppress(*waiting.TRANSIENT_ERRORS, SessionExpired):
                         await cell.ensure_path(directory)
-                except (*waiting.PASSING, SessionExpired) as error:
-                    await waiting.ask_again(cell, error)
+                except (*waiting.TRANSIENT_ERRORS, SessionExpired) as error:
+                    await waiting.backoff(cell, error)
                 else:
                     if clock.compare(stat.mtime, asked_at):
                         return

@@ -105,7 +105,7 @@ class Membership(EphemeralNode):
         contender = self._contender = Contender(self._cell, self._directory, mark, self._by.encode())
         await contender.join()
         lease = self._cell.lease("the membership", session_id=contender.session_id)
-        watching = asyncio.ensure_future(waiting.watch_over(self._cell, contender.path, contender.czxid, lease))
+        watching = asyncio.ensure_future(waiting.watch_for_deletion(self._cell, contender.path, contender.czxid, lease))
         self._watching = (watching, lease)
         lease.on_lost(self.invalidate)
         self.me = contender.name

@@ -301,7 +301,7 @@ class Settings(Generic[T]):
         tasks, self._tasks = self._tasks, []
         for task in tasks:
             task.cancel()
-        await waiting.to_its_end(self._close(tasks))
+        await waiting.shielded(self._close(tasks))
 
     async def _close(self, tasks: list[asyncio.Task[None]]) -> None:
         if tasks:

@@ -90,7 +90,7 @@ class Scheduler(beat.Scheduler):
         except UserError:
             raise  # such as no cell that is named: beat ends and says so
         except SynodError as error:
-            pause = _PAUSE_S if isinstance(error, (*waiting.PASSING, SessionExpired)) else _REFUSED_S
+            pause = _PAUSE_S if isinstance(error, (*waiting.TRANSIENT_ERRORS, SessionExpired)) else _REFUSED_S
             _log.error("beat sends nothing, and tries again in %g s: %s", pause, error)
             self._sent = None
             return pause

@@ -91,8 +91,8 @@ class SentTimes:
                 is_refused = True
             except NoNode:
                 return False
-            except waiting.PASSING as error:
-                await waiting.ask_again(self._cell, error)
+            except waiting.TRANSIENT_ERRORS as error:
+                await waiting.backoff(self._cell, error)
             else:
                 self._known[name] = new, stat.version
                 return True
