@@ -1,4 +1,4 @@
-"""Real certificates for tests, issued by the `openssl` command; the authorities are made once a process."""
+"""Real certificates for tests. Each CA is created once per process."""
 
 from __future__ import annotations
 

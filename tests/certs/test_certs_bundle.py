@@ -4,13 +4,14 @@ from __future__ import annotations
 
 import contextlib
 import ssl
-import subprocess
+import sys
 import tomllib
 from collections.abc import Iterator
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
+from cryptography import x509
 
 from synod.base import UserError
 from synod.certs import (
@@ -21,7 +22,6 @@ from synod.certs import (
     Pem,
     Request,
     _bundle,
-    _issue,
     client_context,
     demand_host,
     issue,
@@ -114,22 +114,6 @@ def test_no_other_user_can_read_a_secret(bundle: Bundle) -> None:
     assert [path for path in with_key if path.stat().st_mode & 0o077] == []
 
 
-def test_no_secret_is_an_argument(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Every user of a machine can read the arguments of every process."""
-    run, seen = subprocess.run, []
-
-    def noted(arguments: list[str], **options: object) -> object:
-        seen.append(" ".join(arguments))
-        return run(arguments, **options)
-
-    monkeypatch.setattr(_issue.subprocess, "run", noted)
-    authority = issue(Request("CA", "prod", "ca"), signer=None)
-    pair = issue(Request("app", "prod", "user"), signer=authority)
-    assert len(seen) >= 4
-    for key in (authority.key, pair.key):
-        assert not any(line in arguments for line in key.splitlines() for arguments in seen)
-
-
 def test_a_renewed_certificate_and_the_old_one_know_each_other(bundle: Bundle, tmp_path: Path) -> None:
     """Machines get their new certificates one after the other, while the cell runs."""
     old = load(installed(bundle, HOSTS[0], tmp_path / "old"))
@@ -206,11 +190,8 @@ def test_a_step_to_a_new_ca_can_end_before_its_last_line(tmp_path: Path) -> None
 def test_a_fresh_certificate_is_valid_where_the_clock_is_behind(bundle: Bundle) -> None:
     """The clocks of laptops and servers differ by minutes, and a certificate may be used within seconds."""
     text = (bundle.directory / "admin" / "admin.pem").read_text()
-    done = subprocess.run(
-        ["openssl", "x509", "-noout", "-startdate"], input=text, capture_output=True, text=True, check=True
-    )
-    begins = ssl.cert_time_to_seconds(done.stdout.strip().partition("=")[2])
-    assert datetime.fromtimestamp(begins, UTC) < datetime.now(UTC) - timedelta(hours=23)
+    begins = x509.load_pem_x509_certificate(text.encode()).not_valid_before_utc
+    assert begins < datetime.now(UTC) - timedelta(hours=23)
 
 
 def test_a_member_that_has_moved_is_named_where_it_was_at_first(tmp_path: Path) -> None:
@@ -275,10 +256,13 @@ def test_names_that_a_certificate_cannot_have_are_refused(tmp_path: Path, name: 
     assert list(tmp_path.iterdir()) == []
 
 
-def test_without_openssl_there_is_a_sentence_and_nothing_else(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_cryptography_there_is_a_sentence_and_nothing_else(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """A half-made directory would prevent the next attempt."""
-    monkeypatch.setenv("PATH", str(tmp_path))
-    with pytest.raises(CertError, match="install the package openssl"):
+    monkeypatch.delattr("synod.certs._x509", raising=False)
+    monkeypatch.setitem(sys.modules, "synod.certs._x509", None)
+    with pytest.raises(CertError, match="pip install cryptography"):
         Bundle.create(tmp_path / "prod", ["db1"])
     assert list(tmp_path.iterdir()) == []
 

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from _certificates import CELL_ID, authority, replica_files
-from synod.certs import CertError, Files, Identity, _issue, explain, load, names_of, replica_uri
+from synod.certs import CertError, Files, Identity, explain, load, names_of, replica_uri
 from synod.certs._greet import Refused, greet
 
 NOW = datetime.now(UTC)
@@ -195,9 +195,8 @@ def test_both_sides_name_the_clock_if_a_peer_rejects_our_dates(
     assert rejected(replica_files(tmp_path / "1", **dates), peer, dials=dials) == (ours, theirs)
 
 
-def test_a_replica_needs_a_certificate_with_the_client_usage(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_replica_needs_a_certificate_with_the_client_usage(tmp_path: Path) -> None:
     """Public CAs issue certificates for servers only. The replica refuses such a one, and so would its peers."""
-    monkeypatch.setitem(_issue._EXTENSIONS, "server", _issue._EXTENSIONS["replica"].replace(", clientAuth", ""))
     files = replica_files(tmp_path / "1", usage="server")
     with pytest.raises(CertError) as refused:
         load(files)

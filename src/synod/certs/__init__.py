@@ -1,10 +1,10 @@
-"""Certificates: TLS contexts for replicas and clients, and issuing with `openssl`.
+"""TLS certificates: loading them into `ssl` contexts, diagnosing problems, and issuing them.
 
-`load` reads the three files of a replica and returns its TLS contexts. It refuses files that the other side of a
-connection would refuse, with an error that says what to do. `explain` turns a failed handshake into such an error text.
+`load` reads a replica's three files (CA, certificate and key) and returns its TLS contexts. It rejects files that the other
+side of a connection would reject, with an error that says what to do. `explain` does the same for a failed handshake. `Bundle`
+is the directory that `synod init` creates, with a cell's certificate authority (CA) and a file for each machine.
 
-Issuing the certificates of a cell needs the `openssl` command; using certificates needs only Python's `ssl`. `self_signed`
-makes the certificate of a service's instance inside the process.
+Using certificates needs only Python's `ssl`. `issue` and `self_signed` import the `cryptography` package when they are called.
 """
 
 from __future__ import annotations
@@ -14,10 +14,10 @@ from ._explain import explain
 from ._files import Pem, add_certificate, certificates_in, closing, read_pem
 from ._greet import CertError
 from ._identity import Files, Identity, demand_host, expires_soon, load, names_of, replica_uri
-from ._issue import Pair, Request, checked_host, checked_name, inherit, issue, write_file
+from ._issue import Pair, Request, checked_host, checked_name, issue, self_signed
 from ._login import client_context, validity_of_login
-from ._self_signed import self_signed
 from ._subject import subject_in, subject_of
+from ._writing import inherit, write_file
 
 __all__ = [
     "BACKUP",

@@ -43,8 +43,9 @@ from synod.base import (
 from ._files import Pem, add_authorities, add_certificate, certificates_in
 from ._greet import CertError
 from ._identity import replica_uri
-from ._issue import DAYS, Pair, Request, checked_host, checked_name, inherit, issue, write_file
+from ._issue import DAYS, Pair, Request, checked_host, checked_name, issue
 from ._login import client_context
+from ._writing import inherit, write_file
 
 CONFIG: Final = "replica.toml"
 MOVES: Final = "moves"
@@ -174,7 +175,7 @@ class Bundle:
 
         Raises:
             UserError: the name or a host cannot be used, or the directory exists.
-            CertError: there is no `openssl` command.
+            CertError: `cryptography` cannot be imported.
         """
         planned = cls.plan(directory, hosts, client_port)
         name = planned.name
