@@ -11,7 +11,7 @@ import pytest
 import uvloop
 
 from _cells import PATIENCE_S
-from synod.server._peers import _speak
+from synod.server._dialer import _speak
 
 
 class Greeter(asyncio.Protocol):

@@ -422,12 +422,12 @@ async def test_a_hung_client_is_disconnected_after_its_session(server, monkeypat
             await loop.sock_connect(hung, ("127.0.0.1", port))
             await loop.sock_sendall(hung, frame(CONNECT))
             assert await loop.sock_recv(hung, 4096)
-            for client in server.host._clients.open.values():
+            for client in server.host.clients.open.values():
                 client.transport.set_write_buffer_limits(high=1 << 30)  # all its answers fit
             get = frame(struct.pack(">iii", 1, GET, 6) + b"/large\0")
             await loop.sock_sendall(hung, get * 10 + frame(struct.pack(">ii", 2, CLOSE)))
             until = time.monotonic() + PATIENCE_S
-            while len(server.host._clients.open) > 1:
+            while len(server.host.clients.open) > 1:
                 assert time.monotonic() < until, "the connection is never closed"
                 await asyncio.sleep(0.01)
         assert server.host.measures.refusals["slow reader"] == 1
@@ -519,7 +519,7 @@ async def test_clients_are_limited_by_the_number_of_descriptors(server, monkeypa
         assert descriptors.places(20_000) == 3_072
     assert "at most 3072 clients can be connected here, not 20000" in caplog.text
     assert descriptors.places(5) == 5
-    monkeypatch.setattr(server.host._clients, "_places", 1)
+    monkeypatch.setattr(server.host.clients, "_places", 1)
     loop, port = asyncio.get_running_loop(), server.config.client.port
     async with synod.connect(f"127.0.0.1:{port}"):
         with socket.socket() as late:

@@ -13,7 +13,7 @@ from bench.peers import format_replica
 
 from _cells import PATIENCE_S, config_document, write_config
 from synod.client import connect
-from synod.server import _peers, load_config
+from synod.server import _dialer, _peers, load_config
 from synod.server._run import Server
 
 pytestmark = pytest.mark.requires("pure")  # constants of compiled modules cannot be changed
@@ -105,9 +105,9 @@ async def test_late_hellos_do_not_make_a_disk_look_rolled_back(tmp_path: Path, m
 
     Each of these hellos arrived after a newer write on the open connection, so replica 1 refused the disk.
     """
-    monkeypatch.setattr(_peers, "AWAY_LOOK_S", 0.01)
-    monkeypatch.setattr(_peers, "REDIAL_FIRST_S", 0.001)
-    monkeypatch.setattr(_peers, "REDIAL_MAX_S", 0.001)
+    monkeypatch.setattr(_dialer, "AWAY_LOOK_S", 0.01)
+    monkeypatch.setattr(_dialer, "REDIAL_FIRST_S", 0.001)
+    monkeypatch.setattr(_dialer, "REDIAL_MAX_S", 0.001)
     async with two_replicas(tmp_path) as (first, second, network):
         stopped = asyncio.create_task(second.wait_stopped())
         async with connect(str(first.config.client)) as cell:

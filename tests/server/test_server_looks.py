@@ -16,7 +16,7 @@ from _cells import PATIENCE_S, config_document, write_config
 from synod.base import Ballot
 from synod.core.paxos import Heartbeat, Paxos, encode
 from synod.core.replica import Hello, decode_message, encode_message
-from synod.server import _peers, load_config
+from synod.server import _dialer, _peers, load_config
 from synod.server._run import Server
 
 pytestmark = pytest.mark.requires("pure")  # constants of compiled modules cannot be changed
@@ -64,7 +64,7 @@ async def beside(directory: Path) -> AsyncIterator[tuple[Server, Kinds]]:
 
 async def test_a_started_replica_has_its_disk_checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A replica that has just started asks its peers to check its disk: with an older copy of it, it must not vote."""
-    monkeypatch.setattr(_peers, "AWAY_LOOK_S", 1e9)  # these calls come too seldom for that
+    monkeypatch.setattr(_dialer, "AWAY_LOOK_S", 1e9)  # these calls come too seldom for that
     async with beside(tmp_path) as (server, kinds):
         assert await kinds.get() == _peers.LOOK
         while server.host.replica.voting.admission.waits_for:  # noqa: ASYNC110 -- there is no event to wait for
@@ -74,16 +74,16 @@ async def test_a_started_replica_has_its_disk_checked(tmp_path: Path, monkeypatc
 async def test_a_peer_is_dialled_again_after_an_unexpected_error(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
-    errors, call = [RuntimeError("unexpected")], _peers._call
+    errors, call = [RuntimeError("unexpected")], _dialer._call
 
     async def fails_once(host, peer, *, bulk=False, look=False):
         if errors and not (bulk or look):
             raise errors.pop()
         return await call(host, peer, bulk=bulk, look=look)
 
-    monkeypatch.setattr(_peers, "_call", fails_once)
+    monkeypatch.setattr(_dialer, "_call", fails_once)
     for name in ("AWAY_S", "AWAY_LOOK_S", "AFTER_BUG_S"):
-        monkeypatch.setattr(_peers, name, 0.01)
+        monkeypatch.setattr(_dialer, name, 0.01)
     async with beside(tmp_path) as (_, kinds):
         while await kinds.get() != _peers.MAIN:
             pass
@@ -113,8 +113,8 @@ async def test_a_peer_that_knows_fewer_members_is_dialled_at_once(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A peer that has missed a membership change is dialled at once, since it may believe that it is the only voter."""
-    monkeypatch.setattr(_peers, "AWAY_S", 1e9)
-    monkeypatch.setattr(_peers, "AWAY_LOOK_S", 0.01)
+    monkeypatch.setattr(_dialer, "AWAY_S", 1e9)
+    monkeypatch.setattr(_dialer, "AWAY_LOOK_S", 0.01)
     monkeypatch.setattr(Paxos, "changes_known", 1)
     async with beside(tmp_path) as (_, kinds):
         while await kinds.get() != _peers.MAIN:
@@ -123,8 +123,8 @@ async def test_a_peer_that_knows_fewer_members_is_dialled_at_once(
 
 async def test_a_peer_that_does_not_dial_for_long_is_dialled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A peer that does not dial for long is dialled: it may know only old addresses."""
-    monkeypatch.setattr(_peers, "AWAY_S", 0.02)
-    monkeypatch.setattr(_peers, "AWAY_LOOK_S", 0.01)
+    monkeypatch.setattr(_dialer, "AWAY_S", 0.02)
+    monkeypatch.setattr(_dialer, "AWAY_LOOK_S", 0.01)
     async with beside(tmp_path) as (_, kinds):
         while await kinds.get() != _peers.MAIN:
             pass

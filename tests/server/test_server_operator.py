@@ -110,7 +110,7 @@ def test_a_replica_is_stoppable_while_the_others_are_a_quorum(cell):
 def test_a_replica_that_is_far_behind_cannot_stand_in_for_another(lag, status):
     """It would accept nothing new until it has caught up."""
     paxos = SimpleNamespace(
-        role="leader", options=PaxosOptions(), takes_part=lambda _: True, lag=lambda voter: lag if voter == 3 else 0
+        role="leader", options=PaxosOptions(), is_accepting=lambda _: True, lag=lambda voter: lag if voter == 3 else 0
     )
     replica = SimpleNamespace(id=1, paxos=paxos, configuration=SimpleNamespace(voters=(1, 2, 3)))
     request = SimpleNamespace(query_params={"id": "2"})

@@ -11,7 +11,7 @@ import sys
 
 import pytest
 
-from synod.server import _peers
+from synod.server import _dialer, _peers
 from synod.server._dangers import Unreached
 from synod.server._names import Names
 
@@ -50,8 +50,8 @@ async def test_an_unanswered_connection_attempt_is_repeated(monkeypatch) -> None
         await asyncio.Event().wait()
 
     monkeypatch.setattr(asyncio.get_running_loop(), "sock_connect", unanswered)
-    monkeypatch.setattr(_peers, "DIAL_S", 0.01)
-    calling = asyncio.create_task(_peers.dial(Plain(), 1, bulk=False))
+    monkeypatch.setattr(_dialer, "DIAL_S", 0.01)
+    calling = asyncio.create_task(_dialer.dial(Plain(), 1, bulk=False))
     await asyncio.wait_for(thrice.wait(), PATIENCE_S)
     calling.cancel()
     await asyncio.gather(calling, return_exceptions=True)
@@ -71,11 +71,11 @@ async def test_a_peer_whose_answer_takes_long_is_reached(monkeypatch) -> None:
         await connect(line, where)
 
     monkeypatch.setattr(asyncio.get_running_loop(), "sock_connect", late)
-    monkeypatch.setattr(_peers, "DIAL_S", 0.5)
+    monkeypatch.setattr(_dialer, "DIAL_S", 0.5)
     server = await asyncio.start_server(lambda _, writer: writer.close(), "127.0.0.1", 0)
     async with server:
         port = server.sockets[0].getsockname()[1]
-        at, line = await _peers._reach(["127.0.0.1"], port)
+        at, line = await _dialer._reach(["127.0.0.1"], port)
         assert (at, line.getpeername()[1], len(begun)) == ("127.0.0.1", port, 3)
         line.close()
 
@@ -103,7 +103,7 @@ async def test_a_connection_without_a_hello_is_closed_and_dialled_again(monkeypa
     loop = asyncio.get_running_loop()
     async with await asyncio.start_server(take, "127.0.0.1", 0) as deaf:
         port = deaf.sockets[0].getsockname()[1]
-        calling = asyncio.create_task(_peers.dial(Host(f"127.0.0.1:{port}"), 1, bulk=False))
+        calling = asyncio.create_task(_dialer.dial(Host(f"127.0.0.1:{port}"), 1, bulk=False))
         await asyncio.wait_for(thrice.wait(), PATIENCE_S)
         calling.cancel()
         await asyncio.gather(calling, return_exceptions=True)

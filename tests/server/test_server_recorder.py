@@ -69,9 +69,9 @@ def test_a_killed_replica_of_a_cell_is_replayed_to_its_last_slot(tmp_path: Path)
     for number in range(3):
         seen = states[number] = {}
         path = next((cell.directory / f"replica-{number + 1}").glob("*.synodrec"))
-        done = replay(str(path), lambda slot, tree, seen=seen: seen.update({slot - 1: tree.digest_anew()}))
+        done = replay(str(path), lambda slot, tree, seen=seen: seen.update({slot - 1: tree.compute_digest()}))
         assert done.differs is None
-        seen[done.tree.slot] = done.tree.digest_anew()
+        seen[done.tree.slot] = done.tree.compute_digest()
         assert done.tree.slot >= last
         assert done.tree.nodes[b"/a"].version >= 201
     common = set(states[0]) & set(states[1]) & set(states[2])

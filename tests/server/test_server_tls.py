@@ -22,6 +22,7 @@ from synod.core.replica import Hello, decode_message, encode_message
 from synod.server import _dangers, _peers, _renewal, load_config
 from synod.server._dangers import dangers
 from synod.server._run import Server
+from synod.server._status import host_warnings
 from synod.server._words import NO_LOGIN
 
 OTHER_CELL = "0ff5" * 8
@@ -346,13 +347,13 @@ async def test_files_that_are_being_copied_are_no_error(tmp_path, caplog, monkey
         await renewal.look()
         await renewal.look()
         assert caplog.text.count("stays in use") == 1
-        [danger] = server.host.dangers()
+        [danger] = host_warnings(server.host)
         assert "could not start again" in danger
         assert "copy the file again" in danger
         files.cert.write_text(whole)
         await renewal.look()
         assert "a new certificate is in use" in caplog.text
-        assert server.host.dangers() == []
+        assert host_warnings(server.host) == []
 
 
 async def test_a_peer_that_cannot_be_reached_is_named(tmp_path, monkeypatch) -> None:
@@ -361,7 +362,7 @@ async def test_a_peer_that_cannot_be_reached_is_named(tmp_path, monkeypatch) -> 
     async with serving(tmp_path, 3) as server:
         others = [member.address for member in server.config.peers if member.id < 3]
         told = [f"the replica at {address} cannot be reached from here (Connection refused)" for address in others]
-        await comes(lambda: all(any(one in danger for danger in server.host.dangers()) for one in told))
+        await comes(lambda: all(any(one in danger for danger in host_warnings(server.host)) for one in told))
 
 
 async def test_an_operator_is_warned_before_a_certificate_ends(tmp_path) -> None:

@@ -28,8 +28,7 @@ from ._callers import ask_callers
 from ._https import Doorkeeper, Https, sight_of
 from ._metrics import FAMILIES, Histogram
 from ._operator import is_from_here, names_this_replica, operator_routes
-from ._status import peer_status, why_not_ready
-from ._words import status_document
+from ._status import host_status, peer_status, status_document, why_not_ready
 
 if TYPE_CHECKING:
     from ._host import Host
@@ -46,7 +45,7 @@ class _Collector(Collector):
 
     def collect(self) -> Iterable[Metric]:
         """Yield each family with its samples."""
-        status, measures = self._host.status(), self._host.measures
+        status, measures = host_status(self._host), self._host.measures
         peers = status["peers"]
         assert isinstance(peers, list)
         age_ms = status["age_ms"]
@@ -121,7 +120,7 @@ def _stoppable(host: Host, request: Request) -> Response:
         others = [
             voter
             for voter in voters
-            if voter != id_ and (voter == replica.id or (paxos.takes_part(voter) and (paxos.lag(voter) or 0) <= near))
+            if voter != id_ and (voter == replica.id or (paxos.is_accepting(voter) and (paxos.lag(voter) or 0) <= near))
         ]
         if id_ == replica.id:  # an election follows, which a voter with a damaged record may not be able to decide
             others = [voter for voter in others if paxos.remembers(voter)]
@@ -187,7 +186,7 @@ def admin_server(
         return Response(generate_latest(registry), media_type=CONTENT_TYPE_LATEST)
 
     async def status(_: Request) -> Response:
-        return JSONResponse(status_document(host.status()))
+        return JSONResponse(status_document(host_status(host)))
 
     events = ends.enter_context(Events().following(logging.getLogger("synod.server")))
     shared = Shared(events, functools.partial(ask_callers, host))

@@ -4,12 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from synod.base import MILLISECOND
 from synod.core.replica import Connection
 
 from ._clients import ClientConnection
 from ._tls import TlsConnection
-from ._words import ClientLine
 
 
 class ClientTable:
@@ -64,19 +62,3 @@ class ClientTable:
     def plain(self) -> list[ClientConnection]:
         """Return the connections without TLS."""
         return [client for client in self.open.values() if not isinstance(client.transport, TlsConnection)]
-
-    def lines(self, known: Mapping[int, Connection], *, began_ms: int) -> list[ClientLine]:
-        """Return the connections as the four-letter words list them; `began_ms` is the wall time at which the core's clock was 0."""
-        return [
-            ClientLine(
-                client.address,
-                client.port,
-                session=c.session,
-                queued=c.outstanding,
-                received=c.received,
-                timeout_ms=c.timeout_ms,
-                since_ms=began_ms + c.opened_at // MILLISECOND,
-            )
-            for conn, client in self.open.items()
-            if (c := known.get(conn)) is not None
-        ]

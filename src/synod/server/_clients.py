@@ -3,17 +3,19 @@
 from __future__ import annotations
 
 import asyncio
-from typing import TYPE_CHECKING, Final, cast
+from collections.abc import Callable
+from typing import Final, Protocol, cast
 
 from synod._platform import unacknowledged_bytes
 
+from ._config import Config
+from ._metrics import Measures
 from ._tls import HANDSHAKE
-from ._words import ANSWERED, REFUSED
 
-if TYPE_CHECKING:
-    from ._host import Host
+WORD_BYTES: Final = 4
 
-TELNET_CLOSE: Final = 4
+GREETING_S: Final = 10.0
+"""A client connection that has not sent a complete connect request after this time is closed."""
 
 LEAVE_S: Final = 1.0
 LOOK_S: Final = 1.0
@@ -35,8 +37,28 @@ UNREAD_MAX: Final = 512 << 20
 and do not read the replies could use up the memory."""
 
 
+class ClientEvents(Protocol):
+    """What a `ClientConnection` needs from the host, which documents the methods."""
+
+    config: Config
+    measures: Measures
+    unread: int
+
+    def client_connected(self, client: ClientConnection) -> None: ...
+    def client_data(self, conn: int, data: bytes) -> None: ...
+    def client_flow(self, conn: int, *, full: bool) -> None: ...
+    def client_refused(self, reason: str, address: str) -> None: ...
+    def client_lost(self, client: ClientConnection) -> None: ...
+    def warn_limited(self, kind: str, text: str) -> None: ...
+
+
 class ClientConnection:
-    """One client: passes its bytes to the replica, and the replies back."""
+    """The asyncio protocol of one client: passes its bytes to the replica, and writes the responses back.
+
+    Args:
+        words: returns the response to a four-letter word, given the first four bytes and the rest, or None if they are not a
+            word. A connection without it only speaks the ZooKeeper protocol.
+    """
 
     __slots__ = (
         "_counted",
@@ -47,6 +69,7 @@ class ClientConnection:
         "_leaving",
         "_sent",
         "_stalled",
+        "_words",
         "address",
         "conn",
         "may_ask",
@@ -55,8 +78,11 @@ class ClientConnection:
         "transport",
     )
 
-    def __init__(self, host: Host) -> None:
+    def __init__(
+        self, host: ClientEvents, words: Callable[[ClientConnection, bytes, bytes], bytes | None] | None = None
+    ) -> None:
         self._host = host
+        self._words = words
         self._head = b""
         self._greeted = False
         self._full = False
@@ -87,14 +113,14 @@ class ClientConnection:
             self._host.client_data(self.conn, data)
             return
         data = self._head + data
-        if len(data) < TELNET_CLOSE:
+        if len(data) < WORD_BYTES:
             self._head = data
             return
         self._head = b""
-        word = data[:4]
-        if word in ANSWERED or word in REFUSED:
+        response = None if self._words is None else self._words(self, data[:WORD_BYTES], data[WORD_BYTES:])
+        if response is not None:
             if self.transport is not None:
-                self.transport.write(self._host.answer(self, word, data[TELNET_CLOSE:]))
+                self.transport.write(response)
                 self.transport.close()
             return
         if data[0] == HANDSHAKE and self.transport is not None:

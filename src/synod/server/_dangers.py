@@ -9,14 +9,12 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from datetime import datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from synod.certs import expires_soon
 
 from ._config import Config
-
-if TYPE_CHECKING:
-    from ._security import Security
+from ._security import Security
 
 logger = logging.getLogger("synod.server")
 

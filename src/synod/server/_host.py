@@ -11,12 +11,10 @@ import contextlib
 import logging
 import struct
 from collections.abc import Callable, Iterator
-from datetime import UTC, datetime
 from pathlib import Path
 from time import monotonic_ns, time_ns
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
-from synod import __version__
 from synod._platform import yield_processor
 from synod.base import (
     MILLISECOND,
@@ -28,10 +26,8 @@ from synod.base import (
     ReplicaId,
     Slot,
     StorageError,
-    host_of,
-    is_compiled,
 )
-from synod.core.replica import JUMP_MS, LogRead, Ready, SnapshotRead, proved
+from synod.core.replica import JUMP_MS, LogRead, Ready, SnapshotRead
 from synod.core.storage import (
     File,
     FileSystem,
@@ -44,9 +40,9 @@ from synod.core.storage import (
 from synod.wire import OP_PING, XID_PING
 
 from ._client_table import ClientTable
-from ._clients import ClientConnection
-from ._config import PATH_WORDS, Config
-from ._dangers import Unreached, dangers, has_directory
+from ._clients import GREETING_S, ClientConnection
+from ._config import Config
+from ._dangers import Unreached, has_directory
 from ._descriptors import places
 from ._disk import Disk
 from ._garbage import Garbage
@@ -55,18 +51,10 @@ from ._metrics import DISK_STALL_S, LOOP_STALL, Latency, Measures
 from ._names import Names
 from ._open import open_replica
 from ._peers import PeerConnection
-from ._status import replica_status
+from ._security import Security
 from ._tls import TlsConnection
-from ._views import SHOWN, show
-from ._words import NO_LOGIN, NOT_SERVING, OPEN, ClientLine, answer
-
-if TYPE_CHECKING:
-    from ._security import Security
 
 logger = logging.getLogger("synod.server")
-
-GREETING_S: Final = 10.0
-"""A client connection that has not sent a complete connect request after this time is closed."""
 
 PING: Final = struct.pack(">iii", 8, XID_PING, OP_PING)
 """The bytes of a single ping. Pings are batched with those of other clients on purpose, so their latency is not measured."""
@@ -112,12 +100,10 @@ class Host:
     # Interpreted, an object with more than 30 attributes in its dict has slower calls and reads.
     __slots__ = (
         "_bulks",
-        "_clients",
         "_due",
         "_flush_due",
         "_fs",
         "_garbage",
-        "_had_directory",
         "_led_at",
         "_loop",
         "_mains",
@@ -136,8 +122,10 @@ class Host:
         "_wall",
         "_wall_offset_ms",
         "_warned_at",
+        "clients",
         "config",
         "disk",
+        "had_directory",
         "has_room",
         "inputs",
         "latency",
@@ -185,8 +173,8 @@ class Host:
         self._loop = asyncio.get_running_loop()
         self._ring = Ring.open(config.data_dir) if config.io_uring and fs is None else None
         self.disk = Disk(store, self, self._from_disk, self._ring)
-        self._clients = ClientTable(places(config.limits.connections))
-        self._had_directory = has_directory(config)  # a cell in memory has none
+        self.clients = ClientTable(places(config.limits.connections))
+        self.had_directory = has_directory(config)  # a cell in memory has none
         self.unread = 0
         """Bytes buffered for clients that are slow to read."""
         self._mains: dict[int, PeerConnection] = {}
@@ -253,7 +241,7 @@ class Host:
 
     def begin_backup(self) -> bool:
         """Start a backup, unless one is under way. `Replica.backup` shows its progress."""
-        if self._had_directory:
+        if self.had_directory:
             # If the directory was deleted, memory may hold the only copy of the state: let the backup save it.
             Path(self.config.data_dir).mkdir(mode=0o700, parents=True, exist_ok=True)
         begun: bool = self.inputs.begin_backup(monotonic(), self._wall())
@@ -279,7 +267,7 @@ class Host:
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
-        self._clients.close_all()
+        self.clients.close_all()
         for peer in (*self._mains.values(), *self._bulks.values()):
             peer.close()
         ring, self._ring = self._ring, None
@@ -383,7 +371,7 @@ class Host:
             self._members = self.replica.configuration
             self._on_members()
         for conn, data in ready.client_output:
-            client = self._clients.open.get(conn)
+            client = self.clients.open.get(conn)
             if client is not None:
                 client.send(data)
                 if conn == self._timed:
@@ -392,11 +380,11 @@ class Host:
                     self.latency.observe(micros)
                     self.measures.request_seconds.observe(micros / 1_000_000)
         for conn, _reason in ready.client_closes:
-            client = self._clients.open.get(conn)
+            client = self.clients.open.get(conn)
             if client is not None:
                 client.close()
         for conn, pause in ready.client_pauses:
-            client = self._clients.open.get(conn)
+            client = self.clients.open.get(conn)
             if client is not None and client.transport is not None and not client.transport.is_closing():
                 if pause:
                     client.transport.pause_reading()
@@ -439,12 +427,12 @@ class Host:
         """Register a new client, or close its connection if there are too many."""
         per_address_max = self.config.limits.connections_per_address
         if not self._stopped:
-            if self._clients.admit(client, per_address_max=per_address_max, now_s=self._loop.time()):
+            if self.clients.admit(client, per_address_max=per_address_max, now_s=self._loop.time()):
                 self.inputs.client_opened(client.conn, monotonic(), client.address)
                 return
             self.measures.refusals["connections"] += 1
             self.warn_limited(
-                "connections", f"too many connections ({len(self._clients.open)}); {client.address} is turned away"
+                "connections", f"too many connections ({len(self.clients.open)}); {client.address} is turned away"
             )
         if client.transport is not None:
             client.transport.abort()
@@ -455,7 +443,7 @@ class Host:
 
     def client_proved(self, client: ClientConnection, subject: str) -> None:
         """Note that a client has shown a certificate before its first request, or needs none."""
-        if client.conn in self._clients.open and not self._stopped:
+        if client.conn in self.clients.open and not self._stopped:
             client.may_ask = True
             self.inputs.client_proved(client.conn, subject, subject in self.config.operators, monotonic())
 
@@ -464,37 +452,22 @@ class Host:
         client.may_ask = True
         self.inputs.client_proved(client.conn, "", True, monotonic())
 
-    def answer(self, client: ClientConnection, word: bytes, rest: bytes) -> bytes:
-        """Answer a four-letter word. A client can log in by sending `name:token` and a newline after it."""
-        if word not in OPEN and self.config.login_required and not client.may_ask:
-            _, is_user = proved(self.replica.tree, "digest", rest.strip())
-            if not is_user:
-                return NO_LOGIN
-        if word in OPEN:  # needs no login, so it must stay cheap: do not compute the whole status
-            front = self.replica.front
-            only_reads = self.replica.paxos.read_only or (front.isolated and not front.cannot_serve)
-            return answer(word, {"read_only": only_reads, "readable": self.replica.can_read}, ())
-        if word in SHOWN and word.decode() not in PATH_WORDS - {*self.config.words}:
-            if not self.replica.can_read:
-                return NOT_SERVING
-            return show(word, self.config, self.replica, self.clients(), self.disk.log_bytes)
-        return answer(word, self.status(), self.clients())
-
     def client_refused(self, reason: str, address: str) -> None:
         """Count and log a client that was refused because of TLS: plain text, or a certificate that is not accepted."""
         self.measures.refusals["tls"] += 1
         self.warn_limited(f"tls {address}", f"a client is refused: {reason}")
 
-    def _plain_peers(self) -> list[PeerConnection]:
+    def plain_peers(self) -> list[PeerConnection]:
+        """The peer connections that do not use TLS."""
         peers = (*self._mains.values(), *self._bulks.values())
         return [peer for peer in peers if not isinstance(peer.transport, TlsConnection)]
 
     def close_plain(self) -> None:
         """Close plain-text connections that are no longer accepted. Clients and peers then reconnect over TLS."""
         accepted = () if self.security is None else self.security.plain
-        for client in () if "clients" in accepted else self._clients.plain():
+        for client in () if "clients" in accepted else self.clients.plain():
             client.close()
-        for peer in () if "peers" in accepted else self._plain_peers():
+        for peer in () if "peers" in accepted else self.plain_peers():
             peer.close()
 
     def redial_bulk(self) -> None:
@@ -538,13 +511,13 @@ class Host:
 
     def client_flow(self, conn: int, *, full: bool) -> None:
         """Tell the core that a client's send buffer is full, or has room again."""
-        if conn in self._clients.open and not self._stopped:
+        if conn in self.clients.open and not self._stopped:
             self.inputs.client_flow(conn, full, monotonic())
             self.poke()
 
     def client_lost(self, client: ClientConnection) -> None:
         """Remove a client whose connection has closed."""
-        if not self._clients.remove(client):
+        if not self.clients.remove(client):
             return
         if client.conn == self._timed:
             self._timed = 0
@@ -554,7 +527,7 @@ class Host:
 
     def _sweep(self) -> None:
         """Close connections that did not complete their connect request within `GREETING_S`."""
-        self._clients.close_silent(self.replica.front.connections, opened_before_s=self._loop.time() - GREETING_S)
+        self.clients.close_silent(self.replica.front.connections, opened_before_s=self._loop.time() - GREETING_S)
         refused = self.replica.front.refused_frames
         if refused:
             self.replica.front.refused_frames = 0
@@ -752,82 +725,22 @@ class Host:
             self._stopped = True
             self._on_stop(reason)
 
-    # -- status --------------------------------------------------------------------------------------------
+    # -- read by `_status` ---------------------------------------------------------------------------------
 
     @property
     def damage(self) -> list[str]:
         """Damage found at the start, by file and record; empty once the peers have supplied the lost entries again."""
         return list(self._store.recovered.warnings) if self.replica.is_damaged else []
 
-    def dangers(self) -> list[str]:
-        """Warnings about risks to a cell that works at the moment."""
-        known = self.addresses()
-        hosts = {host_of(address) for address in known.values()}
-        nameless = {name: why for name, why in self.names.unknown.items() if name in hosts}
-        unreached = {
-            known[peer]: why
-            for peer, why in self.unreached.reasons().items()
-            if peer in known and peer not in self._mains and host_of(known[peer]) not in nameless
-        }
-        now, had_directory = datetime.now(UTC), self._had_directory
-        risks = dangers(
-            self.config, self.security, now, had_directory=had_directory, nameless=nameless, unreached=unreached
-        )
-        return [*risks] if self.replica.outdated is None else [self.replica.outdated, *risks]
+    @property
+    def uses_io_uring(self) -> bool:
+        """Whether the log is written through io_uring."""
+        return self._ring is not None
 
-    def status(self) -> dict[str, object]:
-        """The values behind `/status`, the metrics and the four-letter words."""
-        replica = self.replica
-        tree = replica.tree
-        front = replica.front
-        outstanding = sum(c.outstanding for c in front.connections.values())
-        return {
-            **replica_status(replica),
-            "connections": sum(c.greeted for c in front.connections.values()),
-            "znodes": tree.znodes,
-            "watches": len(tree.watches),
-            "ephemerals": tree.ephemerals,
-            "data_bytes": tree.approximate_bytes,
-            "log_bytes": self.disk.log_bytes,
-            "version": __version__,
-            "compiled": is_compiled(),
-            "io_uring": self._ring is not None,
-            "readable": replica.can_read,
-            "abstaining": replica.paxos.abstaining,
-            "damage": self.damage,
-            "voters": len(replica.configuration.voters),
-            "members": len(replica.configuration.members),
-            "synced": {
-                role: sum(
-                    1
-                    for m in replica.configuration.members
-                    if m.id != replica.id and (m.role == "voter") == (role == "followers") and m.id in self._mains
-                )
-                for role in ("followers", "observers")
-            },
-            "outstanding": outstanding,
-            "received": front.received,
-            "sent": front.received - outstanding + front.events,
-            "latency": self.latency,
-            "last_election": self.measures.last_election,
-            "measures": self.measures.summary(),
-            "election_timeout_ms": self.config.election_timeout_ms,
-            "http": self.config.http_address,
-            "insecure": bool(self.config.exposed),
-            "dangers": self.dangers(),
-            "tls": None if self.security is None else self._tls_status(self.security),
-            "uptime_ms": (monotonic() - self._started_at) // MILLISECOND,
-        }
+    def uptime_ms(self) -> int:
+        """Milliseconds since the replica started."""
+        return (monotonic() - self._started_at) // MILLISECOND
 
-    def _tls_status(self, security: Security) -> dict[str, object]:
-        return {
-            "expires_ms": int(security.identity.expires.timestamp() * 1000),
-            "accept_plain": sorted(security.plain),
-            "plain_clients": len(self._clients.plain()),
-            "plain_peers": len(self._plain_peers()),
-        }
-
-    def clients(self) -> list[ClientLine]:
-        """The client connections, as the four-letter words `stat` and `cons` list them."""
-        began_ms = self._wall() - monotonic() // MILLISECOND
-        return self._clients.lines(self.replica.front.connections, began_ms=began_ms)
+    def clock_origin_ms(self) -> int:
+        """The wall time, in milliseconds since 1970, at which the core's monotonic clock was 0."""
+        return self._wall() - monotonic() // MILLISECOND

@@ -20,7 +20,8 @@ from synod.core.replica import proved
 from synod.core.tree import SUPER, X509
 from synod.server.page import PAGE_PATHS, Sight
 
-from ._host import GREETING_S
+from ._clients import GREETING_S
+from ._status import host_status
 from ._tls import HANDSHAKE, TlsConnection
 
 if TYPE_CHECKING:
@@ -266,7 +267,7 @@ def sight_of(host: Host, scope: Scope, wall_ms: int) -> Sight:
         identities.append((X509, caller.subject.encode()))
         if is_operator:
             identities.append((SUPER, b""))
-    return Sight(host.replica.tree, identities, host.status(), wall_ms, may_act=is_operator)
+    return Sight(host.replica.tree, identities, host_status(host), wall_ms, may_act=is_operator)
 
 
 def _answer(path: str, status: int, reason: str) -> Response:

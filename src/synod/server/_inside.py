@@ -135,4 +135,4 @@ async def connect_inside(host: Host, make_protocol: Callable[[], asyncio.Protoco
     make: Callable[[], Any] = lambda: client  # noqa: E731 -- compiled classes have no base class of asyncio's
     await loop.connect_accepted_socket(make, own)
     host.operator_inside(client)
-    await loop.connect_accepted_socket(make_protocol, others)  # see `_peers._speak`
+    await loop.connect_accepted_socket(make_protocol, others)  # see `_dialer._speak`

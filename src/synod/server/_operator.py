@@ -109,7 +109,7 @@ class Operator:
             raise Refused("there is no other voter that could lead")
         if to == replica.id:
             return {"from": to, "leader": to}
-        if to and (to not in paxos.voters or not paxos.takes_part(to)):
+        if to and (to not in paxos.voters or not paxos.is_accepting(to)):
             raise Refused(f"replica {to} {'does not answer' if to in paxos.voters else 'is no voter'}: it cannot lead")
         self._host.hand_over(to)
         await self.wait(lambda: paxos.role != "leader" and paxos.leader is not None, "another leader")

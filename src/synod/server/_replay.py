@@ -292,7 +292,7 @@ def replay_command(path: str, *, json_output: bool) -> int:
         UserError: the recording cannot be used.
     """
     done = replay(path)
-    digest = done.tree.digest_anew().to_bytes(16, "big").hex()
+    digest = done.tree.compute_digest().to_bytes(16, "big").hex()
     if json_output:
         outcome = {
             "calls": done.calls,

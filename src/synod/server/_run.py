@@ -23,10 +23,13 @@ from synod.core.storage import FileSystem, StoreOptions
 from ._clients import ClientConnection
 from ._config import Config
 from ._dangers import has_directory, remind
+from ._dialer import despite_bugs, dial, dial_if_away, request_disk_check
 from ._host import Host
-from ._peers import PeerConnection, despite_bugs, dial, dial_if_away, request_disk_check
+from ._peers import PeerConnection
 from ._renewal import Renewal, first_certificate
 from ._security import FirstByte
+from ._status import host_warnings
+from ._words import respond
 
 if TYPE_CHECKING:
     from ._page_actions import Edit
@@ -128,15 +131,16 @@ class Server:
             raise
         self._sockets = sockets
         host.start()
+        words = partial(respond, host)
         # Any: compiled classes have no base class of asyncio's, and need none.
-        clients: Callable[[], Any] = lambda: ClientConnection(host)  # noqa: E731
+        clients: Callable[[], Any] = lambda: ClientConnection(host, words)  # noqa: E731
         peers: Callable[[], Any] = lambda: PeerConnection(host)  # noqa: E731
         if security is not None:
-            clients = lambda: FirstByte(host, security, ClientConnection(host))  # noqa: E731
+            clients = lambda: FirstByte(host, security, ClientConnection(host, words))  # noqa: E731
             peers = lambda: FirstByte(host, security, PeerConnection(host))  # noqa: E731
         door = self._door
         if door is not None:
-            clients = lambda: door(ClientConnection(host))  # noqa: E731
+            clients = lambda: door(ClientConnection(host, words))  # noqa: E731
         self._listeners.append(await loop.create_server(clients, sock=sockets[0], backlog=1024))
         self._listeners.append(await loop.create_server(peers, sock=sockets[1]))
         self._dial_members()
@@ -145,7 +149,7 @@ class Server:
             if self._must_reload:
                 self._renewal.ask()
             self._spawn(self._renewal.run())
-        self._spawn(remind(self.host.dangers))
+        self._spawn(remind(partial(host_warnings, host)))
         if self.config.http is not None:
             from ._admin import admin_server
 

@@ -14,21 +14,26 @@ import ssl
 import struct
 from collections.abc import Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final, Protocol
 
 from synod.base import REPLICA_ID_MAX, RemoteProtocolError
 from synod.certs import CertError, Files, Identity, explain, load, names_of, replica_uri, subject_of
 
-from ._clients import ClientConnection
+from ._clients import GREETING_S, ClientConnection
 from ._config import Config, PlainKind
-from ._host import GREETING_S
 from ._peers import HELLO_S, REFUSED, USE_TLS, PeerConnection
 from ._tls import HANDSHAKE, Handshakes, TlsConnection
 
-if TYPE_CHECKING:
-    from ._host import Host
-
 _LENGTH: Final = struct.Struct(">I")
+
+
+class TlsEvents(Protocol):
+    """What handshakes need from the host, which documents the methods."""
+
+    def now(self) -> float: ...
+    def client_proved(self, client: ClientConnection, subject: str) -> None: ...
+    def client_refused(self, reason: str, address: str) -> None: ...
+    def peer_refused(self, connection: PeerConnection, reason: str) -> None: ...
 
 
 class Security:
@@ -81,7 +86,7 @@ class Security:
 
     # -- connections -----------------------------------------------------------------------------------------
 
-    def accept_client(self, host: Host, client: ClientConnection) -> TlsConnection:
+    def accept_client(self, host: TlsEvents, client: ClientConnection) -> TlsConnection:
         """Make the TLS layer for a client's connection."""
 
         def opened(tls: TlsConnection) -> None:
@@ -104,7 +109,7 @@ class Security:
             failed=failed,
         )
 
-    def accept_peer(self, host: Host, connection: PeerConnection, address: str) -> TlsConnection:
+    def accept_peer(self, host: TlsEvents, connection: PeerConnection, address: str) -> TlsConnection:
         """Make the TLS layer for an accepted peer. Its certificate must be of this cell; its hello then names the replica."""
 
         def opened(tls: TlsConnection) -> None:
@@ -119,7 +124,7 @@ class Security:
 
         return self._peer_tls(connection, self.identity.peers, is_server=True, opened=opened, failed=failed)
 
-    def call_peer(self, host: Host, connection: PeerConnection, peer: int, address: str) -> TlsConnection:
+    def call_peer(self, host: TlsEvents, connection: PeerConnection, peer: int, address: str) -> TlsConnection:
         """Make the TLS layer for a peer that this replica dials. Any other replica is refused before data is exchanged."""
 
         def opened(tls: TlsConnection) -> None:
@@ -171,7 +176,7 @@ class FirstByte:
         connection: the protocol that takes over.
     """
 
-    def __init__(self, host: Host, security: Security, connection: ClientConnection | PeerConnection) -> None:
+    def __init__(self, host: TlsEvents, security: Security, connection: ClientConnection | PeerConnection) -> None:
         self._host = host
         self._security = security
         self._connection: Any = connection

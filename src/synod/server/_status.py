@@ -2,8 +2,135 @@
 
 from __future__ import annotations
 
-from synod.base import MILLISECOND
+from collections.abc import Mapping
+from datetime import UTC, datetime
+from typing import Final
+
+from synod import __version__
+from synod.base import MILLISECOND, host_of, is_compiled
 from synod.core.replica import Replica
+
+from ._dangers import dangers
+from ._host import Host
+from ._security import Security
+
+STATUS: Final = (
+    "id",
+    "cell_id",
+    "http",
+    "role",
+    "leader",
+    "ballot",
+    "readable",
+    "read_only",
+    "abstaining",
+    "damage",
+    "applied_slot",
+    "chosen_slot",
+    "age_ms",
+    "zxid",
+    "digest",
+    "digest_slot",
+    "snapshot_slot",
+    "sessions",
+    "connections",
+    "outstanding",
+    "znodes",
+    "watches",
+    "log_bytes",
+    "last_election",
+    "measures",
+    "feature_level",
+    "supported_level",
+    "version",
+    "compiled",
+    "io_uring",
+    "insecure",
+    "dangers",
+    "tls",
+    "uptime_ms",
+    "election_timeout_ms",
+    "peers",
+)
+"""The keys in the document of `/status` and of the word `synd`."""
+
+
+def host_warnings(host: Host) -> list[str]:
+    """Warnings about risks to a cell that works at the moment."""
+    known = host.addresses()
+    hosts = {host_of(address) for address in known.values()}
+    nameless = {name: why for name, why in host.names.unknown.items() if name in hosts}
+    unreached = {
+        known[peer]: why
+        for peer, why in host.unreached.reasons().items()
+        if peer in known and host.connection(peer, bulk=False) is None and host_of(known[peer]) not in nameless
+    }
+    now, had_directory = datetime.now(UTC), host.had_directory
+    risks = dangers(
+        host.config, host.security, now, had_directory=had_directory, nameless=nameless, unreached=unreached
+    )
+    return [*risks] if host.replica.outdated is None else [host.replica.outdated, *risks]
+
+
+def host_status(host: Host) -> dict[str, object]:
+    """The values behind `/status`, the metrics and the four-letter words."""
+    replica = host.replica
+    tree = replica.tree
+    front = replica.front
+    outstanding = sum(c.outstanding for c in front.connections.values())
+    return {
+        **replica_status(replica),
+        "connections": sum(c.greeted for c in front.connections.values()),
+        "znodes": tree.znodes,
+        "watches": len(tree.watches),
+        "ephemerals": tree.ephemerals,
+        "data_bytes": tree.approximate_bytes,
+        "log_bytes": host.disk.log_bytes,
+        "version": __version__,
+        "compiled": is_compiled(),
+        "io_uring": host.uses_io_uring,
+        "readable": replica.can_read,
+        "abstaining": replica.paxos.abstaining,
+        "damage": host.damage,
+        "voters": len(replica.configuration.voters),
+        "members": len(replica.configuration.members),
+        "synced": {
+            role: sum(
+                1
+                for m in replica.configuration.members
+                if m.id != replica.id
+                and (m.role == "voter") == (role == "followers")
+                and host.connection(m.id, bulk=False) is not None
+            )
+            for role in ("followers", "observers")
+        },
+        "outstanding": outstanding,
+        "received": front.received,
+        "sent": front.received - outstanding + front.events,
+        "latency": host.latency,
+        "last_election": host.measures.last_election,
+        "measures": host.measures.summary(),
+        "election_timeout_ms": host.config.election_timeout_ms,
+        "http": host.config.http_address,
+        "insecure": bool(host.config.exposed),
+        "dangers": host_warnings(host),
+        "tls": None if host.security is None else _tls_status(host, host.security),
+        "uptime_ms": host.uptime_ms(),
+    }
+
+
+def _tls_status(host: Host, security: Security) -> dict[str, object]:
+    return {
+        "expires_ms": int(security.identity.expires.timestamp() * 1000),
+        "accept_plain": sorted(security.plain),
+        "plain_clients": len(host.clients.plain()),
+        "plain_peers": len(host.plain_peers()),
+    }
+
+
+def status_document(status: Mapping[str, object]) -> dict[str, object]:
+    """The part of `host_status` that `/status` shows."""
+    return {key: status[key] for key in STATUS}
 
 
 def replica_status(replica: Replica) -> dict[str, object]:
