@@ -31,7 +31,7 @@ from synod.certs import (
     unpacked,
     write_file,
 )
-from synod.certs._greet import Refused, greet
+from synod.certs._handshake import Refused, greet
 from synod.server import parse_config
 
 HOSTS = ["db1.example.com", "10.0.0.2", "fd00::3"]

@@ -11,7 +11,7 @@ import pytest
 
 from _certificates import CELL_ID, authority, replica_files
 from synod.certs import CertError, Files, Identity, explain, load, names_of, replica_uri
-from synod.certs._greet import Refused, greet
+from synod.certs._handshake import Refused, greet
 
 NOW = datetime.now(UTC)
 

@@ -17,7 +17,7 @@ from bench.peers import format_replica, free_ports
 from _cells import Replica, config_document, contents, listening, says_ok, sentence, synod, write_config
 from synod.core.storage import Identity, RealFileSystem, format_directory
 from synod.server import load_config, parse_config
-from synod.server._dangers import dangers, has_directory
+from synod.server._warnings import current_warnings, has_directory
 from synod.tools.cli import main
 
 LIBC = ctypes.CDLL(None)
@@ -329,7 +329,7 @@ def test_a_data_directory_that_was_deleted_is_a_danger(tmp_path):
     """A replica with a deleted directory keeps running on its open files, and warns that their data is lost when it ends."""
     config = parse_config(config_document(tmp_path) | {"data_dir": str(tmp_path)}, "replica.toml")
     (tmp_path / "identity.json").touch()
-    assert list(dangers(config, None, datetime.now(UTC), had_directory=has_directory(config))) == []
+    assert list(current_warnings(config, None, datetime.now(UTC), had_directory=has_directory(config))) == []
     (tmp_path / "identity.json").unlink()
-    [said] = dangers(config, None, datetime.now(UTC), had_directory=True)
+    [said] = current_warnings(config, None, datetime.now(UTC), had_directory=True)
     assert "run `synod member replace 1`" in said

@@ -514,12 +514,12 @@ async def test_clients_are_limited_by_the_number_of_descriptors(server, monkeypa
     monkeypatch.setattr(resource, "getrlimit", lambda _: limits["now"])
     monkeypatch.setattr(resource, "setrlimit", lambda _, wanted: limits.update(now=wanted))
     with caplog.at_level(logging.INFO, "synod.server"):
-        assert descriptors.places(20_000) == 512
+        assert descriptors.connections_max(20_000) == 512
         raise_open_files_limit()
-        assert descriptors.places(20_000) == 3_072
+        assert descriptors.connections_max(20_000) == 3_072
     assert "at most 3072 clients can be connected here, not 20000" in caplog.text
-    assert descriptors.places(5) == 5
-    monkeypatch.setattr(server.host.clients, "_places", 1)
+    assert descriptors.connections_max(5) == 5
+    monkeypatch.setattr(server.host.clients, "_connections_max", 1)
     loop, port = asyncio.get_running_loop(), server.config.client.port
     async with synod.connect(f"127.0.0.1:{port}"):
         with socket.socket() as late:

@@ -8,8 +8,8 @@ from typing import Any, cast
 
 import pytest
 
-from synod.server import _garbage
-from synod.server._garbage import LOOK_S, LOOKS_MAX, YOUNG_MAX, Garbage
+from synod.server import _gc
+from synod.server._gc import CHECK_S, CHECKS_MAX, YOUNG_MAX, GcScheduler
 
 
 class Timer:
@@ -67,11 +67,11 @@ class Collector:
 
 
 @pytest.fixture
-def started(monkeypatch) -> tuple[Loop, Collector, Garbage]:
-    """A started `Garbage`, which has collected and frozen everything once."""
+def started(monkeypatch) -> tuple[Loop, Collector, GcScheduler]:
+    """A started `GcScheduler`, which has collected and frozen everything once."""
     loop, collector = Loop(), Collector()
-    monkeypatch.setattr(_garbage, "gc", collector)
-    garbage = Garbage(cast("asyncio.AbstractEventLoop", cast("Any", loop)))
+    monkeypatch.setattr(_gc, "gc", collector)
+    garbage = GcScheduler(cast("asyncio.AbstractEventLoop", cast("Any", loop)))
     garbage.start()
     assert collector.done == ["collect 2", "freeze", "disable"]
     collector.done.clear()
@@ -83,18 +83,18 @@ def test_many_objects_are_collected_at_the_next_check_and_survivors_frozen(start
     loop, collector, _ = started
     for _ in range(3):
         collector.young = YOUNG_MAX
-        assert loop.delay_s == LOOK_S
+        assert loop.delay_s == CHECK_S
         loop.fire()
         assert collector.done == ["collect 0", "freeze"]
         collector.done.clear()
 
 
 def test_few_objects_are_collected_after_some_checks(started) -> None:
-    """A few young objects are collected only after `LOOKS_MAX` checks."""
+    """A few young objects are collected only after `CHECKS_MAX` checks."""
     loop, collector, _ = started
     for _ in range(2):
         collector.young = YOUNG_MAX - 1
-        for _ in range(LOOKS_MAX - 1):
+        for _ in range(CHECKS_MAX - 1):
             loop.fire()
         assert collector.done == []
         loop.fire()

@@ -17,7 +17,7 @@ from _cells import PATIENCE_S, SYNOD, config_document, synod, wait_for, write_co
 from synod.base import ConfigError, UserError
 from synod.server import Address, _operator, free_ports, listening_socket, load_config
 from synod.server._config import joining_config
-from synod.server._names import Names
+from synod.server._resolver import Resolver
 
 SCRIPT = Path(__file__).with_name("three_hosts.py")
 TLS = 'tls = { ca = "ca.pem", cert = "replica.pem", key = "replica.key" }'
@@ -56,7 +56,7 @@ async def test_a_cell_survives_without_its_name_service(monkeypatch) -> None:
         return [(0, 0, 0, "", (address, 0)) for address in answers[name]]
 
     monkeypatch.setattr("socket.getaddrinfo", look_up)
-    names = Names()
+    names = Resolver()
     assert await names.addresses("db2") == ["10.0.0.2", "fd00::2"]
     answers["db2"] = ["10.0.0.3"]
     assert await names.addresses("db2") == ["10.0.0.3"]

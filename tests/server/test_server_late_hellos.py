@@ -105,7 +105,7 @@ async def test_late_hellos_do_not_make_a_disk_look_rolled_back(tmp_path: Path, m
 
     Each of these hellos arrived after a newer write on the open connection, so replica 1 refused the disk.
     """
-    monkeypatch.setattr(_dialer, "AWAY_LOOK_S", 0.01)
+    monkeypatch.setattr(_dialer, "AWAY_CHECK_S", 0.01)
     monkeypatch.setattr(_dialer, "REDIAL_FIRST_S", 0.001)
     monkeypatch.setattr(_dialer, "REDIAL_MAX_S", 0.001)
     async with two_replicas(tmp_path) as (first, second, network):

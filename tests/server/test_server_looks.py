@@ -64,7 +64,7 @@ async def beside(directory: Path) -> AsyncIterator[tuple[Server, Kinds]]:
 
 async def test_a_started_replica_has_its_disk_checked(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A replica that has just started asks its peers to check its disk: with an older copy of it, it must not vote."""
-    monkeypatch.setattr(_dialer, "AWAY_LOOK_S", 1e9)  # these calls come too seldom for that
+    monkeypatch.setattr(_dialer, "AWAY_CHECK_S", 1e9)  # these calls come too seldom for that
     async with beside(tmp_path) as (server, kinds):
         assert await kinds.get() == _peers.LOOK
         while server.host.replica.voting.admission.waits_for:  # noqa: ASYNC110 -- there is no event to wait for
@@ -82,7 +82,7 @@ async def test_a_peer_is_dialled_again_after_an_unexpected_error(
         return await call(host, peer, bulk=bulk, look=look)
 
     monkeypatch.setattr(_dialer, "_call", fails_once)
-    for name in ("AWAY_S", "AWAY_LOOK_S", "AFTER_BUG_S"):
+    for name in ("AWAY_S", "AWAY_CHECK_S", "AFTER_BUG_S"):
         monkeypatch.setattr(_dialer, name, 0.01)
     async with beside(tmp_path) as (_, kinds):
         while await kinds.get() != _peers.MAIN:
@@ -114,7 +114,7 @@ async def test_a_peer_that_knows_fewer_members_is_dialled_at_once(
 ) -> None:
     """A peer that has missed a membership change is dialled at once, since it may believe that it is the only voter."""
     monkeypatch.setattr(_dialer, "AWAY_S", 1e9)
-    monkeypatch.setattr(_dialer, "AWAY_LOOK_S", 0.01)
+    monkeypatch.setattr(_dialer, "AWAY_CHECK_S", 0.01)
     monkeypatch.setattr(Paxos, "changes_known", 1)
     async with beside(tmp_path) as (_, kinds):
         while await kinds.get() != _peers.MAIN:
@@ -124,7 +124,7 @@ async def test_a_peer_that_knows_fewer_members_is_dialled_at_once(
 async def test_a_peer_that_does_not_dial_for_long_is_dialled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A peer that does not dial for long is dialled: it may know only old addresses."""
     monkeypatch.setattr(_dialer, "AWAY_S", 0.02)
-    monkeypatch.setattr(_dialer, "AWAY_LOOK_S", 0.01)
+    monkeypatch.setattr(_dialer, "AWAY_CHECK_S", 0.01)
     async with beside(tmp_path) as (_, kinds):
         while await kinds.get() != _peers.MAIN:
             pass

@@ -12,8 +12,8 @@ import sys
 import pytest
 
 from synod.server import _dialer, _peers
-from synod.server._dangers import Unreached
-from synod.server._names import Names
+from synod.server._resolver import Resolver
+from synod.server._warnings import UnreachablePeers
 
 pytestmark = pytest.mark.requires("pure")  # compiled connections accept only a real host
 
@@ -26,8 +26,8 @@ class Plain:
     security = None
 
     def __init__(self, address: str = "127.0.0.1:1") -> None:
-        self.names = Names()
-        self.unreached = Unreached()
+        self.resolver = Resolver()
+        self.unreachable = UnreachablePeers()
         self._address = address
 
     def addresses(self) -> dict[int, str]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import dataclasses
+import inspect
 import json
 import logging
 import signal
@@ -19,7 +20,6 @@ from synod.base import BALLOT_ZERO, SECOND, Change, ConfigError, Configuration, 
 from synod.client import BlockingCell
 from synod.core.replica import Hello, Ready, ReplicaOptions
 from synod.core.replica import Replica as Core
-from synod.core.replica._parts import Parts
 from synod.core.storage import Identity, MemoryFileSystem, Store, format_directory
 from synod.core.tree import Tree
 from synod.server import replay
@@ -288,8 +288,8 @@ def test_its_bytes_are_bounded_and_the_replica_goes_on(tmp_path: Path, caplog: p
 @pytest.mark.requires("pure")  # fields of a compiled class look like methods
 def test_every_input_of_a_replica_is_recorded() -> None:
     """Every method that changes a replica is recorded; otherwise replays would differ."""
-    questions = {name for name in dir(Parts) if not name.startswith("_")} | {"next_deadline"}
-    public = {name for name in dir(Core) if not name.startswith("_")}
+    questions = {"hello", "change_status", "no_quorum", "disk_of", "next_deadline"}
+    public = {name for name, _ in inspect.getmembers(Core, inspect.isfunction) if not name.startswith("_")}
     assert public - questions == set(INPUTS) - {"secret"}, "add a new method to INPUTS, or to the questions here"
 
 

@@ -19,11 +19,11 @@ from _tls import client_context, serving, user_files, written
 from synod.base import Ballot
 from synod.certs import CertError, Files, explain, load
 from synod.core.replica import Hello, decode_message, encode_message
-from synod.server import _dangers, _peers, _renewal, load_config
-from synod.server._dangers import dangers
+from synod.server import _peers, _renewal, _warnings, load_config
+from synod.server._four_letter_words import NO_LOGIN
 from synod.server._run import Server
 from synod.server._status import host_warnings
-from synod.server._words import NO_LOGIN
+from synod.server._warnings import current_warnings
 
 OTHER_CELL = "0ff5" * 8
 
@@ -294,7 +294,7 @@ async def test_a_start_waits_for_certificates_that_are_being_copied(tmp_path, mo
     whole = config.tls.cert.read_text()
     config.tls.cert.write_text(whole[:300])
     starting = asyncio.create_task(_renewal.first_certificate(config))
-    await asyncio.sleep(2 * _renewal.LOOK_AGAIN_S)  # some looks at the files; no result depends on how many
+    await asyncio.sleep(2 * _renewal.RETRY_S)  # some looks at the files; no result depends on how many
     assert not starting.done()
     config.tls.cert.write_text(whole)
     assert (await starting).identity.names
@@ -347,9 +347,9 @@ async def test_files_that_are_being_copied_are_no_error(tmp_path, caplog, monkey
         await renewal.look()
         await renewal.look()
         assert caplog.text.count("stays in use") == 1
-        [danger] = host_warnings(server.host)
-        assert "could not start again" in danger
-        assert "copy the file again" in danger
+        [warning] = host_warnings(server.host)
+        assert "could not start again" in warning
+        assert "copy the file again" in warning
         files.cert.write_text(whole)
         await renewal.look()
         assert "a new certificate is in use" in caplog.text
@@ -358,19 +358,19 @@ async def test_files_that_are_being_copied_are_no_error(tmp_path, caplog, monkey
 
 async def test_a_peer_that_cannot_be_reached_is_named(tmp_path, monkeypatch) -> None:
     """A port may be closed while all replicas run, and each one waits for the others."""
-    monkeypatch.setattr(_dangers, "UNREACHED_S", 0)
+    monkeypatch.setattr(_warnings, "UNREACHABLE_S", 0)
     async with serving(tmp_path, 3) as server:
         others = [member.address for member in server.config.peers if member.id < 3]
         told = [f"the replica at {address} cannot be reached from here (Connection refused)" for address in others]
-        await comes(lambda: all(any(one in danger for danger in host_warnings(server.host)) for one in told))
+        await comes(lambda: all(any(one in warning for warning in host_warnings(server.host)) for one in told))
 
 
 async def test_an_operator_is_warned_before_a_certificate_ends(tmp_path) -> None:
-    """`dangers` warns of a certificate that expires soon, and of `accept_plain`."""
+    """`current_warnings` warns of a certificate that expires soon, and of `accept_plain`."""
     async with serving(tmp_path, accept_plain=["peers"]) as server:
         security, config = server.host.security, server.config
         end = security.identity.expires
-        said = [" ".join(dangers(config, security, end - timedelta(days=days))) for days in (9, 7, -1)]
+        said = [" ".join(current_warnings(config, security, end - timedelta(days=days))) for days in (9, 7, -1)]
         assert all("accept_plain: peers may use plain text" in one for one in said)
         assert "expire" not in said[0]
         assert f"replica.pem expires {end:%Y-%m-%d}: run `synod certs renew`" in said[1]

@@ -102,7 +102,7 @@ class Pair:
             load(replica_files(directory)).server,
             in_turn,
             is_server=True,
-            patience_s=10.0,
+            timeout_s=10.0,
             opened=lambda tls: None,
             failed=self.failures.append,
         )

@@ -10,9 +10,9 @@ Using certificates needs only Python's `ssl`. `issue` and `self_signed` import t
 from __future__ import annotations
 
 from ._bundle import BACKUP, DATA_DIR, MOVES, SHARED, Bundle, Machine, backup_in, unpacked
+from ._errors import CertError
 from ._explain import explain
 from ._files import Pem, add_certificate, certificates_in, closing, read_pem
-from ._greet import CertError
 from ._identity import Files, Identity, demand_host, expires_soon, load, names_of, replica_uri
 from ._issue import Pair, Request, checked_host, checked_name, issue, self_signed
 from ._login import client_context, validity_of_login

@@ -40,8 +40,8 @@ from synod.base import (
     text_of,
 )
 
+from ._errors import CertError
 from ._files import Pem, add_authorities, add_certificate, certificates_in
-from ._greet import CertError
 from ._identity import replica_uri
 from ._issue import DAYS, Pair, Request, checked_host, checked_name, issue
 from ._login import client_context

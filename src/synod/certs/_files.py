@@ -12,7 +12,7 @@ from typing import Final
 
 from synod._platform import IS_POSIX, group_name, is_world_readable, owns, secret_as_file
 
-from ._greet import CertError
+from ._errors import CertError
 
 _CERTIFICATE: Final = re.compile(r"-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----")
 _PRIVATE_KEY: Final = re.compile(r"-----BEGIN ([A-Z ]*)PRIVATE KEY-----")

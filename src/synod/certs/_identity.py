@@ -10,9 +10,10 @@ from datetime import UTC, datetime, timedelta
 from pathlib import Path
 from typing import Any, Final, Literal
 
+from ._errors import CertError
 from ._explain import EXPIRED, NOT_YET_VALID, UNKNOWN_CA, WRONG_NAME, WRONG_USAGE
 from ._files import Pem, add_authorities, add_certificate, certificates_in, read_pem
-from ._greet import CertError, Refused, greet
+from ._handshake import Refused, greet
 
 IGNORE_DATES: Final = 0x200000
 """OpenSSL's `X509_V_FLAG_NO_CHECK_TIME`, for which Python has no name."""

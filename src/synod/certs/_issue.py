@@ -16,7 +16,7 @@ from typing import Final, Literal
 
 from synod.base import UserError
 
-from ._greet import CertError
+from ._errors import CertError
 
 DAYS: Final = 3650
 """Life of issued certificates. A shorter life protects only where renewal is automatic."""

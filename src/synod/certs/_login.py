@@ -8,9 +8,10 @@ from datetime import UTC, datetime
 from functools import lru_cache
 from typing import Any, Final
 
+from ._errors import CertError
 from ._explain import WRONG_USAGE
 from ._files import Pem, add_authorities, add_certificate
-from ._greet import CertError, Refused, greet
+from ._handshake import Refused, greet
 from ._identity import IGNORE_DATES, end_of_chain, refuse_dates
 
 CONTEXTS_MAX: Final = 4

@@ -22,10 +22,10 @@ from uvicorn import Config as UvicornConfig
 from uvicorn import Server
 
 from synod import __version__
-from synod.server.page import Events, Shared, Sight, page_routes
+from synod.server.page import AuthorizedView, DashboardState, LogEvents, page_routes
 
 from ._callers import ask_callers
-from ._https import Doorkeeper, Https, sight_of
+from ._https import AuthMiddleware, Https, view_of
 from ._metrics import FAMILIES, Histogram
 from ._operator import is_from_here, names_this_replica, operator_routes
 from ._status import host_status, peer_status, status_document, why_not_ready
@@ -188,15 +188,15 @@ def admin_server(
     async def status(_: Request) -> Response:
         return JSONResponse(status_document(host_status(host)))
 
-    events = ends.enter_context(Events().following(logging.getLogger("synod.server")))
-    shared = Shared(events, functools.partial(ask_callers, host))
+    events = ends.enter_context(LogEvents().following(logging.getLogger("synod.server")))
+    shared = DashboardState(events, functools.partial(ask_callers, host))
 
-    def see(request: Request) -> Sight | str:
+    def authorize(request: Request) -> AuthorizedView | str:
         if not names_this_replica(host, request):
             return f"this page is at the replica's own address, not at {request.url.hostname!r}"
-        sight = sight_of(host, request.scope, time.time_ns() // 1_000_000)
-        sight.may_act = sight.may_act and (is_from_here(request) or not host.config.exposed)
-        return sight
+        view = view_of(host, request.scope, time.time_ns() // 1_000_000)
+        view.may_act = view.may_act and (is_from_here(request) or not host.config.exposed)
+        return view
 
     app = Starlette(
         routes=[
@@ -205,13 +205,13 @@ def admin_server(
             Route("/stoppable", stoppable),
             Route("/metrics", metrics),
             Route("/status", status),
-            *page_routes(see, shared),
+            *page_routes(authorize, shared),
             *operator_routes(host, edit, shared),
         ]
     )
     protocol: Any = "auto" if host.security is None else Https(host, host.security)
     config = UvicornConfig(
-        Doorkeeper(host, app),
+        AuthMiddleware(host, app),
         http=protocol,
         ws="none",
         log_level="warning" if host.security is None else "error",  # any client could fill the log

@@ -10,7 +10,7 @@ from synod.base import SynodError
 from synod.server.page import CALLERS, guard_of
 from synod.wire import PERM_CREATE, PERM_DELETE, PERM_READ, Create, SetData
 
-from ._inside import Request, acl_of, ask_as_operator
+from ._in_process_client import Request, acl_of, send_as_operator
 
 if TYPE_CHECKING:
     from ._host import Host
@@ -40,4 +40,4 @@ async def ask_callers(host: Host, services: list[str]) -> None:
         acl = tuple(one._replace(perms=one.perms | more) if one.perms & PERM_READ else one for one in acl_of(guard))
         requests.append(Create(path.decode(), data, acl))
     with contextlib.suppress(SynodError):  # the page asks again
-        await ask_as_operator(host, *requests)
+        await send_as_operator(host, *requests)

@@ -14,19 +14,19 @@ class ClientTable:
     """The open connections, by the number with which the core knows each.
 
     Args:
-        places: maximum number of connections.
+        connections_max: maximum number of connections.
     """
 
-    def __init__(self, places: int) -> None:
+    def __init__(self, connections_max: int) -> None:
         self.open: dict[int, ClientConnection] = {}
-        self._places = places
+        self._connections_max = connections_max
         self._per_address: dict[str, int] = {}
         self._last_number = 0
 
     def admit(self, client: ClientConnection, *, per_address_max: int, now_s: float) -> bool:
         """Add a connection and give it its number; return False if there are too many."""
         count = self._per_address.get(client.address, 0)
-        if len(self.open) >= self._places or count >= per_address_max:
+        if len(self.open) >= self._connections_max or count >= per_address_max:
             return False
         self._last_number += 1
         client.conn = self._last_number

@@ -18,9 +18,9 @@ GREETING_S: Final = 10.0
 """A client connection that has not sent a complete connect request after this time is closed."""
 
 LEAVE_S: Final = 1.0
-LOOK_S: Final = 1.0
+CHECK_S: Final = 1.0
 """Maximum time between two checks whether a client with a full buffer has taken any bytes."""
-LOOKS_PER_TIMEOUT: Final = 4
+CHECKS_PER_TIMEOUT: Final = 4
 """Minimum number of such checks in the shortest session timeout. The client's pings may be unread, so only the checks keep its
 session. A pause of a third of the timeout, one check and one round of touches are less than the timeout."""
 STALLED_S: Final = 10.0
@@ -171,7 +171,7 @@ class ClientConnection:
         if self.transport is not None:
             self.transport.close()
             if self._stalled is None and self.transport.get_write_buffer_size():
-                self._look_again(0.0, self._taken())
+                self._schedule_check(0.0, self._taken())
 
     def _taken(self) -> int:
         """The number of bytes that the client's machine has acknowledged, as far as the kernel tells."""
@@ -189,22 +189,22 @@ class ClientConnection:
         """Delay the client's reads until it has received part of what waits for it."""
         self._full = True
         self._host.client_flow(self.conn, full=True)
-        self._look_again(0.0, self._taken())  # only bytes acknowledged from now on show that the client reads
+        self._schedule_check(0.0, self._taken())  # only bytes acknowledged from now on show that the client reads
 
-    def _look_again(self, stalled_s: float, taken: int) -> None:
-        wait_s = min(LOOK_S, self._host.config.timeout_ms_min / 1_000 / LOOKS_PER_TIMEOUT)
-        self._stalled = asyncio.get_running_loop().call_later(wait_s, self._look, stalled_s + wait_s, taken)
+    def _schedule_check(self, stalled_s: float, taken: int) -> None:
+        wait_s = min(CHECK_S, self._host.config.timeout_ms_min / 1_000 / CHECKS_PER_TIMEOUT)
+        self._stalled = asyncio.get_running_loop().call_later(wait_s, self._check, stalled_s + wait_s, taken)
 
-    def _look(self, stalled_s: float, before: int) -> None:
+    def _check(self, stalled_s: float, before: int) -> None:
         """Check whether the client has received anything since the last check; close it after `STALLED_S` without."""
         taken = self._taken()
         if taken > before:
             self._host.client_flow(self.conn, full=True)  # a client that reads is alive: keep its session
-            self._look_again(0.0, taken)
+            self._schedule_check(0.0, taken)
         elif stalled_s >= STALLED_S:
             self._close_slow()
         else:
-            self._look_again(stalled_s, taken)
+            self._schedule_check(stalled_s, taken)
 
     def _close_slow(self) -> None:
         """Close a client that does not read its replies, so that the memory for them stays bounded."""
@@ -227,7 +227,7 @@ class ClientConnection:
         """Answer the client's reads again: it has received most of what waited for it."""
         self._forget_stall()
         if self.transport is not None and self.transport.is_closing():
-            self._look_again(0.0, self._taken())  # it may still stop reading before it has everything
+            self._schedule_check(0.0, self._taken())  # it may still stop reading before it has everything
         self._host.client_flow(self.conn, full=False)
 
     def eof_received(self) -> bool:

@@ -301,7 +301,7 @@ def parse_config(document: Mapping[str, Any], path: str) -> Config:
     Raises:
         ConfigError: see `Config`.
     """
-    _demand_known(document, _TOP, path, "")
+    _require_known(document, _TOP, path, "")
     id_ = _id(document, path)
     tls = _tls(document, path)
     insecure = _flag(document, "insecure", path, default=False)
@@ -313,7 +313,7 @@ def parse_config(document: Mapping[str, Any], path: str) -> Config:
     if accept_plain and tls is None:
         raise ConfigError(f"{path}: accept_plain needs `tls`; without it every connection is in plain text")
     auth = _table({"auth": {}, **document}, "auth", path)
-    _demand_known(auth, frozenset({"required", "operators", "open_metrics"}), path, "auth.")
+    _require_known(auth, frozenset({"required", "operators", "open_metrics"}), path, "auth.")
     login_required = _flag(auth, "required", path, "auth.", default=tls is not None)
     if login_required and insecure:
         raise ConfigError(f"{path}: auth.required needs `tls`: with insecure = true, others could read the tokens")
@@ -332,13 +332,13 @@ def parse_config(document: Mapping[str, Any], path: str) -> Config:
     is_safe = insecure or tls is not None
     for peer in document["peers"] if isinstance(document.get("peers"), list) else ():
         if isinstance(peer, dict):  # before the addresses: a line `tls = ...` at the end of the file stands in there
-            _demand_known(peer, frozenset({"id", "address"}), path, "peers.")
+            _require_known(peer, frozenset({"id", "address"}), path, "peers.")
     listen = _table(document, "listen", path)
-    _demand_known(listen, frozenset({"client", "peer", "http"}), path, "listen.")
+    _require_known(listen, frozenset({"client", "peer", "http"}), path, "listen.")
     client = _listening(listen, "client", path, is_safe=is_safe)
     peer = _listening(listen, "peer", path, is_safe=is_safe)
     http = _listening(listen, "http", path, is_safe=is_safe) if "http" in listen else None
-    _demand_apart({"client": client, "peer": peer, **({} if http is None else {"http": http})}, path)
+    _require_distinct_ports({"client": client, "peer": peer, **({} if http is None else {"http": http})}, path)
     members = _members(document, path, "peers", is_safe=is_safe)
     own = next((member.address for member in members if member.id == id_), "")
     if "incarnation" not in document and id_ not in [member.id for member in members]:
@@ -355,7 +355,9 @@ def parse_config(document: Mapping[str, Any], path: str) -> Config:
         raise ConfigError(f'{path}: log is "text" or "json", not {log!r}')
     began = document.get("began_with")
     if began is not None:
-        _demand_known(_table(document, "began_with", path), frozenset({"backup", "clock", "slot"}), path, "began_with.")
+        _require_known(
+            _table(document, "began_with", path), frozenset({"backup", "clock", "slot"}), path, "began_with."
+        )
     by_clock = began is not None and _flag(began, "clock", path, "began_with.", default=False)
     if by_clock and len(began or ()) > 1:
         raise ConfigError(f"{path}: began_with.clock is for a cell that began without a backup: remove one of the two")
@@ -421,7 +423,7 @@ def _tls(document: Mapping[str, Any], path: str) -> Files | None:
     if not document.get("tls"):
         return None
     table = _table(document, "tls", path)
-    _demand_known(table, frozenset({"ca", "cert", "key"}), path, "tls.")
+    _require_known(table, frozenset({"ca", "cert", "key"}), path, "tls.")
     ca, cert, key = (Path(path).parent / _string(table, name, path, "tls.") for name in ("ca", "cert", "key"))
     return Files(ca, cert, key)
 
@@ -444,7 +446,7 @@ def _listening(listen: Mapping[str, Any], key: str, path: str, *, is_safe: bool)
     return address
 
 
-def _demand_apart(listening: Mapping[str, Address], path: str) -> None:
+def _require_distinct_ports(listening: Mapping[str, Address], path: str) -> None:
     """Refuse two listeners on one port."""
     for (one, first), (other, second) in itertools.combinations(listening.items(), 2):
         if first.port == second.port and (first.host == second.host or ALL_ADDRESSES & {first.host, second.host}):
@@ -454,7 +456,7 @@ def _demand_apart(listening: Mapping[str, Address], path: str) -> None:
 def _advertised(document: Mapping[str, Any], key: str, listening: Address, own: str, path: str) -> Address | None:
     """The address of a port for other machines: from `advertise`, else with the host of this replica's own `peers` entry."""
     table = _table({"advertise": {}, **document}, "advertise", path)
-    _demand_known(table, frozenset({"client", "http"}), path, "advertise.")
+    _require_known(table, frozenset({"client", "http"}), path, "advertise.")
     if key in table:
         return _calling(table, key, path, "advertise.", is_safe=True)
     if listening.host not in ALL_ADDRESSES:
@@ -475,13 +477,13 @@ def _members(document: Mapping[str, Any], path: str, key: str, *, is_safe: bool)
     for peer in peers:
         if not isinstance(peer, dict):
             raise ConfigError(f"{path}: [[{key}]] holds tables with id and address")
-        _demand_known(peer, frozenset({"id", "address"}), path, f"{key}.")
+        _require_known(peer, frozenset({"id", "address"}), path, f"{key}.")
         address = _calling(peer, "address", path, f"{key}.", is_safe=is_safe)
         members.append(Member(_integer(peer, "id", path, 1, 255, f"{key}."), str(address)))
     return tuple(members)
 
 
-def _demand_known(table: Mapping[str, Any], known: frozenset[str], path: str, prefix: str) -> None:
+def _require_known(table: Mapping[str, Any], known: frozenset[str], path: str, prefix: str) -> None:
     for key in table:
         if key not in known:
             above = f"; {key} stands above the first section" if prefix and key in _TOP else ""
@@ -521,7 +523,7 @@ def _numbers(
     table = document.get(section, {})
     if not isinstance(table, dict):
         raise ConfigError(f"{path}: {section} is a section, not {table!r}")
-    _demand_known(table, frozenset(known), path, f"{section}.")
+    _require_known(table, frozenset(known), path, f"{section}.")
     return {key: _integer(table, key, path, *known[key], f"{section}.") for key in table}
 
 

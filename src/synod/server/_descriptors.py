@@ -14,18 +14,18 @@ RESERVED: Final = 1024
 limit is low, half of it is kept."""
 
 
-def places(wanted: int) -> int:
+def connections_max(wanted: int) -> int:
     """The number of clients that may connect: `wanted`, or fewer if the limit of open files is too low for that."""
     limit = open_files_limit()
     if limit is None:
         return wanted
-    room = max(limit // 2, limit - RESERVED)
-    if room < wanted:
+    available = max(limit // 2, limit - RESERVED)
+    if available < wanted:
         logger.info(
             "at most %d clients can be connected here, not %d: this process may open %d files (ulimit -n, or LimitNOFILE "
             "of its systemd unit)",
-            room,
+            available,
             wanted,
             limit,
         )
-    return min(wanted, room)
+    return min(wanted, available)

@@ -35,11 +35,11 @@ a second."""
 AWAY_S: Final = 5.0
 """A peer with a higher id dials this replica. After this time without a connection, this replica dials the peer."""
 
-AWAY_LOOK_S: Final = 0.5
+AWAY_CHECK_S: Final = 0.5
 """Time between two checks whether a peer with a higher id is connected. While it is not, each check asks which members it
 knows. A sole voter waits for `first_wait_ms`, 1.5 s, before it votes, which leaves time for two checks and a handshake."""
 
-LOOK_AGAIN_S: Final = 0.1
+RETRY_S: Final = 0.1
 ASK_S: Final = 0.6
 """Time between two requests to check this disk, and the timeout of one: two round trips, or one lost packet. A replica that
 has just started votes after an election timeout at the latest, and wants its disk checked before that."""
@@ -49,7 +49,7 @@ REDIAL_MAX_S: Final = 0.5
 AFTER_BUG_S: Final = 1.0
 
 
-async def despite_bugs(call: Callable[[], Awaitable[None]], peer: int) -> None:
+async def restart_on_error(call: Callable[[], Awaitable[None]], peer: int) -> None:
     """Run a task that dials a peer, and run it again after an unexpected error: else the peer is never called again."""
     while True:
         try:
@@ -64,7 +64,7 @@ async def request_disk_check(host: Host, peer: int) -> None:
     async with asyncio.TaskGroup() as calls:
         while peer in host.replica.awaited:
             calls.create_task(_exchange_hellos(host, peer))
-            await asyncio.sleep(LOOK_AGAIN_S)
+            await asyncio.sleep(RETRY_S)
 
 
 async def _exchange_hellos(host: Host, peer: int) -> Hello | None:
@@ -94,17 +94,17 @@ async def dial_if_away(host: Host, peer: int, *, bulk: bool) -> None:
     """
     away = 0.0
     while True:
-        await asyncio.sleep(AWAY_LOOK_S)
+        await asyncio.sleep(AWAY_CHECK_S)
         if host.connection(peer, bulk=bulk) is not None:
             away = AWAY_S  # dial as soon as it disconnects: it may return with an empty disk and know no other member
             continue
-        away += AWAY_LOOK_S
+        away += AWAY_CHECK_S
         if away < AWAY_S and (bulk or not await _knows_fewer_changes(host, peer)):
             continue
         try:
             connection = await _call(host, peer, bulk=bulk)
         except OSError as failure:  # includes timeouts
-            host.unreached.note(peer, failure)
+            host.unreachable.note(peer, failure)
             continue
         try:
             await asyncio.wait([connection.closed])  # `dial` may wait for it as well when this task is cancelled
@@ -128,7 +128,7 @@ async def dial(host: Host, peer: int, *, bulk: bool) -> None:
         try:
             connection = await _call(host, peer, bulk=bulk)
         except OSError as failure:  # includes timeouts
-            host.unreached.note(peer, failure)
+            host.unreachable.note(peer, failure)
             await asyncio.sleep(wait)
             wait = min(2 * wait, REDIAL_MAX_S)
             continue
@@ -153,9 +153,9 @@ async def _call(host: Host, peer: int, *, bulk: bool = False, look: bool = False
     if address is None:
         raise OSError(f"replica {peer} is no longer a member")
     name, port = split_address(address)
-    at, line = await _reach(await host.names.addresses(name), int(port))
+    at, line = await _reach(await host.resolver.addresses(name), int(port))
     connection = await _call_over(host, peer, line, at, int(port), bulk=bulk, look=look)
-    host.unreached.forget(peer)
+    host.unreachable.forget(peer)
     return connection
 
 

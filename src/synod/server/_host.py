@@ -42,17 +42,17 @@ from synod.wire import OP_PING, XID_PING
 from ._client_table import ClientTable
 from ._clients import GREETING_S, ClientConnection
 from ._config import Config
-from ._dangers import Unreached, has_directory
-from ._descriptors import places
+from ._descriptors import connections_max
 from ._disk import Disk
-from ._garbage import Garbage
+from ._gc import GcScheduler
 from ._logging import NOTE
 from ._metrics import DISK_STALL_S, LOOP_STALL, Latency, Measures
-from ._names import Names
 from ._open import open_replica
 from ._peers import PeerConnection
+from ._resolver import Resolver
 from ._security import Security
 from ._tls import TlsConnection
+from ._warnings import UnreachablePeers, has_directory
 
 logger = logging.getLogger("synod.server")
 
@@ -130,10 +130,10 @@ class Host:
         "inputs",
         "latency",
         "measures",
-        "names",
         "replica",
+        "resolver",
         "security",
-        "unreached",
+        "unreachable",
         "unread",
     )
 
@@ -152,8 +152,8 @@ class Host:
         self._wall = wall or wall_ms
         self.config = config
         self.security = security
-        self.names = Names()
-        self.unreached = Unreached()
+        self.resolver = Resolver()
+        self.unreachable = UnreachablePeers()
         self._on_stop = on_stop
         self._fs = fs or RealFileSystem()
         self._on_members = on_members
@@ -173,13 +173,13 @@ class Host:
         self._loop = asyncio.get_running_loop()
         self._ring = Ring.open(config.data_dir) if config.io_uring and fs is None else None
         self.disk = Disk(store, self, self._from_disk, self._ring)
-        self.clients = ClientTable(places(config.limits.connections))
+        self.clients = ClientTable(connections_max(config.limits.connections))
         self.had_directory = has_directory(config)  # a cell in memory has none
         self.unread = 0
         """Bytes buffered for clients that are slow to read."""
         self._mains: dict[int, PeerConnection] = {}
         self._bulks: dict[int, PeerConnection] = {}
-        self._garbage = Garbage(self._loop) if owns_process else None
+        self._garbage = GcScheduler(self._loop) if owns_process else None
         self._flush_due = False
         self._timer: asyncio.TimerHandle | None = None
         self._timer_at = 0
@@ -447,8 +447,8 @@ class Host:
             client.may_ask = True
             self.inputs.client_proved(client.conn, subject, subject in self.config.operators, monotonic())
 
-    def operator_inside(self, client: ClientConnection) -> None:
-        """Give a client inside this process the rights of an operator; see `_inside`."""
+    def grant_operator_rights(self, client: ClientConnection) -> None:
+        """Give a client inside this process the rights of an operator; see `_in_process_client`."""
         client.may_ask = True
         self.inputs.client_proved(client.conn, "", True, monotonic())
 
@@ -558,7 +558,7 @@ class Host:
             self.peer_lost(older)
             older.close()
         table[peer] = connection
-        self.unreached.forget(peer)
+        self.unreachable.forget(peer)
         if not connection.bulk:
             self.inputs.peer_connected(hello, monotonic())
             self.poke()

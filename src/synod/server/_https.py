@@ -18,7 +18,7 @@ from uvicorn.protocols.http.h11_impl import H11Protocol
 from synod.certs import explain, subject_of
 from synod.core.replica import proved
 from synod.core.tree import SUPER, X509
-from synod.server.page import PAGE_PATHS, Sight
+from synod.server.page import PAGE_PATHS, AuthorizedView
 
 from ._clients import GREETING_S
 from ._status import host_status
@@ -33,7 +33,7 @@ if TYPE_CHECKING:
 OPEN: Final = frozenset({"/healthz", "/readyz", "/stoppable"})
 """Answered without a login, because health probes have none."""
 
-WATCHING: Final = frozenset({"/metrics", "/status"}) | PAGE_PATHS
+FOR_ALL_USERS: Final = frozenset({"/metrics", "/status"}) | PAGE_PATHS
 """Answered to every user that is logged in. All other routes are for operators."""
 
 CONNECTIONS_MAX: Final = 256
@@ -61,25 +61,25 @@ class Caller:
         self.subject = ""
         self.is_plain = False
         self._transport: Any = None
-        self._patience: asyncio.TimerHandle | None = None
+        self._timeout: asyncio.TimerHandle | None = None
 
-    def waits(self, transport: object = None) -> None:
+    def start_timeout(self, transport: object = None) -> None:
         """Close the connection unless a complete request comes within `GREETING_S`."""
         self._transport = transport or self._transport
         if self._among is not None and transport is not None:
             self._among.add(self)
         if self._transport is not None:
-            self._patience = asyncio.get_running_loop().call_later(GREETING_S, self._transport.abort)
+            self._timeout = asyncio.get_running_loop().call_later(GREETING_S, self._transport.abort)
 
-    def asks(self) -> None:
+    def cancel_timeout(self) -> None:
         """Stop the timer: a request has come."""
-        if self._patience is not None:
-            self._patience.cancel()
-            self._patience = None
+        if self._timeout is not None:
+            self._timeout.cancel()
+            self._timeout = None
 
-    def leaves(self) -> None:
+    def disconnected(self) -> None:
         """Forget the connection, which has closed."""
-        self.asks()
+        self.cancel_timeout()
         self._transport = None
         if self._among is not None:
             self._among.discard(self)
@@ -94,7 +94,7 @@ class _Http(H11Protocol):
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Remove the caller as well."""
-        self.caller.leaves()
+        self.caller.disconnected()
         super().connection_lost(exc)
 
 
@@ -108,10 +108,10 @@ class Https:
 
     def __call__(self, **given: Any) -> asyncio.Protocol:  # noqa: ANN401 -- uvicorn's own
         """See `uvicorn.Config.http`."""
-        return _FirstByte(self, _Http(self.callers, **given))
+        return _TlsDetector(self, _Http(self.callers, **given))
 
 
-class _FirstByte(asyncio.Protocol):
+class _TlsDetector(asyncio.Protocol):
     """An accepted connection until its first byte shows whether it uses TLS or plain text."""
 
     def __init__(self, https: Https, http: _Http) -> None:
@@ -128,19 +128,19 @@ class _FirstByte(asyncio.Protocol):
             )
             self._transport.abort()
             return
-        self._http.caller.waits(transport)
+        self._http.caller.start_timeout(transport)
 
     def data_received(self, data: bytes) -> None:
         """Choose the protocol by the first byte, and hand the connection over to it."""
         host, security, http, transport = self._https.host, self._https.security, self._http, self._transport
-        http.caller.asks()
+        http.caller.cancel_timeout()
         peer = transport.get_extra_info("peername")
         address = str(peer[0]).removeprefix("::ffff:") if isinstance(peer, tuple) else "an unknown address"
         if data[0] == HANDSHAKE:
             above: asyncio.Protocol = self._tls(address)
         elif "clients" in security.plain:
             http.caller.is_plain = True
-            http.caller.waits(transport)
+            http.caller.start_timeout(transport)
             above = http
         else:
             reason = f"the client at {address} uses plain text, but this port accepts only TLS"
@@ -159,7 +159,7 @@ class _FirstByte(asyncio.Protocol):
 
         def opened(tls: TlsConnection) -> None:
             http.caller.subject = subject_of(tls.object)
-            http.caller.waits(tls)
+            http.caller.start_timeout(tls)
             http.connection_made(tls)  # type: ignore[arg-type]  # it acts as a transport
 
         def failed(reason: Exception) -> None:
@@ -170,17 +170,17 @@ class _FirstByte(asyncio.Protocol):
             security.identity.server,
             functools.partial(security.handshakes.submit, urgent=False),
             is_server=True,
-            patience_s=GREETING_S,
+            timeout_s=GREETING_S,
             opened=opened,
             failed=failed,
         )
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 -- the protocol's signature
         """Remove a caller that disconnected without sending anything."""
-        self._http.caller.leaves()
+        self._http.caller.disconnected()
 
 
-class Doorkeeper:
+class AuthMiddleware:
     """ASGI middleware that refuses requests without the needed login, and passes the others on.
 
     Args:
@@ -197,12 +197,12 @@ class Doorkeeper:
             await self._app(scope, receive, send)
             return
         caller: Caller = scope.get("state", {}).get("caller") or Caller()
-        caller.asks()
+        caller.cancel_timeout()
         try:
             refused = refusal(self._host, caller, scope["path"], dict(scope["headers"]).get(b"authorization", b""))
             await (self._app if refused is None else _answer(scope["path"], *refused))(scope, receive, send)
         finally:
-            caller.waits()
+            caller.start_timeout()
 
 
 def refusal(host: Host, caller: Caller, path: str, authorization: bytes) -> tuple[int, str] | None:
@@ -217,7 +217,7 @@ def refusal(host: Host, caller: Caller, path: str, authorization: bytes) -> tupl
     config, security = host.config, host.security
     if path in OPEN or (path == "/metrics" and config.open_metrics):
         return None
-    if path not in WATCHING and security is not None:
+    if path not in FOR_ALL_USERS and security is not None:
         if caller.subject in config.operators:
             return None
         if caller.subject:
@@ -257,7 +257,7 @@ def _user(host: Host, authorization: bytes) -> tuple[bytes | None, bool]:
     return proved(host.replica.tree, "digest", credentials)
 
 
-def sight_of(host: Host, scope: Scope, wall_ms: int) -> Sight:
+def view_of(host: Host, scope: Scope, wall_ms: int) -> AuthorizedView:
     """What the caller of a request may see of the replica's state: the same as a client with this login."""
     caller: Caller = scope.get("state", {}).get("caller") or Caller()
     identity, _ = _user(host, dict(scope["headers"]).get(b"authorization", b""))
@@ -267,7 +267,7 @@ def sight_of(host: Host, scope: Scope, wall_ms: int) -> Sight:
         identities.append((X509, caller.subject.encode()))
         if is_operator:
             identities.append((SUPER, b""))
-    return Sight(host.replica.tree, identities, host_status(host), wall_ms, may_act=is_operator)
+    return AuthorizedView(host.replica.tree, identities, host_status(host), wall_ms, may_act=is_operator)
 
 
 def _answer(path: str, status: int, reason: str) -> Response:

@@ -40,7 +40,7 @@ from ._page_actions import Edit, PageActions, Refused, because
 from ._status import peer_status
 
 if TYPE_CHECKING:
-    from synod.server.page import Shared
+    from synod.server.page import DashboardState
 
     from ._host import Host
 
@@ -49,7 +49,7 @@ logger = logging.getLogger("synod.server")
 Document = dict[str, Any]
 Action = Callable[[Document], Awaitable[Document]]
 
-LOOK_S: Final = 0.005
+POLL_S: Final = 0.005
 
 CHANGE_TIMEOUTS: Final = 16
 """Timeout of a membership change, in election timeouts. Slots proposed before it are chosen first."""
@@ -61,7 +61,7 @@ know yet which replicas have."""
 BODY_BYTES_MAX: Final = 64 * 1024
 
 
-def operator_routes(host: Host, edit: Edit | None, shared: Shared) -> list[Route]:
+def operator_routes(host: Host, edit: Edit | None, shared: DashboardState) -> list[Route]:
     """The routes for the operator's actions at one replica.
 
     Args:
@@ -225,8 +225,8 @@ class Operator:
             OutcomeUnknown: the change may still be applied.
         """
         host, replica = self._host, self._host.replica
-        patience = LAG_TIMEOUTS * host.config.election_timeout_ms * MILLISECOND / 1_000_000
-        until = asyncio.get_running_loop().time() + patience
+        timeout_s = LAG_TIMEOUTS * host.config.election_timeout_ms * MILLISECOND / 1_000_000
+        until = asyncio.get_running_loop().time() + timeout_s
         while True:
             await self.wait(lambda: replica.paxos.serving or replica.paxos.role == "follower", "a leader")
             if not replica.paxos.serving:
@@ -240,7 +240,7 @@ class Operator:
             except ConfigError as wrong:
                 if not isinstance(wrong, Lagging) or asyncio.get_running_loop().time() >= until:
                     raise Refused(str(wrong)) from wrong
-            await asyncio.sleep(10 * LOOK_S)
+            await asyncio.sleep(10 * POLL_S)
         await self.wait(
             lambda: replica.change_status(change) != "pending", "a quorum for the change", timeouts=CHANGE_TIMEOUTS
         )
@@ -289,7 +289,7 @@ class Operator:
         """Poll until a condition on the core's state holds.
 
         Args:
-            condition: is checked every `LOOK_S`.
+            condition: is checked every `POLL_S`.
             what: names the condition in the error.
             timeouts: the timeout, in election timeouts.
 
@@ -302,7 +302,7 @@ class Operator:
         while not condition():
             if loop.time() >= until:
                 raise OutcomeUnknown(f"timed out after {wait_s:g} s waiting for {what}; look at `synod status`")
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
 
 def _id(asked: Document) -> int:

@@ -13,10 +13,10 @@ from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import NotApplied, SynodError, UserError, printable
 from synod.core.tree import SUPER
-from synod.server.page import DRAINS, Shared, Sight, entries_of, guard_of, holder_named, wishes
+from synod.server.page import DRAINS, AuthorizedView, DashboardState, drain_requests, entries_of, guard_of, holder_named
 from synod.wire import READ_ACL, Create, Delete
 
-from ._inside import Request, acl_of, ask_as_operator, connect_inside
+from ._in_process_client import Request, acl_of, connect_in_process, send_as_operator
 
 if TYPE_CHECKING:
     from ._host import Host
@@ -50,7 +50,7 @@ class PageActions:
         shared: learns what was changed, so that the page shows it at once.
     """
 
-    def __init__(self, host: Host, edit: Edit | None, shared: Shared) -> None:
+    def __init__(self, host: Host, edit: Edit | None, shared: DashboardState) -> None:
         self._host = host
         self._shared = shared
         self._edit = edit
@@ -67,9 +67,9 @@ class PageActions:
         holder = holder_named(self._host.replica.tree, path, node)
         if not holder:
             raise Refused(f"{node} does not hold {path} any more; nothing was changed")
-        await ask_as_operator(self._host, Delete(f"{path}/{node}"))
+        await send_as_operator(self._host, Delete(f"{path}/{node}"))
         self._shared.losses.taken(f"{path}/{node}", asked["by"], why)
-        self._shared.answers.forget()
+        self._shared.results.forget()
         logger.warning("lock: %s was taken from %s by %s%s", path, printable(holder), _operator(asked), because(why))
         return {"path": path, "node": node}
 
@@ -89,28 +89,28 @@ class PageActions:
         if not service.strip(".") or "/" in service or not instance or "/" in instance:
             raise UserError("name the `service` and the `instance`")
         chroot = str(asked.get("chroot", ""))
-        sight = self._sight(chroot)
-        entries = entries_of(sight, service, instance)
+        view = self._sight(chroot)
+        entries = entries_of(view, service, instance)
         names = {path.rpartition(b"/")[2].decode() for path in entries}
         if asked.get("undo"):
             return await self._take_back(chroot, service, instance, names, asked)
         if not entries:
             raise Refused(f"no instance {instance} of {service} runs; nothing was changed")
         wish = {"by": str(asked["by"]), "why": str(asked.get("why", "")), "at_ms": time.time_ns() // 1_000_000}
-        new = sorted(names - wishes(sight, service.encode()).keys())
+        new = sorted(names - drain_requests(view, service.encode()).keys())
         data = json.dumps(wish, ensure_ascii=False).encode()
         paths = [f"{chroot}{DRAINS.decode()}/{service}/{name}" for name in new]
-        await ask_as_operator(
+        await send_as_operator(
             self._host, *self._directories(chroot, service), *(Create(path, data, READ_ACL) for path in paths)
         )
         if not await self._followed(chroot, service, instance):
             with contextlib.suppress(NotApplied):  # the instance has started again, and has done it
-                await ask_as_operator(self._host, *map(Delete, paths))
+                await send_as_operator(self._host, *map(Delete, paths))
             raise Refused(
                 f"{instance} has not followed within {FOLLOW_S:g} s; it takes requests as before: its program uses an older synod, "
                 f"or has lost the cell"
             )
-        self._shared.answers.forget()
+        self._shared.results.forget()
         await self._forget_old(chroot, service)
         logger.warning(
             "service: %s of %s was drained by %s%s",
@@ -122,13 +122,13 @@ class PageActions:
         return {"service": service, "instance": instance, "drained": True}
 
     async def _take_back(self, chroot: str, service: str, instance: str, names: set[str], asked: Document) -> Document:
-        known = wishes(self._sight(chroot), service.encode()).keys() & {instance, *names}
+        known = drain_requests(self._sight(chroot), service.encode()).keys() & {instance, *names}
         if not known:
             raise Refused(f"{instance} of {service} is not drained by an operator; nothing was changed")
-        await ask_as_operator(
+        await send_as_operator(
             self._host, *(Delete(f"{chroot}{DRAINS.decode()}/{service}/{name}") for name in sorted(known))
         )
-        self._shared.answers.forget()
+        self._shared.results.forget()
         logger.warning(
             "service: %s of %s takes requests again, asked by %s%s",
             printable(instance),
@@ -140,17 +140,17 @@ class PageActions:
 
     async def _forget_old(self, chroot: str, service: str) -> None:
         """Delete the wishes for instances that have long ended: many have a new name for each process."""
-        sight, before = self._sight(chroot), time.time_ns() // 1_000_000 - KEPT_MS
+        view, before = self._sight(chroot), time.time_ns() // 1_000_000 - KEPT_MS
         old = [
             name
-            for name, wish in wishes(sight, service.encode()).items()
-            if wish["at_ms"] < before and not entries_of(sight, service, name)
+            for name, wish in drain_requests(view, service.encode()).items()
+            if wish["at_ms"] < before and not entries_of(view, service, name)
         ]
         with contextlib.suppress(NotApplied):  # another operator has done it
-            await ask_as_operator(self._host, *(Delete(f"{chroot}{DRAINS.decode()}/{service}/{name}") for name in old))
+            await send_as_operator(self._host, *(Delete(f"{chroot}{DRAINS.decode()}/{service}/{name}") for name in old))
 
-    def _sight(self, chroot: str) -> Sight:
-        return Sight(self._host.replica.tree, [(SUPER, b"")], {}, 0).limited_to(chroot).inside()
+    def _sight(self, chroot: str) -> AuthorizedView:
+        return AuthorizedView(self._host.replica.tree, [(SUPER, b"")], {}, 0).limited_to(chroot).inside()
 
     def _directories(self, chroot: str, service: str) -> list[Request]:
         """Return what creates the directory for the wishes, if it is missing.
@@ -189,8 +189,8 @@ class PageActions:
         """
         if self._edit is None:
             raise Refused("this replica runs inside another program, and cannot change settings; nothing was changed")
-        done = await self._edit(partial(connect_inside, self._host), {**asked, "by": _operator(asked)})
-        self._shared.answers.forget()
+        done = await self._edit(partial(connect_in_process, self._host), {**asked, "by": _operator(asked)})
+        self._shared.results.forget()
         if done["is_published"]:
             logger.info(
                 "setting: %s is version %d, by %s%s",

@@ -48,7 +48,7 @@ HELLO_S: Final = 5.0
 """A connection that sends no valid hello within this time is closed. The side that dialled it then dials again."""
 
 IDLE_S: Final = 2
-LOOK_S: Final = 1
+PROBE_S: Final = 1
 UNHEARD_MS: Final = 5_000
 """TCP keepalive: seconds of silence before the first probe, seconds between two probes, and the milliseconds after which the
 kernel closes the connection. They detect a peer that died during a partition. A replica that only listens, as a joining one
@@ -96,7 +96,7 @@ class PeerConnection:
         self.hello: Hello | None = None
         self.transport: asyncio.Transport | None = None
         self.closed = asyncio.get_running_loop().create_future()
-        self._patience: asyncio.TimerHandle | None = None
+        self._timeout: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Set the socket's options. The side that dialled sends its hello first."""
@@ -105,12 +105,12 @@ class PeerConnection:
         sock = transport.get_extra_info("socket")
         if sock is not None:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-            detect_dead_peer(sock, idle_s=IDLE_S, interval_s=LOOK_S, timeout_ms=UNHEARD_MS)
-        self._patience = asyncio.get_running_loop().call_later(HELLO_S, self.close)
+            detect_dead_peer(sock, idle_s=IDLE_S, interval_s=PROBE_S, timeout_ms=UNHEARD_MS)
+        self._timeout = asyncio.get_running_loop().call_later(HELLO_S, self.close)
         if self._dialled is not None:
-            self._greet(self._dialled)
+            self._send_hello(self._dialled)
 
-    def _greet(self, peer: int) -> None:
+    def _send_hello(self, peer: int) -> None:
         kind = LOOK if self._look else BULK if self.bulk else MAIN
         self.send(kind + self._host.replica.hello(peer))
         self.flush()
@@ -161,7 +161,7 @@ class PeerConnection:
                 if message.startswith(FORGOTTEN):
                     self._told_forgotten(message)
                 elif self.peer is None:
-                    self._meet(message)
+                    self._receive_hello(message)
                     if self._look:
                         return  # version 0.1.0 takes the connection for the main one, and sends more
                     limit = FRAME_BYTES_MAX
@@ -199,7 +199,7 @@ class PeerConnection:
             raise RemoteProtocolError(f"replica {peer} refuses a hello that arrived late")
         raise RemoteProtocolError(f"replica {peer} refuses this one because its disk was rolled back")
 
-    def _meet(self, message: bytes) -> None:
+    def _receive_hello(self, message: bytes) -> None:
         if self._dialled is not None and message[:1] == REFUSED:
             self._host.refused(self._dialled, departed=message[1:2] == LEFT)
             reason = printable(message[1:].removeprefix(LEFT))
@@ -208,7 +208,7 @@ class PeerConnection:
             self.bulk = message[:1] == BULK
             self._look = message[:1] == LOOK
         if self.certified is not None:
-            self._demand_certified(message[1:])
+            self._require_certified(message[1:])
         # A peer that was dialled only to check this disk may have shown a newer state of its own on the main connection.
         is_main = not self.bulk and not (self._look and self._dialled is not None)
         hello: Hello = self._host.inputs.check_hello(message[1:], is_main)
@@ -216,17 +216,17 @@ class PeerConnection:
         if self._dialled is not None and hello.id != self._dialled:
             raise RemoteProtocolError(f"replica {hello.id} answered at the address of replica {self._dialled}")
         if self._dialled is None:
-            self._greet(hello.id)
+            self._send_hello(hello.id)
         if self._look:
             if self._dialled is not None:
                 self._host.welcomed(hello.id, hello.changes)
             self.close_gently()
             return
         self.peer = hello.id
-        self._forget_patience()
+        self._cancel_timeout()
         self._host.peer_met(self)
 
-    def _demand_certified(self, data: bytes) -> None:
+    def _require_certified(self, data: bytes) -> None:
         """Refuse a hello whose replica id is not in the peer's certificate, before the core sees it."""
         hello = decode_message(data)
         if isinstance(hello, Hello) and self.certified is not None and hello.id not in self.certified:
@@ -235,10 +235,10 @@ class PeerConnection:
                 f"replica {hello.id} shows the certificate of replica {known}: install each machine's own file"
             )
 
-    def _forget_patience(self) -> None:
-        if self._patience is not None:
-            self._patience.cancel()
-            self._patience = None
+    def _cancel_timeout(self) -> None:
+        if self._timeout is not None:
+            self._timeout.cancel()
+            self._timeout = None
 
     def pause_writing(self) -> None:
         """Disconnect a peer that does not read: `WRITE_BUFFER_BYTES_MAX` bytes wait for it."""
@@ -264,7 +264,7 @@ class PeerConnection:
 
     def connection_lost(self, exc: Exception | None) -> None:  # noqa: ARG002 -- the protocol's signature
         """Tell the host that the connection has closed."""
-        self._forget_patience()
+        self._cancel_timeout()
         if not self.closed.done():
             self.closed.set_result(None)
         self._host.peer_lost(self)

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Final
 from synod.certs import CertError
 
 from ._config import DIGEST, Config
-from ._names import in_thread
+from ._resolver import in_thread
 from ._security import Security, contents
 
 if TYPE_CHECKING:
@@ -33,7 +33,7 @@ HALF_COPIED_S: Final = 60.0
 SETTLED_S: Final = 3.0
 """At the start, files that cannot be used are read again if they changed within this time."""
 
-LOOK_AGAIN_S: Final = 0.1
+RETRY_S: Final = 0.1
 
 
 async def first_certificate(config: Config) -> Security:
@@ -56,7 +56,7 @@ async def first_certificate(config: Config) -> Security:
         except CertError:
             if were_settled and are_settled():
                 raise
-        await asyncio.sleep(LOOK_AGAIN_S)
+        await asyncio.sleep(RETRY_S)
 
 
 def _changed_at(path: Path) -> float:

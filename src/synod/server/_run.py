@@ -22,14 +22,14 @@ from synod.core.storage import FileSystem, StoreOptions
 
 from ._clients import ClientConnection
 from ._config import Config
-from ._dangers import has_directory, remind
-from ._dialer import despite_bugs, dial, dial_if_away, request_disk_check
+from ._dialer import dial, dial_if_away, request_disk_check, restart_on_error
+from ._four_letter_words import respond
 from ._host import Host
 from ._peers import PeerConnection
 from ._renewal import Renewal, first_certificate
-from ._security import FirstByte
+from ._security import TlsDetector
 from ._status import host_warnings
-from ._words import respond
+from ._warnings import has_directory, log_warnings
 
 if TYPE_CHECKING:
     from ._page_actions import Edit
@@ -51,7 +51,7 @@ class Server:
         again: reads the config again, for `reload`.
         owns_process: see `Host`.
         wall: see `Host`.
-        door: given the protocol of a new client, returns the one that its connection begins with. `local` turns away
+        connection_filter: given the protocol of a new client, returns the one that its connection begins with. `local` turns away
             clients in this way.
         edit: changes live settings for the page; see `PageActions`.
     """
@@ -65,7 +65,7 @@ class Server:
         again: Callable[[], Config] | None = None,
         owns_process: bool = True,
         wall: Callable[[], int] | None = None,
-        door: Callable[[ClientConnection], Any] | None = None,
+        connection_filter: Callable[[ClientConnection], Any] | None = None,
         edit: Edit | None = None,
     ) -> None:
         self.config = config
@@ -76,7 +76,7 @@ class Server:
         self._store_options = store_options
         self._owns_process = owns_process
         self._wall = wall
-        self._door = door
+        self._filter = connection_filter
         self._edit = edit
         self._tasks: list[asyncio.Task[None]] = []
         self._dials: dict[tuple[int, bool], tuple[bool, asyncio.Task[None]]] = {}
@@ -136,11 +136,11 @@ class Server:
         clients: Callable[[], Any] = lambda: ClientConnection(host, words)  # noqa: E731
         peers: Callable[[], Any] = lambda: PeerConnection(host)  # noqa: E731
         if security is not None:
-            clients = lambda: FirstByte(host, security, ClientConnection(host, words))  # noqa: E731
-            peers = lambda: FirstByte(host, security, PeerConnection(host))  # noqa: E731
-        door = self._door
-        if door is not None:
-            clients = lambda: door(ClientConnection(host, words))  # noqa: E731
+            clients = lambda: TlsDetector(host, security, ClientConnection(host, words))  # noqa: E731
+            peers = lambda: TlsDetector(host, security, PeerConnection(host))  # noqa: E731
+        connection_filter = self._filter
+        if connection_filter is not None:
+            clients = lambda: connection_filter(ClientConnection(host, words))  # noqa: E731
         self._listeners.append(await loop.create_server(clients, sock=sockets[0], backlog=1024))
         self._listeners.append(await loop.create_server(peers, sock=sockets[1]))
         self._dial_members()
@@ -149,7 +149,7 @@ class Server:
             if self._must_reload:
                 self._renewal.ask()
             self._spawn(self._renewal.run())
-        self._spawn(remind(partial(host_warnings, host)))
+        self._spawn(log_warnings(partial(host_warnings, host)))
         if self.config.http is not None:
             from ._admin import admin_server
 
@@ -170,10 +170,10 @@ class Server:
                 task.cancel()
         for id_, calls in wanted.items():
             if id_ in self.host.replica.awaited and not calls:
-                self._spawn(despite_bugs(partial(request_disk_check, self.host, id_), id_))
+                self._spawn(restart_on_error(partial(request_disk_check, self.host, id_), id_))
             for bulk in (False, True):
                 if (id_, bulk) not in self._dials:
-                    work = despite_bugs(partial(dial if calls else dial_if_away, self.host, id_, bulk=bulk), id_)
+                    work = restart_on_error(partial(dial if calls else dial_if_away, self.host, id_, bulk=bulk), id_)
                     self._dials[id_, bulk] = (calls, asyncio.get_running_loop().create_task(work))
 
     def _spawn(self, work: Coroutine[Any, Any, None]) -> None:

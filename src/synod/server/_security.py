@@ -2,7 +2,7 @@
 
 The first byte of a connection tells TLS from plain text. Between replicas both sides show a certificate. A URI in it names
 the cell and the replica, and is compared as a whole: by the dialling side before it sends its hello, by the other side
-before it reads that hello. Read `FirstByte` first.
+before it reads that hello. Read `TlsDetector` first.
 """
 
 from __future__ import annotations
@@ -104,7 +104,7 @@ class Security:
             self.identity.server,
             functools.partial(self.handshakes.submit, urgent=False),
             is_server=True,
-            patience_s=GREETING_S,
+            timeout_s=GREETING_S,
             opened=opened,
             failed=failed,
         )
@@ -156,7 +156,7 @@ class Security:
             context,
             functools.partial(self.handshakes.submit, urgent=True),
             is_server=is_server,
-            patience_s=HELLO_S,
+            timeout_s=HELLO_S,
             opened=opened,
             failed=failed,
         )
@@ -167,7 +167,7 @@ def _sentence(reason: Exception, peer: str) -> str:
     return explain(reason, peer=peer) if isinstance(reason, ssl.SSLError | ConnectionError) else str(reason)
 
 
-class FirstByte:
+class TlsDetector:
     """An accepted connection until its first byte shows whether it uses TLS or plain text.
 
     In plain text the connection then uses the transport directly.
@@ -182,7 +182,7 @@ class FirstByte:
         self._connection: Any = connection
         self._is_client = isinstance(connection, ClientConnection)
         self._transport: Any = None
-        self._patience: asyncio.TimerHandle | None = None
+        self._timeout: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         """Wait for the first byte. A client is registered at once, so that it counts against the limits."""
@@ -190,11 +190,11 @@ class FirstByte:
         if self._is_client:
             self._connection.connection_made(transport)
         else:
-            self._patience = asyncio.get_running_loop().call_later(HELLO_S, self._transport.abort)
+            self._timeout = asyncio.get_running_loop().call_later(HELLO_S, self._transport.abort)
 
     def data_received(self, data: bytes) -> None:
         """Choose TLS or plain text by the first byte, and hand the connection over."""
-        self._forget_patience()
+        self._cancel_timeout()
         if data[0] == HANDSHAKE:
             if self._is_client:
                 tls = self._security.accept_client(self._host, self._connection)
@@ -231,10 +231,10 @@ class FirstByte:
         peer = self._transport.get_extra_info("peername")
         return str(peer[0]).removeprefix("::ffff:") if isinstance(peer, tuple) else "an unknown address"
 
-    def _forget_patience(self) -> None:
-        if self._patience is not None:
-            self._patience.cancel()
-            self._patience = None
+    def _cancel_timeout(self) -> None:
+        if self._timeout is not None:
+            self._timeout.cancel()
+            self._timeout = None
 
     def pause_writing(self) -> None:
         """Nothing is written yet."""
@@ -248,7 +248,7 @@ class FirstByte:
 
     def connection_lost(self, exc: Exception | None) -> None:
         """Pass on that the connection has closed."""
-        self._forget_patience()
+        self._cancel_timeout()
         connection, self._connection = self._connection, None  # break the reference cycle
         connection.connection_lost(exc)
 

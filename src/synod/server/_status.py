@@ -10,9 +10,9 @@ from synod import __version__
 from synod.base import MILLISECOND, host_of, is_compiled
 from synod.core.replica import Replica
 
-from ._dangers import dangers
 from ._host import Host
 from ._security import Security
+from ._warnings import current_warnings
 
 STATUS: Final = (
     "id",
@@ -59,15 +59,15 @@ def host_warnings(host: Host) -> list[str]:
     """Warnings about risks to a cell that works at the moment."""
     known = host.addresses()
     hosts = {host_of(address) for address in known.values()}
-    nameless = {name: why for name, why in host.names.unknown.items() if name in hosts}
-    unreached = {
+    unresolved = {name: why for name, why in host.resolver.unknown.items() if name in hosts}
+    unreachable = {
         known[peer]: why
-        for peer, why in host.unreached.reasons().items()
-        if peer in known and host.connection(peer, bulk=False) is None and host_of(known[peer]) not in nameless
+        for peer, why in host.unreachable.reasons().items()
+        if peer in known and host.connection(peer, bulk=False) is None and host_of(known[peer]) not in unresolved
     }
     now, had_directory = datetime.now(UTC), host.had_directory
-    risks = dangers(
-        host.config, host.security, now, had_directory=had_directory, nameless=nameless, unreached=unreached
+    risks = current_warnings(
+        host.config, host.security, now, had_directory=had_directory, unresolved=unresolved, unreachable=unreachable
     )
     return [*risks] if host.replica.outdated is None else [host.replica.outdated, *risks]
 

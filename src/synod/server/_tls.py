@@ -68,7 +68,7 @@ class TlsConnection:
         context: with this replica's certificate, and the rules for the other side's.
         in_turn: runs one step of the handshake in a thread: see `Handshakes`.
         is_server: whether the other side has dialled.
-        patience_s: maximum time that the other side may take for its part of the handshake.
+        timeout_s: maximum time that the other side may take for its part of the handshake.
         opened: called when the handshake is done. If it raises, the connection is closed.
         failed: called with the reason if the handshake fails, or a later record.
     """
@@ -80,14 +80,14 @@ class TlsConnection:
         in_turn: Callable[[Work], None],
         *,
         is_server: bool,
-        patience_s: float,
+        timeout_s: float,
         opened: Callable[[TlsConnection], None],
         failed: Callable[[Exception], None],
     ) -> None:
         self._above = above
         self._in_turn = in_turn
         self._is_server = is_server
-        self._patience_s = patience_s
+        self._patience_s = timeout_s
         self._on_opened: Any = opened
         self._on_failed: Any = failed
         self._incoming = ssl.MemoryBIO()
@@ -189,7 +189,7 @@ class TlsConnection:
             self._patience_s -= self._loop.time() - self._waits_since
 
     def _go_on(self) -> None:
-        """Run the next step of the handshake in the thread. The time that it waits there does not count against `patience_s`."""
+        """Run the next step of the handshake in the thread. The time that it waits there does not count against `timeout_s`."""
         self._forget_wait()
         self._in_thread = True
         data = b"".join(self._early)

@@ -22,10 +22,16 @@ def browser(tmp_path):
         ) as chromium,
     ):
 
+        def note(message) -> None:
+            # The page may poll a lock or a znode that the test's cleanup has just deleted.
+            is_polled = any(path in message.location["url"] for path in ("/page/tree", "/page/lock"))
+            if not (is_polled and "404" in message.text):
+                said.append(message.text)
+
         def opened(url: str, **options):
             page = chromium.new_page(**options)
             page.set_default_timeout(20_000)
-            page.on("console", lambda message: said.append(message.text))
+            page.on("console", note)
             page.on("pageerror", lambda error: said.append(str(error)))
             page.on(
                 "request",

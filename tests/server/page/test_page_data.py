@@ -24,12 +24,12 @@ from synod.base import read_json
 from synod.client import ACL, PERM_ALL, PERM_READ, Unavailable
 from synod.core.replica import digest_identity
 from synod.core.tree._acl import OPEN_ACL
-from synod.server.page import Sight
+from synod.server.page import AuthorizedView
+from synod.server.page._diagnosis import deadlocks, troubles
 from synod.server.page._lists import jobs
-from synod.server.page._queues import Contender, Locks, Look, Queue, circles
-from synod.server.page._steps import Steps
-from synod.server.page._verdict import deadlocks, troubles
-from synod.tools.cli._look import show
+from synod.server.page._locks import Contender, LockScan, LockScanner, Queue, cycles
+from synod.server.page._time_slice import TimeSlice
+from synod.tools.cli._dashboard import show
 
 pytestmark = pytest.mark.slow
 
@@ -229,16 +229,16 @@ def contender(lock: str, session: int, number: int = 0, since_ms: int = 0) -> Co
 def test_circles_are_found_once():
     """Two that wait for each other, and a third that waits for one of them."""
     a, b = contender("a", 1), contender("b", 2)
-    assert [{one.path for one in circle} for circle in circles({1: [b], 2: [a], 3: [a]})] == [{a.path, b.path}]
-    assert circles({1: [b], 3: [a]}) == []
+    assert [{one.path for one in cycle} for cycle in cycles({1: [b], 2: [a], 3: [a]})] == [{a.path, b.path}]
+    assert cycles({1: [b], 3: [a]}) == []
 
 
 async def test_two_clients_with_many_tasks_are_not_stuck(monkeypatch):
     """Where only sessions are known, a short wait of each for the other is usual. A long look gives way to other work."""
     clock = itertools.count()
-    monkeypatch.setattr("synod.server.page._steps.time.perf_counter", lambda: next(clock))
+    monkeypatch.setattr("synod.server.page._time_slice.time.perf_counter", lambda: next(clock))
     gave_way = []
-    monkeypatch.setattr("synod.server.page._steps.asyncio.sleep", _noting(gave_way))
+    monkeypatch.setattr("synod.server.page._time_slice.asyncio.sleep", _noting(gave_way))
     for since_ms, circles_found in ((90_000, 0), (30_000, 1)):
         queues = {}
         for number in range(200):
@@ -247,10 +247,10 @@ async def test_two_clients_with_many_tasks_are_not_stuck(monkeypatch):
             in_order = [contender(f"l{number}", one, place, since_ms) for place, one in enumerate(sessions)]
             queues[path] = Queue(path, in_order)
         nodes = {path: SimpleNamespace(acl=OPEN_ACL) for path in (b"/", *queues)}
-        look = Look(queues, 100_000)
-        await look.sort(Steps())
-        view = await look.view(Sight(SimpleNamespace(nodes=nodes), [], {}, 0))
-        assert (len(view.waited), view.waiting, len(view.circles)) == (200, 200, circles_found)
+        scan = LockScan(queues, 100_000)
+        await scan.sort(TimeSlice())
+        visible = await scan.visible(AuthorizedView(SimpleNamespace(nodes=nodes), [], {}, 0))
+        assert (len(visible.waited), visible.waiting, len(visible.cycles)) == (200, 200, circles_found)
     assert len(gave_way) > 10
 
 
@@ -262,10 +262,10 @@ async def test_a_writer_that_waits_for_the_second_reader_is_found():
         b"/other": Queue(b"/other", [contender("other", 3, 0), contender("other", 2, 1)]),
     }
     nodes = {path: SimpleNamespace(acl=OPEN_ACL) for path in (b"/", *queues)}
-    look = Look(queues, 100_000)
-    await look.sort(Steps())
-    view = await look.view(Sight(SimpleNamespace(nodes=nodes), [], {}, 0))
-    assert [{one.path for one in circle} for circle in view.circles] == [{readers[1].path, b"/other/c3__lock__1"}]
+    scan = LockScan(queues, 100_000)
+    await scan.sort(TimeSlice())
+    visible = await scan.visible(AuthorizedView(SimpleNamespace(nodes=nodes), [], {}, 0))
+    assert [{one.path for one in cycle} for cycle in visible.cycles] == [{readers[1].path, b"/other/c3__lock__1"}]
 
 
 async def test_a_circle_ends_when_one_client_stops_waiting():
@@ -275,17 +275,17 @@ async def test_a_circle_ends_when_one_client_stops_waiting():
         b"/b": Queue(b"/b", [contender("b", 2, 0), contender("b", 1, 1)]),
     }
     paths = (b"/", *queues, *(one.path for queue in queues.values() for one in queue.contenders))
-    sight = Sight(SimpleNamespace(nodes={path: _znode(b"") for path in paths}, sessions={}), [], {}, 0)
-    look = Look(queues, 100_000)
-    await look.sort(Steps())
-    view = await look.view(sight)
-    assert len(list(deadlocks(sight, view))) == 1
-    del sight.tree.nodes[b"/b/c1__lock__1"]
-    assert list(deadlocks(sight, view)) == []
+    view = AuthorizedView(SimpleNamespace(nodes={path: _znode(b"") for path in paths}, sessions={}), [], {}, 0)
+    scan = LockScan(queues, 100_000)
+    await scan.sort(TimeSlice())
+    visible = await scan.visible(view)
+    assert len(list(deadlocks(view, visible))) == 1
+    del view.tree.nodes[b"/b/c1__lock__1"]
+    assert list(deadlocks(view, visible)) == []
 
 
 async def _seen(sessions: dict[str, tuple[int, ...]]):
-    """Return a sight and its view of locks, whose contenders came long ago."""
+    """Return a view and its view of locks, whose contenders came long ago."""
     queues = {
         f"/{name}".encode(): Queue(
             f"/{name}".encode(), [contender(name, one, place) for place, one in enumerate(order)]
@@ -295,34 +295,37 @@ async def _seen(sessions: dict[str, tuple[int, ...]]):
     paths = [one.path for queue in queues.values() for one in queue.contenders]
     nodes = {b"/".join(path.split(b"/")[:depth]) or b"/": _znode(b"") for path in paths for depth in range(1, 7)}
     status = {"readable": True, "read_only": False, "dangers": [], "damage": [], "peers": []}
-    sight, look = Sight(SimpleNamespace(nodes=nodes, sessions={}), [], status, 100_000), Look(queues, 100_000)
-    await look.sort(Steps())
-    return sight, await look.view(sight)
+    view, scan = (
+        AuthorizedView(SimpleNamespace(nodes=nodes, sessions={}), [], status, 100_000),
+        LockScan(queues, 100_000),
+    )
+    await scan.sort(TimeSlice())
+    return view, await scan.visible(view)
 
 
 async def test_candidates_of_synods_own_elections_do_not_wait():
     """A healthy service or job shows no wait. A user's lock below /jobs is a lock like any other."""
     names = ("shards/shop/planner", "jobs/shop/feed/leader", "jobs/shop/.beat", "jobs/nightly")
-    sight, view = await _seen(dict.fromkeys(names, (1, 2)))
-    assert ([queue.path for queue in view.waited], view.waiting) == ([b"/jobs/nightly"], 1)
-    assert [one["id"] for one in troubles(sight, view, [], [])] == ["wait:/jobs/nightly"]
+    view, visible = await _seen(dict.fromkeys(names, (1, 2)))
+    assert ([queue.path for queue in visible.waited], visible.waiting) == ([b"/jobs/nightly"], 1)
+    assert [one["id"] for one in troubles(view, visible, [], [])] == ["wait:/jobs/nightly"]
 
 
 async def test_a_circle_of_three_names_all_its_locks():
     """The title is what an operator reads first."""
-    (circle,) = deadlocks(*await _seen({"a": (1, 2), "b": (2, 3), "c": (3, 1)}))
-    assert circle["title"][1:] == ["/a, /b", "/c"]
+    (cycle,) = deadlocks(*await _seen({"a": (1, 2), "b": (2, 3), "c": (3, 1)}))
+    assert cycle["title"][1:] == ["/a, /b", "/c"]
 
 
 async def test_long_lists_give_way(monkeypatch):
     """The replica does its other work between the parts of a list."""
     clock = itertools.count()
-    monkeypatch.setattr("synod.server.page._steps.time.perf_counter", lambda: next(clock))
+    monkeypatch.setattr("synod.server.page._time_slice.time.perf_counter", lambda: next(clock))
     gave_way = []
-    monkeypatch.setattr("synod.server.page._steps.asyncio.sleep", _noting(gave_way))
+    monkeypatch.setattr("synod.server.page._time_slice.asyncio.sleep", _noting(gave_way))
     records = {f"/jobs/app/job{number}".encode(): _znode(b'{"state": "failed"}') for number in range(200)}
     nodes = {b"/jobs": _znode(b"", b"/jobs/app"), b"/jobs/app": _znode(b"", *records), **records}
-    found = await jobs(Sight(SimpleNamespace(nodes=nodes), [], {}, 0), Steps())
+    found = await jobs(AuthorizedView(SimpleNamespace(nodes=nodes), [], {}, 0), TimeSlice())
     assert (len(found), len(gave_way)) == (200, 200)
 
 
@@ -331,11 +334,11 @@ async def test_a_look_reads_a_queue_again_only_if_it_has_changed():
     path = b"/a/x__lock__1"
     node = SimpleNamespace(owner=1, ctime=0, czxid=5, data=b"", acl=OPEN_ACL)
     nodes = {b"/": _znode(b""), b"/a": SimpleNamespace(acl=OPEN_ACL, pzxid=5), path: node}
-    tree, locks = SimpleNamespace(nodes=nodes, sessions={1: SimpleNamespace(ephemerals=[path])}), Locks()
+    tree, locks = SimpleNamespace(nodes=nodes, sessions={1: SimpleNamespace(ephemerals=[path])}), LockScanner()
 
     async def holder() -> Contender:
-        look = await locks.look(tree, 0, Steps())
-        return (await look.find(Sight(tree, [], {}, 0), "/a", Steps()))[0].contenders[0]
+        scan = await locks.scan(tree, 0, TimeSlice())
+        return (await scan.find(AuthorizedView(tree, [], {}, 0), "/a", TimeSlice()))[0].contenders[0]
 
     assert await holder() is await holder()
     node.czxid = nodes[b"/a"].pzxid = 7
@@ -357,15 +360,15 @@ def test_watching_prints_only_changes(monkeypatch, capsys):
     """Without a terminal a line stands for a change, not for a second that has passed."""
     looks = iter([{"now_ms": 1, "a": 1}, {"now_ms": 2, "a": 1}, Unavailable("it restarts"), {"now_ms": 3, "a": 2}])
 
-    def look() -> dict[str, int]:
+    def scan() -> dict[str, int]:
         found = next(looks)
         if isinstance(found, Unavailable):
             raise found
         return found
 
-    monkeypatch.setattr("synod.tools.cli._look.time.sleep", lambda _: None)
+    monkeypatch.setattr("synod.tools.cli._dashboard.time.sleep", lambda _: None)
     with pytest.raises(StopIteration):
-        show(look, str, as_json=True, watch=True)
+        show(scan, str, as_json=True, watch=True)
     said = capsys.readouterr()
     assert [json.loads(line)["now_ms"] for line in said.out.splitlines()] == [1, 3]
     assert "it restarts" in said.err, "and a replica that is away for a moment does not end it"
@@ -373,11 +376,11 @@ def test_watching_prints_only_changes(monkeypatch, capsys):
 
 def test_watching_on_a_terminal_outlasts_a_restart(monkeypatch, capsys):
     """A replica that is away for a moment does not end it."""
-    look = Mock(side_effect=[{"a": 1}, Unavailable("it restarts"), {"a": 2}])
-    monkeypatch.setattr("synod.tools.cli._look.time.sleep", lambda _: None)
+    scan = Mock(side_effect=[{"a": 1}, Unavailable("it restarts"), {"a": 2}])
+    monkeypatch.setattr("synod.tools.cli._dashboard.time.sleep", lambda _: None)
     monkeypatch.setattr("sys.stdout.isatty", lambda: True)
     with pytest.raises(StopIteration):
-        show(look, str, as_json=False, watch=True)
+        show(scan, str, as_json=False, watch=True)
     assert "{'a': 2}" in capsys.readouterr().out
 
 

@@ -12,9 +12,9 @@ import synod
 from _cells import synod as typed
 from synod.client import ACL, PERM_ALL, PERM_READ
 from synod.core.tree._acl import OPEN_ACL
-from synod.server.page import Sight
+from synod.server.page import AuthorizedView
 from synod.server.page._losses import Losses
-from synod.tools.cli._look import locks_text
+from synod.tools.cli._locks import locks_text
 
 
 async def test_a_lost_lock_names_its_last_holders(tmp_path):
@@ -82,7 +82,7 @@ def test_a_name_that_is_no_text_ends_no_page():
     path = b"/locks/a/\xff__lock__0000000001"
     lost = SimpleNamespace(**vars(node), acl_above=OPEN_ACL, path=path, first=path, at_ms=0, timeout_ms=1_000, by=0)
     tree = SimpleNamespace(nodes={b"/": node}, losses=SimpleNamespace(count=1, kept=[lost]))
-    (shown,) = Losses().of(Sight(tree, [], {}, 0), b"/locks/a")
+    (shown,) = Losses().of(AuthorizedView(tree, [], {}, 0), b"/locks/a")
     assert shown["name"] == "\ufffd"
 
 

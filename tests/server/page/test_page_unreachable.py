@@ -6,7 +6,7 @@ from page_world import replica
 
 import synod
 from synod.framework.shards import Instance
-from synod.tools.cli._look import services_text
+from synod.tools.cli._services import services_text
 
 
 async def test_an_instance_that_others_suspect_is_shown_as_unreachable(tmp_path):

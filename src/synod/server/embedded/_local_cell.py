@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 import secrets
 import threading
 import time
@@ -13,7 +12,7 @@ from types import TracebackType
 from typing import Any, Final, Self
 
 from synod.base import BY_CLOCK, Configuration, Member, UserError, call_locked, refuse_without_checks
-from synod.client import BlockingCell, Cell, arguments, connect, hosted_here, threads, waiting
+from synod.client import BlockingCell, Cell, ForkGuard, arguments, connect, hosted_here, threads, waiting
 from synod.core.storage import (
     FileSystem,
     Identity,
@@ -25,7 +24,7 @@ from synod.core.storage import (
 )
 from synod.server import Address, Config, Limits, Server, event_loop, free_ports
 
-from ._door import Door
+from ._connection_filter import ConnectionFilter
 
 MEMORY_SEGMENT_BYTES: Final = 256 * 1024
 
@@ -74,11 +73,11 @@ class LocalCell:
             timeout_ms_max=max(session_timeout_ms_min, _SESSION_TIMEOUT_MS_MAX),
             limits=Limits(snapshot_log_bytes=MEMORY_LOG_BYTES) if directory is None else Limits(),
         )
-        self._pid = os.getpid()
+        self._guard = ForkGuard()
         self._mutex = threading.RLock()  # reentrant: a signal handler may use the cell while the interrupted code does
         self._entered: Cell | None = None
         self._blocking: dict[str, BlockingCell] = {}  # the shared one, if any; see `setdefault` below
-        self._door = Door()
+        self._filter = ConnectionFilter()
         self._ahead_ms = 0
         self._server = Server(
             self._config,
@@ -86,7 +85,7 @@ class LocalCell:
             store_options=StoreOptions(segment_bytes=MEMORY_SEGMENT_BYTES) if directory is None else None,
             owns_process=False,
             wall=self._wall_ms,
-            door=self._door.protocol,
+            connection_filter=self._filter.protocol,
         )
         self._failure: Exception | None = None  # why the server did not stop as it should
         self._runner = threads.LoopThread("synod-local", event_loop())
@@ -134,7 +133,7 @@ class LocalCell:
             UserError: the cell was closed, or belongs to the parent process.
         """
         seconds = arguments.seconds(seconds, "`seconds`")
-        self._run(lambda: self._door.cut(self._server, session_id, seconds))
+        self._run(lambda: self._filter.cut(self._server, session_id, seconds))
 
     def end_cuts(self) -> None:
         """Let all clients that were cut off connect again, for tests.
@@ -142,7 +141,7 @@ class LocalCell:
         Raises:
             UserError: the cell was closed, or belongs to the parent process.
         """
-        self._run(self._door.open)
+        self._run(self._filter.open)
 
     def expire(self, session_id: int | None = None) -> None:
         """End sessions, for tests: as if their clients had been silent for longer than the session timeout.
@@ -198,7 +197,7 @@ class LocalCell:
 
     def _run(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run a coroutine function on the cell's event loop."""
-        if self._pid != os.getpid():
+        if self._guard.is_forked_child:
             raise UserError("this cell belongs to the parent process; nothing was done: use it there")
         try:
             self._runner.call(work)
@@ -236,7 +235,7 @@ class LocalCell:
 
         In a forked child this does nothing, because the parent still uses the cell.
         """
-        if self._pid != os.getpid():
+        if self._guard.is_forked_child:
             return
         for client in self._blocking.values():
             client.close()

@@ -6,8 +6,8 @@ import asyncio
 from bisect import bisect_right
 from typing import Final
 
-from ._sight import TEXT_BYTES_MAX, Document, Sight, text
-from ._steps import Steps
+from ._authorized_view import TEXT_BYTES_MAX, AuthorizedView, Document, text
+from ._time_slice import TimeSlice
 
 CHILDREN_MAX: Final = 200
 """Children on one page."""
@@ -15,28 +15,28 @@ CHILDREN_MAX: Final = 200
 HITS_MAX: Final = 100
 
 
-class Browser:
+class TreeBrowser:
     """Looks at the tree for all viewers of a page."""
 
     def __init__(self) -> None:
         self._searching = asyncio.Lock()
         self._names: tuple[bytes, int, list[bytes]] = b"", -1, []  # the names in the latest directory
 
-    def browse(self, sight: Sight, path: str, after: str) -> Document | None:
+    def browse(self, view: AuthorizedView, path: str, after: str) -> Document | None:
         """Return a znode and some of its children, from the name `after` on; None if it does not exist or may not be read."""
         raw = path.encode(errors="surrogatepass") or b"/"
-        node = sight.tree.nodes.get(raw)
-        value = sight.value(raw)
+        node = view.tree.nodes.get(raw)
+        value = view.value(raw)
         if node is None or value is None:
             return None
         if self._names[:2] != (raw, node.pzxid):
-            self._names = raw, node.pzxid, sight.names(raw)  # sorting 100,000 names takes 40 ms
+            self._names = raw, node.pzxid, view.names(raw)  # sorting 100,000 names takes 40 ms
         names = self._names[2]
         first = bisect_right(names, after.encode(errors="surrogatepass")) if after else 0
         below = b"" if raw == b"/" else raw
         children = []
         for name in names[first : first + CHILDREN_MAX]:
-            child = sight.tree.nodes.get(below + b"/" + name)
+            child = view.tree.nodes.get(below + b"/" + name)
             if child is not None:
                 children.append({"name": text(name), "children": len(child.children or ())})
         return {
@@ -49,22 +49,22 @@ class Browser:
             "bytes": len(value),
             "version": node.version,
             "changed_ms": node.mtime,
-            "is_ephemeral": node.owner in sight.tree.sessions,
+            "is_ephemeral": node.owner in view.tree.sessions,
         }
 
-    async def search(self, sight: Sight, wanted: str, steps: Steps) -> Document:
+    async def search(self, view: AuthorizedView, wanted: str, time_slice: TimeSlice) -> Document:
         """Return the first paths that contain a text. One search runs at a time."""
         named = wanted.encode(errors="surrogatepass")
         part, found = named.lower(), []
-        sight = sight.knowing(wanted)
+        view = view.knowing(wanted)
         async with self._searching:
-            steps.resume()
-            for path in list(sight.tree.nodes):
+            time_slice.resume()
+            for path in list(view.tree.nodes):
                 if part in path.lower() and (
-                    sight.may_find(path.rpartition(b"/")[0]) or (path == named and sight.value(path) is not None)
+                    view.may_find(path.rpartition(b"/")[0]) or (path == named and view.value(path) is not None)
                 ):
                     found.append(text(path))
                     if len(found) == HITS_MAX:
                         break
-                await steps.done()
+                await time_slice.checkpoint()
         return {"paths": sorted(found), "more": len(found) == HITS_MAX}

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple
 
 from synod.base import CALLERS_PATH
 
-from ._sight import Document, Sight
+from ._authorized_view import AuthorizedView, Document
 
 CALLERS: Final = CALLERS_PATH.encode()
 
@@ -76,13 +76,13 @@ class Reported(NamedTuple):
             instance["avoided_by"] += self.avoided.get(name, 0)
 
 
-def reported(sight: Sight, service: bytes) -> Reported:
+def reported(view: AuthorizedView, service: bytes) -> Reported:
     """Add the reports of a service up. Other programs can write there as well, so all is checked."""
     path = CALLERS + b"/" + service
-    share = (sight.document(path) or {}).get("share")
+    share = (view.document(path) or {}).get("share")
     found = Reported(0, share if isinstance(share, float) else 0.0, {}, {})
     callers = 0
-    for _, report in sight.documents(path):
+    for _, report in view.documents(path):
         callers += 1
         instances = report.get("instances")
         for name, state in instances.items() if isinstance(instances, dict) else ():

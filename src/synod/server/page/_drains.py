@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from synod.base import DRAINS_PATH, SERVICES_PATH, SHARDS_PATH
 
-from ._sight import Document, Sight
+from ._authorized_view import AuthorizedView, Document
 
 if TYPE_CHECKING:
     from synod.core.tree import Tree, Znode
@@ -21,18 +21,18 @@ DIRECTORIES: Final = (SERVICES_PATH.encode() + b"/%b", SHARDS_PATH.encode() + b"
 """Where a service has the entries of its instances: those that callers balance over, and those that own keys."""
 
 
-def entries_of(sight: Sight, service: str, instance: str) -> dict[bytes, Document]:
+def entries_of(view: AuthorizedView, service: str, instance: str) -> dict[bytes, Document]:
     """Return the entries of an instance by their paths: it may have one in each directory.
 
     Args:
-        sight: of the caller.
+        view: of the caller.
         service: the name of the service.
         instance: the name of an entry, or the address in it.
     """
     found = {}
     for directory in DIRECTORIES:
         path = directory % service.encode(errors="surrogatepass")
-        for name, entry in sight.documents(path):
+        for name, entry in view.documents(path):
             if instance in (name, address_of(entry)):
                 found[path + b"/" + name.encode()] = entry
     return found
@@ -50,11 +50,11 @@ def address_of(entry: Document) -> str:
     return str(entry.get("address", "")).rpartition("//")[2]
 
 
-def wishes(sight: Sight, service: bytes) -> dict[str, Document]:
+def drain_requests(view: AuthorizedView, service: bytes) -> dict[str, Document]:
     """Return the wishes for the instances of a service, by the names of their entries."""
     return {
         name: {"by": str(wish.get("by", ""))[:200], "why": str(wish.get("why", ""))[:200], "at_ms": _moment(wish)}
-        for name, wish in sight.documents(DRAINS + b"/" + service)
+        for name, wish in view.documents(DRAINS + b"/" + service)
     }
 
 

@@ -8,12 +8,12 @@ from collections import deque
 from collections.abc import Iterator
 from typing import Final, Self
 
-from ._sight import Document
+from ._authorized_view import Document
 
 EVENTS_MAX: Final = 50
 
 
-class Events(logging.Handler):
+class LogEvents(logging.Handler):
     """Keeps the latest lines in memory, from the start of the replica on."""
 
     def __init__(self) -> None:

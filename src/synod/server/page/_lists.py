@@ -9,10 +9,10 @@ from typing import Any, Final
 
 from synod.base import JOBS_PATH, SERVICES_PATH, SETTINGS_PATH, SHARDS_PATH, read_json
 
+from ._authorized_view import AuthorizedView, Document, text
 from ._callers import Reported, reported
-from ._drains import address_of, wishes
-from ._sight import Document, Sight, text
-from ._steps import Steps
+from ._drains import address_of, drain_requests
+from ._time_slice import TimeSlice
 
 TEXT_CHARS_MAX: Final = 500
 """Maximum length of a text in a list."""
@@ -32,23 +32,23 @@ HISTORY_MAX: Final = 20
 """Versions of settings that are shown."""
 
 
-async def services(sight: Sight, steps: Steps) -> list[Document]:
+async def services(view: AuthorizedView, time_slice: TimeSlice) -> list[Document]:
     """Return each service with its instances, and how the keys are divided."""
     found: dict[str, Document] = {}
-    for name in sight.names(SERVICES):
-        entries, drained = sight.documents(SERVICES + b"/" + name), wishes(sight, name)
-        reports = reported(sight, name)
+    for name in view.names(SERVICES):
+        entries, drained = view.documents(SERVICES + b"/" + name), drain_requests(view, name)
+        reports = reported(view, name)
         instances = []
         for entry, one in entries:
             instance = _instance(entry, one, _number(one.get("weight"), 100), drained.get(entry))
             reports.add_to(instance, entry)
             instances.append(instance)
         found[text(name)] = _service(name, reports, instances)
-        await steps.done()
-    for name in sight.names(SHARDS):
-        reports = reported(sight, name)
-        _add_shards(sight, name, found.setdefault(text(name), _service(name, reports, [])), reports)
-        await steps.done()
+        await time_slice.checkpoint()
+    for name in view.names(SHARDS):
+        reports = reported(view, name)
+        _add_shards(view, name, found.setdefault(text(name), _service(name, reports, [])), reports)
+        await time_slice.checkpoint()
     return [service for _, service in sorted(found.items())]
 
 
@@ -77,14 +77,14 @@ def _service(name: bytes, reports: Reported, instances: list[Document]) -> Docum
     }
 
 
-def _add_shards(sight: Sight, name_of_service: bytes, service: Document, reports: Reported) -> None:
-    path, drained = SHARDS + b"/" + name_of_service, wishes(sight, name_of_service)
-    table = sight.document(path + b"/table") or {}
+def _add_shards(view: AuthorizedView, name_of_service: bytes, service: Document, reports: Reported) -> None:
+    path, drained = SHARDS + b"/" + name_of_service, drain_requests(view, name_of_service)
+    table = view.document(path + b"/table") or {}
     names, owners = (found if isinstance(found := table.get(key), list) else [] for key in ("instances", "owners"))
     counted = Counter(str(names[owner]) for owner in owners if isinstance(owner, int) and 0 <= owner < len(names))
-    entries = list(sight.documents(path + b"/instances"))
+    entries = list(view.documents(path + b"/instances"))
     known = {address_of(instance): instance for instance in service["instances"]}
-    suspected = _suspected(sight, path + b"/suspects")
+    suspected = _suspected(view, path + b"/suspects")
     for name, one in entries:
         instance = known.get(_text(one, "address"))
         if instance is None:
@@ -98,25 +98,25 @@ def _add_shards(sight: Sight, name_of_service: bytes, service: Document, reports
     service["free"] = len(owners) - sum(counted.get(name, 0) for name, _ in entries)
 
 
-def _suspected(sight: Sight, directory: bytes) -> Counter[str]:
+def _suspected(view: AuthorizedView, directory: bytes) -> Counter[str]:
     """Return for each instance how many others report that it does not respond at its internal port."""
     counted: Counter[str] = Counter()
-    for watcher in sight.names(directory):
+    for watcher in view.names(directory):
         with contextlib.suppress(ValueError):
-            names = read_json(sight.value(directory + b"/" + watcher) or b"null")
+            names = read_json(view.value(directory + b"/" + watcher) or b"null")
             if isinstance(names, list):
                 counted.update({name for name in names if isinstance(name, str)})
     return counted
 
 
-async def jobs(sight: Sight, steps: Steps) -> list[Document]:
+async def jobs(view: AuthorizedView, time_slice: TimeSlice) -> list[Document]:
     """Return what is known of each job; times are in milliseconds."""
     found = []
-    for app in sight.names(JOBS):
-        for name, record in sight.documents(JOBS + b"/" + app):
+    for app in view.names(JOBS):
+        for name, record in view.documents(JOBS + b"/" + app):
             path = JOBS + b"/" + app + b"/" + name.encode()
             state = _text(record, "state") or "new"
-            if state == "running" and path + b"/run" not in sight.tree.nodes:
+            if state == "running" and path + b"/run" not in view.tree.nodes:
                 state = "interrupted"
             found.append(
                 {
@@ -132,49 +132,49 @@ async def jobs(sight: Sight, steps: Steps) -> list[Document]:
                     "revision": _text(record, "revision"),
                 }
             )
-            await steps.done()
+            await time_slice.checkpoint()
     return found
 
 
-async def settings(sight: Sight, steps: Steps) -> list[Document]:
+async def settings(view: AuthorizedView, time_slice: TimeSlice) -> list[Document]:
     """Return the settings below /settings, with the instances that use them and the latest versions.
 
     Each value is a text of JSON: a browser would round large numbers.
     """
     found, left = [], [SETTINGS]
     while left:
-        await steps.done()
+        await time_slice.checkpoint()
         path = left.pop()
-        now, value = _version(sight, path), sight.value(path)
-        is_settings = now is not None or path + b"/trials" in sight.tree.nodes
-        names = [name for name in sight.names(path) if not (is_settings and name in BELOW_SETTINGS)]
+        now, value = _version(view, path), view.value(path)
+        is_settings = now is not None or path + b"/trials" in view.tree.nodes
+        names = [name for name in view.names(path) if not (is_settings and name in BELOW_SETTINGS)]
         left += [path + b"/" + name for name in reversed(names)]
         kept = None  # what the instances go on with, if another program has written something else there
         if is_settings and value is not None and not (value and now):
-            numbers = reversed(sight.names(path + b"/history"))
-            kept = next(filter(None, (_version(sight, path + b"/history/" + one) for one in numbers)), None)
+            numbers = reversed(view.names(path + b"/history"))
+            kept = next(filter(None, (_version(view, path + b"/history/" + one) for one in numbers)), None)
         now = kept or now
         if now is None:
             continue
         instances = [
             {"name": _text(one, "name"), "version": _number(one.get("version"), 0), "refused": _text(one, "refused")}
-            for _, one in sight.documents(path + b"/instances")
+            for _, one in view.documents(path + b"/instances")
         ]
-        history = await _history(sight, path + b"/history", steps)
+        history = await _history(view, path + b"/history", time_slice)
         found.append(
             {"path": text(path), "now": now, "history": history, "instances": instances, "is_overwritten": bool(kept)}
         )
     return found
 
 
-async def _history(sight: Sight, path: bytes, steps: Steps) -> list[Document]:
+async def _history(view: AuthorizedView, path: bytes, time_slice: TimeSlice) -> list[Document]:
     """Return the latest versions, the newest first, each with what it changed."""
     versions = []
-    for number in sight.names(path)[-HISTORY_MAX - 1 :]:
-        version = _version(sight, path + b"/" + number)
+    for number in view.names(path)[-HISTORY_MAX - 1 :]:
+        version = _version(view, path + b"/" + number)
         if version is not None:
             versions.append(version)
-        await steps.done()
+        await time_slice.checkpoint()
     history = []
     for before, after in zip([_NOTHING_SET, *versions], versions, strict=False):
         changes = _changes(before, after) if before["version"] == after["version"] - 1 else []
@@ -204,11 +204,11 @@ def _short(written: str | None) -> str | None:
 _NOTHING_SET: Final[Document] = {"version": 0, "values": {}, "environments": {}, "at": "", "by": "", "why": ""}
 
 
-def _version(sight: Sight, path: bytes) -> Document | None:
+def _version(view: AuthorizedView, path: bytes) -> Document | None:
     """Return a published version of settings; None if the znode holds something else."""
-    if sight.value(path) == b"" and path + b"/instances" in sight.tree.nodes:
+    if view.value(path) == b"" and path + b"/instances" in view.tree.nodes:
         return _NOTHING_SET  # programs follow it
-    one = sight.document(path) or {}
+    one = view.document(path) or {}
     values, environments = one.get("values") or {}, one.get("environments") or {}
     parts = (values, *environments.values()) if isinstance(environments, dict) else (None,)
     if type(one.get("version")) is not int or not all(isinstance(part, dict) for part in parts):

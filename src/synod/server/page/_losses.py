@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from synod.core.tree import permits_read
 
-from ._queues import SHARED, Contender, contender_of, directory_of
-from ._sight import Document, Sight, text
+from ._authorized_view import AuthorizedView, Document, text
+from ._locks import SHARED, Contender, contender_of, directory_of
 
 if TYPE_CHECKING:
     from synod.core.tree import Loss, Tree
@@ -34,9 +34,9 @@ class Losses:
         if len(self._taken) > TAKEN_MAX:
             self._taken.popitem(last=False)
 
-    def of(self, sight: Sight, lock: bytes) -> list[Document]:
+    def of(self, view: AuthorizedView, lock: bytes) -> list[Document]:
         """Return the latest holders that lost a lock, the last one first."""
-        tree = sight.tree
+        tree = view.tree
         if self._read != (tree, tree.losses.count):
             self._read = tree, tree.losses.count
             self._sort(tree)
@@ -44,10 +44,10 @@ class Losses:
         shown = lock
         while shown and shown not in tree.nodes:
             shown = shown.rpartition(b"/")[0]  # the cell deletes empty directories of locks after a while
-        if not found or not sight.may_list(shown):
+        if not found or not view.may_list(shown):
             return []
         return [
-            self._described(sight, loss, one) for loss, one in found if permits_read(loss.acl_above, sight.identities)
+            self._described(view, loss, one) for loss, one in found if permits_read(loss.acl_above, view.identities)
         ]
 
     def _sort(self, tree: Tree) -> None:
@@ -61,15 +61,15 @@ class Losses:
             if (loss.first == loss.path or shares) and len(known) < BEFORE_MAX:
                 known.append((loss, one))
 
-    def _described(self, sight: Sight, loss: Loss, one: Contender) -> Document:
-        identifier = one.identifier if permits_read(loss.acl, sight.identities) else ""
+    def _described(self, view: AuthorizedView, loss: Loss, one: Contender) -> Document:
+        identifier = one.identifier if permits_read(loss.acl, view.identities) else ""
         taken = self._taken.get(text(loss.path))
         by, why = taken or (f"0x{loss.by:x}" if loss.by else "", "")
-        teller: Any = one.teller
+        origin: Any = one.origin
         return {
-            "name": identifier or (teller.what if teller else ""),
-            "host": teller.host if teller else "",
-            "pid": teller.pid if teller else 0,
+            "name": identifier or (origin.what if origin else ""),
+            "host": origin.host if origin else "",
+            "pid": origin.pid if origin else 0,
             "session": f"0x{one.session:x}",
             "since_ms": one.since_ms,
             "lost_ms": loss.at_ms,

@@ -13,16 +13,16 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
 from starlette.routing import Route
 
-from ._answers import KEPT_S, Answers
-from ._browse import Browser
+from ._authorized_view import AuthorizedView, Document
+from ._browse import TreeBrowser
 from ._callers import Ask, Callers
-from ._events import Events
+from ._diagnosis import deadlocks, troubles
+from ._events import LogEvents
 from ._lists import MAKERS
+from ._locks import LockScan, LockScanner, Queue, VisibleLocks, described, queue_at
 from ._losses import Losses
-from ._queues import Locks, Look, Queue, View, described, queue_at
-from ._sight import Document, Sight
-from ._steps import Steps
-from ._verdict import deadlocks, troubles
+from ._result_cache import KEPT_S, ResultCache
+from ._time_slice import TimeSlice
 
 FILES: Final = {
     "/": ("index.html", "text/html"),
@@ -54,11 +54,11 @@ CONTENDERS_MAX: Final = 1_000
 OLD_MS: Final = 5_000
 """Minimum age of a look at the locks that the page mentions."""
 
-See = Callable[[Request], "Sight | str"]
+Authorize = Callable[[Request], "AuthorizedView | str"]
 """Returns what the caller of a request may see, or why the request is refused."""
 
 
-class Shared:
+class DashboardState:
     """What all viewers of a replica's page share.
 
     Args:
@@ -66,16 +66,16 @@ class Shared:
         ask: asks the callers of services for reports.
     """
 
-    def __init__(self, events: Events, ask: Ask) -> None:
+    def __init__(self, events: LogEvents, ask: Ask) -> None:
         self.events = events
         self.losses = Losses()
         self.callers = Callers(ask)
-        self.locks = Locks()
-        self.browser = Browser()
-        self.answers = Answers()
+        self.locks = LockScanner()
+        self.browser = TreeBrowser()
+        self.results = ResultCache()
 
 
-class Written(NamedTuple):
+class EncodedDocument(NamedTuple):
     """A document as it is sent, with its ETag."""
 
     document: Document
@@ -83,12 +83,12 @@ class Written(NamedTuple):
     tag: str
 
 
-def page_routes(see: See, shared: Shared) -> list[Route]:
+def page_routes(authorize: Authorize, shared: DashboardState) -> list[Route]:
     """Return the routes.
 
     Args:
-        see: judges a request.
-        shared: see `Shared`.
+        authorize: judges a request.
+        shared: see `DashboardState`.
     """
 
     def served(name: str, kind: str) -> Callable[[Request], Response]:
@@ -103,18 +103,18 @@ def page_routes(see: See, shared: Shared) -> list[Route]:
         return serve
 
     async def data(request: Request) -> Response:
-        sight = see(request)
-        if isinstance(sight, str):
-            return PlainTextResponse(f"{sight}\n", 403)
-        written = await _answer(request.path_params["name"], request, sight, shared)
-        if written is None:
+        view = authorize(request)
+        if isinstance(view, str):
+            return PlainTextResponse(f"{view}\n", 403)
+        encoded = await _answer(request.path_params["name"], request, view, shared)
+        if encoded is None:
             return JSONResponse({"error": "there is no such znode, or your login may not read it"}, 404, HEADERS)
-        headers = {**HEADERS, "ETag": written.tag, "X-Time": str(sight.wall_ms)}
+        headers = {**HEADERS, "ETag": encoded.tag, "X-Time": str(view.wall_ms)}
         headers["X-Chroot"] = "understood"  # an older replica ignores the parameter, and would show another environment
-        headers["X-Readable"] = json.dumps(sight.status["readable"])
-        if request.headers.get("if-none-match") == written.tag:
+        headers["X-Readable"] = json.dumps(view.status["readable"])
+        if request.headers.get("if-none-match") == encoded.tag:
             return Response(status_code=304, headers=headers)
-        return Response(written.body, media_type="application/json", headers=headers)
+        return Response(encoded.body, media_type="application/json", headers=headers)
 
     files = [Route(path, served(name, kind)) for path, (name, kind) in FILES.items()]
     return [*files, Route("/page/{name}", data)]
@@ -124,88 +124,92 @@ def _tag(body: bytes) -> str:
     return f'"{hashlib.blake2b(body, digest_size=8).hexdigest()}"'
 
 
-def _write(document: Document) -> Written:
+def _write(document: Document) -> EncodedDocument:
     body = json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode("utf-8", "replace")
-    return Written(document, body, _tag(body))
+    return EncodedDocument(document, body, _tag(body))
 
 
-async def _answer(name: str, request: Request, sight: Sight, shared: Shared) -> Written | None:
+async def _answer(name: str, request: Request, view: AuthorizedView, shared: DashboardState) -> EncodedDocument | None:
     find, path, after = (request.query_params.get(key, "") for key in ("find", "path", "after"))
     if name == "tree":
-        return await _tree(sight, shared, find, path, after)
+        return await _tree(view, shared, find, path, after)
     if name in ("locks", "services"):  # for the commands of these names
-        sight = sight.limited_to(request.query_params.get("chroot", ""))
+        view = view.limited_to(request.query_params.get("chroot", ""))
     if name in MAKERS:
-        written = await _list(name, sight, shared)
-        if name == "services" and not sight.chroot:
-            shared.callers.looked(written.document[name])
-        return written
+        encoded = await _list(name, view, shared)
+        if name == "services" and not view.chroot:
+            shared.callers.looked(encoded.document[name])
+        return encoded
     if name not in DATA:
         return None
-    look = await shared.answers.get("look", partial(shared.locks.look, sight.tree, sight.wall_ms), KEPT_S)
+    scan = await shared.results.get("look", partial(shared.locks.scan, view.tree, view.wall_ms), KEPT_S)
     if name == "now":
-        return _write(await _now(sight, look, shared) | {"events": shared.events.latest(12) if sight.may_act else []})
-    return await (_one_lock(sight, look, shared, path) if path else _locks(sight, look, shared, find))
+        return _write(await _now(view, scan, shared) | {"events": shared.events.latest(12) if view.may_act else []})
+    return await (_one_lock(view, scan, shared, path) if path else _locks(view, scan, shared, find))
 
 
-async def _tree(sight: Sight, shared: Shared, find: str, path: str, after: str) -> Written | None:
+async def _tree(
+    view: AuthorizedView, shared: DashboardState, find: str, path: str, after: str
+) -> EncodedDocument | None:
     """Return the paths that contain a text, or one znode."""
 
-    async def make(steps: Steps) -> Written | None:
-        found = await shared.browser.search(sight, find, steps) if find else shared.browser.browse(sight, path, after)
+    async def make(time_slice: TimeSlice) -> EncodedDocument | None:
+        found = (
+            await shared.browser.search(view, find, time_slice) if find else shared.browser.browse(view, path, after)
+        )
         return None if found is None else _write(found)
 
-    return await shared.answers.get(("tree", find, path, after, *sight.identities), make, KEPT_S if find else 0)
+    return await shared.results.get(("tree", find, path, after, *view.identities), make, KEPT_S if find else 0)
 
 
-async def _list(name: str, sight: Sight, shared: Shared) -> Written:
+async def _list(name: str, view: AuthorizedView, shared: DashboardState) -> EncodedDocument:
     """Return one of the lists in `MAKERS`."""
 
-    async def make(steps: Steps) -> Written:
-        return _write({name: await MAKERS[name](sight.inside(), steps)})
+    async def make(time_slice: TimeSlice) -> EncodedDocument:
+        return _write({name: await MAKERS[name](view.inside(), time_slice)})
 
-    return await shared.answers.get((name, *sight.key), make)
+    return await shared.results.get((name, *view.key), make)
 
 
-async def _one_lock(sight: Sight, look: Look, shared: Shared, path: str) -> Written:
+async def _one_lock(view: AuthorizedView, scan: LockScan, shared: DashboardState, path: str) -> EncodedDocument:
     """Return one lock as it is at this moment: `synod locks --break` takes the holder from this."""
-    about_all = _about_all(sight, look, await look.view(sight))
-    sight, one = sight.knowing(path), queue_at(sight.tree, path)
-    shown = described([one] if one else [], sight, shared.losses, 1, contenders=CONTENDERS_MAX)
+    about_all = _about_all(view, scan, await scan.visible(view))
+    view, one = view.knowing(path), queue_at(view.tree, path)
+    shown = described([one] if one else [], view, shared.losses, 1, contenders=CONTENDERS_MAX)
     raw = path.encode(errors="surrogatepass")
-    before = shared.losses.of(sight, raw)
-    is_hidden = raw in sight.tree.nodes and not sight.may_list(raw)  # a client gets NoAuth for it
+    before = shared.losses.of(view, raw)
+    is_hidden = raw in view.tree.nodes and not view.may_list(raw)  # a client gets NoAuth for it
     return _write({"locks": shown, "more": 0, "before": before, "is_hidden": is_hidden, **about_all})
 
 
-async def _locks(sight: Sight, look: Look, shared: Shared, find: str) -> Written:
+async def _locks(view: AuthorizedView, scan: LockScan, shared: DashboardState, find: str) -> EncodedDocument:
     """Return the locks for which clients wait, or those whose path or contenders contain a text."""
-    view, knowing = await look.view(sight), sight.knowing(find)
-    wanted: list[Queue] = view.waited
+    visible, knowing = await scan.visible(view), view.knowing(find)
+    wanted: list[Queue] = visible.waited
     if find:
-        wanted = await shared.answers.get(("find", find, *sight.key), partial(look.find, knowing, find))
+        wanted = await shared.results.get(("find", find, *view.key), partial(scan.find, knowing, find))
 
-    async def make(_: Steps) -> Written:
+    async def make(_: TimeSlice) -> EncodedDocument:
         shown, more = described(wanted, knowing, shared.losses, LOCKS_MAX), max(0, len(wanted) - LOCKS_MAX)
-        return _write({"locks": shown, "more": more, "before": [], **_about_all(sight, look, view)})
+        return _write({"locks": shown, "more": more, "before": [], **_about_all(view, scan, visible)})
 
-    return await shared.answers.get(("locks", find, *sight.key), make)
+    return await shared.results.get(("locks", find, *view.key), make)
 
 
-def _about_all(sight: Sight, look: Look, view: View) -> Document:
+def _about_all(view: AuthorizedView, scan: LockScan, visible: VisibleLocks) -> Document:
     """Return what each answer about locks says of all of them."""
-    circles = list(deadlocks(sight, view))
+    cycles = list(deadlocks(view, visible))
     return {
-        "held": view.held,
-        "idle": view.held - len(view.waited),
-        "deadlocks": [one["locks"] for one in circles if one["kind"] == "act"],
-        "suspected": [one["locks"] for one in circles if one["kind"] != "act"],
-        "looked_ms": look.looked_ms,
+        "held": visible.held,
+        "idle": visible.held - len(visible.waited),
+        "deadlocks": [one["locks"] for one in cycles if one["kind"] == "act"],
+        "suspected": [one["locks"] for one in cycles if one["kind"] != "act"],
+        "looked_ms": scan.looked_ms,
     }
 
 
-async def _now(sight: Sight, look: Look, shared: Shared) -> Document:
-    status, view = sight.status, await look.view(sight)
+async def _now(view: AuthorizedView, scan: LockScan, shared: DashboardState) -> Document:
+    status, visible = view.status, await scan.visible(view)
     behind = max(0, status["chosen_slot"] - status["applied_slot"])
     replicas = [{"id": status["id"], "host": status["http"], "is_here": True, "lag": behind, "connected": True}]
     replicas += [
@@ -219,21 +223,21 @@ async def _now(sight: Sight, look: Look, shared: Shared) -> Document:
         for one in status["peers"]
     ]
     tls = status["tls"]
-    jobs, services = [(await _list(name, sight, shared)).document[name] for name in ("jobs", "services")]
+    jobs, services = [(await _list(name, view, shared)).document[name] for name in ("jobs", "services")]
     return {
         "cell_id": status["cell_id"],
         "id": status["id"],
         "leader": status["leader"],
         "readable": status["readable"],
-        "may_act": sight.may_act,
-        "troubles": troubles(sight, view, jobs, services),
+        "may_act": view.may_act,
+        "troubles": troubles(view, visible, jobs, services),
         "replicas": sorted(replicas, key=lambda one: one["id"]),
         "clients": status["connections"],
         "znodes": status["znodes"],
         "certificate_ms": tls["expires_ms"] if tls else None,
         "last_election": status["last_election"],
-        "held": view.held,
-        "waiting": view.waiting,
-        "looked_ms": look.looked_ms if sight.wall_ms - look.looked_ms > OLD_MS else None,
-        "locks": described(view.waited, sight, shared.losses, 5),
+        "held": visible.held,
+        "waiting": visible.waiting,
+        "looked_ms": scan.looked_ms if view.wall_ms - scan.looked_ms > OLD_MS else None,
+        "locks": described(visible.waited, view, shared.losses, 5),
     }

@@ -17,8 +17,8 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple, Protocol
 from synod.base import JOBS_PATH, LEASE_MARK, LOCK_MARK, READ_LOCK_MARK, SHARDS_PATH
 from synod.core.tree import permits_read
 
-from ._sight import Document, Sight, text
-from ._steps import Steps
+from ._authorized_view import AuthorizedView, Document, text
+from ._time_slice import TimeSlice
 
 if TYPE_CHECKING:
     from synod.core.tree import Tree
@@ -29,7 +29,7 @@ _CONTENDER: Final = re.compile(
     rf"(?P<id>.*?)(?P<mark>{LOCK_MARK}|{READ_LOCK_MARK}|{LEASE_MARK}|-lock-|-latch-)(?P<number>-?\d{{1,12}})$".encode(),
     re.DOTALL,
 )
-_TELLING: Final = re.compile(
+_ORIGIN: Final = re.compile(
     r"(?P<what>.+)\.(?P<host>[^.]+)\.(?P<pid>\d{1,10})\.(?P<task>\d{1,20})-[0-9a-f]{16}$", re.DOTALL
 )
 
@@ -45,28 +45,28 @@ LONG_MS: Final = 60_000
 """A wait for a lock that is worth a look."""
 
 BRIEF_MS: Final = 2_000
-"""Minimum wait in a circle of known tasks: many locks are waited for with a timeout, and queues change during a look."""
+"""Minimum wait in a cycle of known tasks: many locks are waited for with a timeout, and queues change during a look."""
 
 QUEUE_MAX: Final = 10
 """Contenders of a lock that a list shows."""
 
 HOLDERS_MAX: Final = 20
-"""Maximum number of holders of one lock that are followed in the search for circles: readers may be very many."""
+"""Maximum number of holders of one lock that are followed in the search for cycles: readers may be very many."""
 
-CIRCLES_MAX: Final = 20
-"""Maximum number of circles of clients that wait for each other."""
+CYCLES_MAX: Final = 20
+"""Maximum number of cycles of clients that wait for each other."""
 
 IDENTIFIER_BYTES_MAX: Final = 200
 """Maximum part of a contender's identifier that is shown."""
 
-AT_ONCE: Final = 1_000
+PATHS_PER_CHECK: Final = 1_000
 """Paths that are sorted into their directories between two looks at the clock."""
 
 VIEWS_MAX: Final = 100
 """Views of one look that are kept for viewers with other rights."""
 
 
-class Teller(NamedTuple):
+class Origin(NamedTuple):
     """Where a contender runs, as its name tells it."""
 
     what: str
@@ -86,7 +86,7 @@ class Contender:
         token: its fencing token.
         is_shared: whether others of its kind may hold the lock at the same time.
         identifier: the text that it gave, shown only to users that may read its znode.
-        teller: what its name tells; None if it tells nothing.
+        origin: what its name tells; None if it tells nothing.
 
     Attributes:
         task: identifies what waits as one: the task if the name tells it, else the session.
@@ -99,36 +99,36 @@ class Contender:
     token: int
     is_shared: bool
     identifier: str
-    teller: Teller | None = None
+    origin: Origin | None = None
     task: object = field(init=False)
 
     def __post_init__(self) -> None:
-        self.task = (self.session, *self.teller[1:]) if self.teller else self.session
+        self.task = (self.session, *self.origin[1:]) if self.origin else self.session
 
-    def described(self, sight: Sight) -> Document:
+    def described(self, view: AuthorizedView) -> Document:
         """Return what a page shows of it."""
-        silent = sight.silent_ms(self.session)
-        known = sight.tree.sessions.get(self.session)
+        silent = view.silent_ms(self.session)
+        known = view.tree.sessions.get(self.session)
         return {
             "node": text(self.path.rpartition(b"/")[2]),
-            "name": self.named(sight),
-            "host": self.teller.host if self.teller else "",
-            "pid": self.teller.pid if self.teller else 0,
+            "name": self.named(view),
+            "host": self.origin.host if self.origin else "",
+            "pid": self.origin.pid if self.origin else 0,
             "session": f"0x{self.session:x}",
             "since_ms": self.since_ms,
             "silent_ms": silent,
             "passes_in_ms": max(0, known.timeout_ms - silent) if silent and known is not None else None,
         }
 
-    def named(self, sight: Sight) -> str:
+    def named(self, view: AuthorizedView) -> str:
         """Return its name, as far as the viewer may know it."""
-        identifier = text((sight.value(self.path) or b"")[:IDENTIFIER_BYTES_MAX])
-        return identifier or (self.teller.what if self.teller else "")
+        identifier = text((view.value(self.path) or b"")[:IDENTIFIER_BYTES_MAX])
+        return identifier or (self.origin.what if self.origin else "")
 
-    def has(self, wanted: str, sight: Sight) -> bool:
+    def has(self, wanted: str, view: AuthorizedView) -> bool:
         """Whether its name, host, process or session contains a text in lower case."""
-        place = f"{self.teller.host}:{self.teller.pid}" if self.teller else ""
-        return wanted in f"{self.named(sight)}\n{place}\n0x{self.session:x}".lower()
+        place = f"{self.origin.host}:{self.origin.pid}" if self.origin else ""
+        return wanted in f"{self.named(view)}\n{place}\n0x{self.session:x}".lower()
 
 
 @dataclass(slots=True)
@@ -160,26 +160,26 @@ class Queue:
         return Queue(self.path, left) if len(left) > QUEUE_MAX else _read(tree, self.path)
 
 
-class View(NamedTuple):
+class VisibleLocks(NamedTuple):
     """The locks that a viewer may see.
 
     Args:
         waited: those for which clients wait, the longest wait first.
         held: how many there are in all.
         waiting: how many clients wait.
-        circles: of clients that wait for each other: in each, the holders of the locks that it consists of.
-        queues: the locks in these circles, by their paths.
+        cycles: of clients that wait for each other: in each, the holders of the locks that it consists of.
+        queues: the locks in these cycles, by their paths.
     """
 
     waited: list[Queue]
     held: int
     waiting: int
-    circles: list[list[Contender]]
+    cycles: list[list[Contender]]
     queues: dict[bytes, Queue]
 
-    def lasts(self, circle: list[Contender], tree: Tree) -> bool:
-        """Whether each holder in a circle is still there, and the one before it still waits for its lock."""
-        for before, holder in zip([circle[-1], *circle], circle, strict=False):
+    def lasts(self, cycle: list[Contender], tree: Tree) -> bool:
+        """Whether each holder in a cycle is still there, and the one before it still waits for its lock."""
+        for before, holder in zip([cycle[-1], *cycle], cycle, strict=False):
             task, queue = before.task, self.queues[directory_of(holder)]
             waits = any(
                 one.path in tree.nodes for one in queue.waiting() if one.session == before.session and one.task == task
@@ -189,115 +189,115 @@ class View(NamedTuple):
         return True
 
 
-class Look:
+class LockScan:
     """What one look at all locks has found. What it means for viewers with the same rights is computed once."""
 
     def __init__(self, queues: dict[bytes, Queue], looked_ms: int) -> None:
         self.looked_ms = looked_ms
         self._queues = queues
         self._waited: list[Queue] = []
-        self._circles: list[list[Contender]] = []
-        self._views: dict[tuple[object, ...], View] = {}
+        self._cycles: list[list[Contender]] = []
+        self._views: dict[tuple[object, ...], VisibleLocks] = {}
         self._alike: Counter[tuple[bytes, Any]] | None = None  # locks by their parent and access list
-        self._cost = Steps()
+        self._cost = TimeSlice()
 
-    async def sort(self, steps: Steps) -> None:
+    async def sort(self, time_slice: TimeSlice) -> None:
         """Sort the queues, and find the contenders that wait. The time of later views is added to these steps."""
-        self._cost = steps
+        self._cost = time_slice
         for queue in self._queues.values():
             if len(queue.contenders) > 1:
                 queue.contenders.sort(key=lambda one: one.number)
                 if len(queue.contenders) > len(queue.holders()) and not _OWN_ELECTION.fullmatch(queue.path):
                     self._waited.append(queue)
-            await steps.done()
+            await time_slice.checkpoint()
         self._waited.sort(key=lambda queue: queue.waiting()[0].since_ms)
-        self._circles = circles(await self._waits(steps))
+        self._cycles = cycles(await self._waits(time_slice))
 
-    async def _waits(self, steps: Steps) -> dict[object, list[Contender]]:
+    async def _waits(self, time_slice: TimeSlice) -> dict[object, list[Contender]]:
         """Return for each task the holders for which it waits, one for each of their tasks.
 
         Tasks of one session may wait for each other without harm, and two sessions that wait for each other may have several
         tasks each. So without names that tell the task, only long waits count.
         """
         waits: dict[object, dict[object, Contender]] = {}
-        holding: set[object] = set()  # only these tasks can be in a circle
+        holding: set[object] = set()  # only these tasks can be in a cycle
         for queue in self._waited:
             holding.update([one.task for one in queue.holders()])
-            await steps.done()
+            await time_slice.checkpoint()
         for queue in self._waited:
             holders = queue.holders()[:HOLDERS_MAX]
             for one in [one for one in queue.waiting() if one.task in holding]:
                 waited_ms = self.looked_ms - one.since_ms
                 for ahead in holders:
-                    is_known = one.teller is not None and ahead.teller is not None
+                    is_known = one.origin is not None and ahead.origin is not None
                     if waited_ms >= (BRIEF_MS if is_known else LONG_MS) and one.task != ahead.task:
                         waits.setdefault(one.task, {}).setdefault(ahead.task, ahead)
-                await steps.done()
-            await steps.done()
+                await time_slice.checkpoint()
+            await time_slice.checkpoint()
         return {task: list(ahead.values()) for task, ahead in waits.items()}
 
-    async def view(self, sight: Sight) -> View:
+    async def visible(self, view: AuthorizedView) -> VisibleLocks:
         """Return what a viewer may see of it."""
-        key = sight.key
+        key = view.key
         if key not in self._views:
-            steps, waited = Steps(), []
-            held = await self._held(sight, steps)
+            time_slice, waited = TimeSlice(), []
+            held = await self._held(view, time_slice)
             for queue in self._waited:
-                if sight.may_find(queue.path):
+                if view.may_find(queue.path):
                     waited.append(queue)
-                await steps.done()
-            shown = [one for one in self._circles if all(sight.may_find(directory_of(holder)) for holder in one)]
+                await time_slice.checkpoint()
+            shown = [one for one in self._cycles if all(view.may_find(directory_of(holder)) for holder in one)]
             queues = {path: self._queues[path] for one in shown for path in map(directory_of, one)}
             if len(self._views) >= VIEWS_MAX:
                 self._views.clear()
-            self._views[key] = View(waited, held, sum(len(queue.waiting()) for queue in waited), shown, queues)
-            steps.pause()
-            self._cost.took += steps.took
+            self._views[key] = VisibleLocks(waited, held, sum(len(queue.waiting()) for queue in waited), shown, queues)
+            time_slice.pause()
+            self._cost.took += time_slice.took
         return self._views[key]
 
-    async def _held(self, sight: Sight, steps: Steps) -> int:
+    async def _held(self, view: AuthorizedView, time_slice: TimeSlice) -> int:
         """Count the locks that a viewer can find. Locks with the same parent and access list are judged together."""
         if self._alike is None:
             alike: Counter[tuple[bytes, Any]] = Counter()
             for path in self._queues:
-                if (node := sight.tree.nodes.get(path or b"/")) is not None:
+                if (node := view.tree.nodes.get(path or b"/")) is not None:
                     alike[path.rpartition(b"/")[0], node.acl] += 1
-                await steps.done()
+                await time_slice.checkpoint()
             self._alike = alike
         held = 0
         for (parent, acl), count in self._alike.items():
-            held += count * (sight.may_find(parent) and permits_read(acl, sight.identities))
-            await steps.done()
+            held += count * (view.may_find(parent) and permits_read(acl, view.identities))
+            await time_slice.checkpoint()
         return held
 
-    async def find(self, sight: Sight, wanted: str, steps: Steps) -> list[Queue]:
+    async def find(self, view: AuthorizedView, wanted: str, time_slice: TimeSlice) -> list[Queue]:
         """Return the locks with a text in their path or their clients, as far as a viewer may see them.
 
         Args:
-            sight: of a viewer that knows `wanted`, which may be a path.
+            view: of a viewer that knows `wanted`, which may be a path.
             wanted: the text.
-            steps: of this search.
+            time_slice: of this search.
         """
         wanted, found = wanted.lower(), []
         for queue in self._queues.values():
-            if sight.may_find(queue.path) and (
-                wanted in text(queue.path).lower() or any(one.has(wanted, sight) for one in queue.contenders)
+            if view.may_find(queue.path) and (
+                wanted in text(queue.path).lower() or any(one.has(wanted, view) for one in queue.contenders)
             ):
                 found.append(queue)
-            await steps.done()
+            await time_slice.checkpoint()
         return found
 
 
-class Locks:
+class LockScanner:
     """Looks at all locks of a cell. It keeps the queues of the last look: to read the names in them is most of the work."""
 
     def __init__(self) -> None:
         self._known: dict[bytes, tuple[int, list[bytes], Queue]] = {}  # with the directory's pzxid and ephemerals
 
-    async def look(self, tree: Tree, wall_ms: int, steps: Steps) -> Look:
+    async def scan(self, tree: Tree, wall_ms: int, time_slice: TimeSlice) -> LockScan:
         """Return what a new look finds."""
         known, queues = {}, {}
-        for directory, paths in (await _ephemerals(tree, steps)).items():
+        for directory, paths in (await _ephemerals(tree, time_slice)).items():
             node, kept = tree.nodes.get(directory or b"/"), self._known.get(directory)
             if node is None:
                 continue
@@ -305,27 +305,27 @@ class Locks:
                 kept = node.pzxid, paths, Queue(directory)
                 for path in paths:
                     _add(kept[2], tree, path)
-                    await steps.done()
+                    await time_slice.checkpoint()
             known[directory] = kept
             if kept[2].contenders:
                 queues[directory] = kept[2]
-            await steps.done()
+            await time_slice.checkpoint()
         if not self._known:  # the first look reads all names, so its time says nothing about the next one
-            steps.took = 0
+            time_slice.took = 0
         self._known = known
-        look = Look(queues, wall_ms)
-        await look.sort(steps)
-        return look
+        scan = LockScan(queues, wall_ms)
+        await scan.sort(time_slice)
+        return scan
 
 
-async def _ephemerals(tree: Tree, steps: Steps) -> dict[bytes, list[bytes]]:
+async def _ephemerals(tree: Tree, time_slice: TimeSlice) -> dict[bytes, list[bytes]]:
     """Return the paths of all ephemeral znodes, by their directories."""
     found: defaultdict[bytes, list[bytes]] = defaultdict(list)
     paths = list(chain.from_iterable(session.ephemerals for session in tree.sessions.values()))
-    for first in range(0, len(paths), AT_ONCE):
-        for path in paths[first : first + AT_ONCE]:
+    for first in range(0, len(paths), PATHS_PER_CHECK):
+        for path in paths[first : first + PATHS_PER_CHECK]:
             found[path.rpartition(b"/")[0]].append(path)
-        await steps.done()
+        await time_slice.checkpoint()
     return found
 
 
@@ -356,7 +356,7 @@ def contender_of(path: bytes, node: Ephemeral) -> Contender | None:
     match = _CONTENDER.match(path.rpartition(b"/")[2])
     if match is None:
         return None
-    told = _TELLING.match(text(match["id"]))
+    told = _ORIGIN.match(text(match["id"]))
     return Contender(
         path=path,
         number=int(match["number"]),
@@ -365,12 +365,12 @@ def contender_of(path: bytes, node: Ephemeral) -> Contender | None:
         token=node.czxid,
         is_shared=match["mark"] in SHARED,
         identifier=text((node.data or b"")[:IDENTIFIER_BYTES_MAX]),
-        teller=Teller(told["what"], told["host"], int(told["pid"]), told["task"]) if told else None,
+        origin=Origin(told["what"], told["host"], int(told["pid"]), told["task"]) if told else None,
     )
 
 
-def circles(waits: dict[object, list[Contender]]) -> list[list[Contender]]:
-    """Find the circles in what each task waits for: a search in depth, in which each task is visited once."""
+def cycles(waits: dict[object, list[Contender]]) -> list[list[Contender]]:
+    """Find the cycles in what each task waits for: a search in depth, in which each task is visited once."""
     found: list[list[Contender]] = []
     done: set[object] = set()
     for start in waits:
@@ -380,7 +380,7 @@ def circles(waits: dict[object, list[Contender]]) -> list[list[Contender]]:
         task = start
         while True:
             if task in at:
-                if len(found) == CIRCLES_MAX:
+                if len(found) == CYCLES_MAX:
                     return found
                 found.append(
                     [one for _, _, one in way[at[task] + 1 :] if one is not None] + ([following] if following else [])
@@ -422,13 +422,13 @@ def holder_named(tree: Tree, path: str, name: str) -> str:
 
 
 def described(
-    queues: Iterable[Queue], sight: Sight, losses: Losses, count: int, contenders: int = QUEUE_MAX
+    queues: Iterable[Queue], view: AuthorizedView, losses: Losses, count: int, contenders: int = QUEUE_MAX
 ) -> list[Document]:
     """Return the first locks of a list as a page shows them: as they are now, though the look was some time ago."""
     found = []
     for old in queues:
-        queue = old.present(sight.tree)
-        if queue is None or not sight.may_find(queue.path):
+        queue = old.present(view.tree)
+        if queue is None or not view.may_find(queue.path):
             continue
         waiting = queue.waiting()
         holders = len(queue.contenders) - len(waiting)
@@ -440,8 +440,8 @@ def described(
                 "holders": holders,
                 "waiting": len(waiting),
                 "waiting_since_ms": waiting[0].since_ms if waiting else None,
-                "queue": [one.described(sight) for one in queue.contenders[:contenders]],
-                "before": losses.of(sight, queue.path),
+                "queue": [one.described(view) for one in queue.contenders[:contenders]],
+                "before": losses.of(view, queue.path),
             }
         )
         if len(found) == count:

@@ -13,7 +13,7 @@ import time
 from collections.abc import Awaitable, Callable, Hashable
 from typing import Any, Final, TypeVar
 
-from ._steps import Steps
+from ._time_slice import TimeSlice
 
 T = TypeVar("T")
 
@@ -26,44 +26,44 @@ KEPT_S: Final = 1.0
 IN_USE_S: Final = 3.0
 """Maximum time since the last request for a result that counts as in use: a page asks once a second."""
 
-ANSWERS_MAX: Final = 200
+RESULTS_MAX: Final = 200
 """Maximum number of results that are kept."""
 
 
-class _Answer:
+class _CachedResult:
     """One result, or the work on it."""
 
-    def __init__(self, make: Callable[[Steps], Awaitable[Any]], at_least_s: float) -> None:
-        self.steps = Steps()
+    def __init__(self, make: Callable[[TimeSlice], Awaitable[Any]], at_least_s: float) -> None:
+        self.time_slice = TimeSlice()
         self.at_least_s = at_least_s
         self.asked_at = self.made_at = time.monotonic()
         self.task = asyncio.ensure_future(self._make(make))
 
-    async def _make(self, make: Callable[[Steps], Awaitable[T]]) -> T:
-        self.steps.resume()
+    async def _make(self, make: Callable[[TimeSlice], Awaitable[T]]) -> T:
+        self.time_slice.resume()
         try:
-            return await make(self.steps)
+            return await make(self.time_slice)
         finally:
-            self.steps.pause()
+            self.time_slice.pause()
             self.made_at = time.monotonic()
 
     def is_old(self, now: float, others: float) -> bool:
         """Whether it has rested for long enough, given the sum of the roots of the other results' costs."""
-        root = math.sqrt(self.steps.took)
+        root = math.sqrt(self.time_slice.took)
         return self.task.done() and now - self.made_at >= max(self.at_least_s, REST * root * (root + others))
 
 
-class Answers:
+class ResultCache:
     """The results of all viewers. The key of one that depends on access lists contains the viewer's identities."""
 
     def __init__(self) -> None:
-        self._kept: dict[Hashable, _Answer] = {}
+        self._kept: dict[Hashable, _CachedResult] = {}
 
     def forget(self) -> None:
         """Read all again: an operator has changed something, and looks for it."""
         self._kept.clear()
 
-    async def get(self, key: Hashable, make: Callable[[Steps], Awaitable[T]], at_least_s: float = 0.0) -> T:
+    async def get(self, key: Hashable, make: Callable[[TimeSlice], Awaitable[T]], at_least_s: float = 0.0) -> T:
         """Return a result: the one that is kept or under way, or a new one.
 
         Args:
@@ -73,10 +73,10 @@ class Answers:
         """
         now, answer = time.monotonic(), self._kept.get(key)
         in_use = (one for one in self._kept.values() if one is not answer and now - one.asked_at < IN_USE_S)
-        others = sum(math.sqrt(one.steps.took) for one in in_use)
+        others = sum(math.sqrt(one.time_slice.took) for one in in_use)
         if answer is None or answer.is_old(now, others):
             self._drop_unused(now)
-            answer = self._kept[key] = _Answer(make, at_least_s)
+            answer = self._kept[key] = _CachedResult(make, at_least_s)
         answer.asked_at = now
         result: T = await asyncio.shield(answer.task)
         return result
@@ -85,5 +85,5 @@ class Answers:
         for key, one in list(self._kept.items()):
             if now - one.asked_at >= IN_USE_S and one.is_old(now, 0):
                 del self._kept[key]
-        if len(self._kept) >= ANSWERS_MAX:
+        if len(self._kept) >= RESULTS_MAX:
             del self._kept[min(self._kept, key=lambda key: self._kept[key].asked_at)]

@@ -19,24 +19,24 @@ from ._security import Security
 logger = logging.getLogger("synod.server")
 
 REMIND_S: Final = 86_400.0
-LOOK_S: Final = 10.0
-UNREACHED_S: Final = 10.0
+CHECK_S: Final = 10.0
+UNREACHABLE_S: Final = 10.0
 """Time without a connection after which a peer is named. The restart of a replica mostly takes less."""
 
 
-async def remind(look: Callable[[], Iterable[str]]) -> None:
+async def log_warnings(current: Callable[[], Iterable[str]]) -> None:
     """Log each warning when it appears, and then once a day."""
     now = asyncio.get_running_loop().time
     said: dict[str, float] = {}
     while True:
-        for danger in look():
-            if danger not in said or now() >= said[danger] + REMIND_S:
-                said[danger] = now()
-                logger.warning("%s", danger)
-        await asyncio.sleep(LOOK_S)
+        for warning in current():
+            if warning not in said or now() >= said[warning] + REMIND_S:
+                said[warning] = now()
+                logger.warning("%s", warning)
+        await asyncio.sleep(CHECK_S)
 
 
-class Unreached:
+class UnreachablePeers:
     """The peers that this replica has called in vain since some time, with the reason of the last attempt."""
 
     def __init__(self) -> None:
@@ -55,8 +55,8 @@ class Unreached:
         self._known.pop(peer, None)
 
     def reasons(self) -> dict[int, str]:
-        """Return the last reason for each peer that was not reached for `UNREACHED_S`."""
-        before = time.monotonic() - UNREACHED_S
+        """Return the last reason for each peer that was not reached for `UNREACHABLE_S`."""
+        before = time.monotonic() - UNREACHABLE_S
         return {peer: reason for peer, (since, reason) in self._known.items() if since <= before}
 
 
@@ -65,14 +65,14 @@ def has_directory(config: Config) -> bool:
     return Path(config.data_dir, "identity.json").exists()
 
 
-def dangers(
+def current_warnings(
     config: Config,
     security: Security | None,
     now: datetime,
     *,
     had_directory: bool = False,
-    nameless: Mapping[str, str] | None = None,
-    unreached: Mapping[str, str] | None = None,
+    unresolved: Mapping[str, str] | None = None,
+    unreachable: Mapping[str, str] | None = None,
 ) -> Iterator[str]:
     """Yield the warnings that hold at present, a sentence each.
 
@@ -81,15 +81,15 @@ def dangers(
         security: with its certificate; None without TLS.
         now: in UTC.
         had_directory: whether its data directory existed at the start.
-        nameless: host names of peers that cannot be resolved here, with the reason.
-        unreached: addresses of other peers that cannot be reached, with the reason.
+        unresolved: host names of peers that cannot be resolved here, with the reason.
+        unreachable: addresses of other peers that cannot be reached, with the reason.
     """
-    for name, why in (nameless or {}).items():
+    for name, why in (unresolved or {}).items():
         yield (
             f"{name} has no address on this machine ({why}), so the replica there cannot be reached: add it to the name "
             f"service or /etc/hosts"
         )
-    for address, why in (unreached or {}).items():
+    for address, why in (unreachable or {}).items():
         yield (
             f"the replica at {address} cannot be reached from here ({why}): start it if it is down, else open this port of "
             f"its machine"

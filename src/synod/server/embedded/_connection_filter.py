@@ -1,7 +1,7 @@
 """The door of a local cell: it cuts the connections of clients, as a failing network would.
 
 A test asks for that with `LocalCell.cut`. The replica does not know of it: a client that is cut off just does not reach
-it. Read `Door.cut`, then `_Entrance.data_received`, which recognizes a client that comes back.
+it. Read `ConnectionFilter.cut`, then `_NewConnection.data_received`, which recognizes a client that comes back.
 """
 
 from __future__ import annotations
@@ -19,18 +19,18 @@ _ALL: Final = 0
 """Stands for every client; no session has this id."""
 
 
-class Door:
+class ConnectionFilter:
     """Lets clients in, unless they are cut off. All methods run on the cell's event loop."""
 
     def __init__(self) -> None:
         self._closed_until: dict[int, float] = {}
         self._clients: list[Any] = []
 
-    def protocol(self, client: Any) -> _Entrance:  # noqa: ANN401 -- a protocol of the server, perhaps compiled
+    def protocol(self, client: Any) -> _NewConnection:  # noqa: ANN401 -- a protocol of the server, perhaps compiled
         """Return the protocol with which a new connection begins."""
         self._clients = [known for known in self._clients if known.transport and not known.transport.is_closing()]
         self._clients.append(client)
-        return _Entrance(self, client)
+        return _NewConnection(self, client)
 
     async def cut(self, server: Server, session_id: int | None, seconds: float) -> None:
         """Close the connections of one session or of all, and refuse new ones for a while."""
@@ -51,11 +51,11 @@ class Door:
         return asyncio.get_running_loop().time() < self._closed_until.get(key, 0.0)
 
 
-class _Entrance:
+class _NewConnection:
     """A connection until its first bytes, which name the client's session. Then the server's protocol takes over."""
 
-    def __init__(self, door: Door, client: Any) -> None:  # noqa: ANN401 -- as above
-        self._door = door
+    def __init__(self, connection_filter: ConnectionFilter, client: Any) -> None:  # noqa: ANN401 -- as above
+        self._filter = connection_filter
         self._client = client
         self._transport: Any = None
 
@@ -63,13 +63,13 @@ class _Entrance:
         """Register the client at once, as without a door."""
         self._transport = transport
         self._client.connection_made(transport)
-        if self._door.is_closed(_ALL):
+        if self._filter.is_closed(_ALL):
             self._transport.abort()
 
     def data_received(self, data: bytes) -> None:
         """Hand the connection over, or close it. Clients send the whole connect request at once."""
         session_id = int.from_bytes(data[_SESSION], "big", signed=True)
-        if self._door.is_closed(_ALL) or (session_id and self._door.is_closed(session_id)):
+        if self._filter.is_closed(_ALL) or (session_id and self._filter.is_closed(session_id)):
             self._transport.abort()
             return
         self._transport.set_protocol(self._client)

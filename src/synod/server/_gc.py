@@ -11,18 +11,18 @@ import asyncio
 import gc
 from typing import Final
 
-LOOK_S: Final = 0.2
+CHECK_S: Final = 0.2
 """Time between two checks of the number of young objects."""
 
 YOUNG_MAX: Final = 20_000
 """Number of young objects at which the next check collects them. A million take 70 ms, and filling a cell creates as many within
 seconds."""
 
-LOOKS_MAX: Final = 25
+CHECKS_MAX: Final = 25
 """Number of checks after which fewer young objects are collected too."""
 
 
-class Garbage:
+class GcScheduler:
     """The garbage collector of a process with one event loop.
 
     Args:
@@ -32,22 +32,22 @@ class Garbage:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
         self._timer: asyncio.TimerHandle | None = None
-        self._looks = 0
+        self._checks = 0
 
     def start(self) -> None:
         """Collect everything once, and from then on only young objects."""
         gc.collect()
         gc.freeze()
         gc.disable()
-        self._timer = self._loop.call_later(LOOK_S, self._look)
+        self._timer = self._loop.call_later(CHECK_S, self._check)
 
-    def _look(self) -> None:
-        self._looks += 1
-        if gc.get_count()[0] >= YOUNG_MAX or self._looks >= LOOKS_MAX:
-            self._looks = 0
+    def _check(self) -> None:
+        self._checks += 1
+        if gc.get_count()[0] >= YOUNG_MAX or self._checks >= CHECKS_MAX:
+            self._checks = 0
             gc.collect(0)
             gc.freeze()
-        self._timer = self._loop.call_later(LOOK_S, self._look)
+        self._timer = self._loop.call_later(CHECK_S, self._check)
 
     def stop(self) -> None:
         """Switch Python's automatic collection on again."""

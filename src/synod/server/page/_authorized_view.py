@@ -19,11 +19,11 @@ TEXT_BYTES_MAX: Final = 64 * 1024
 """Maximum part of a value that is sent to a page."""
 
 
-class Sight:
+class AuthorizedView:
     """A replica's state, as a caller with these identities may read it.
 
     Args:
-        tree: the present state; take a new `Sight` for each request, as a replica may take over a snapshot.
+        tree: the present state; take a new `AuthorizedView` for each request, as a replica may take over a snapshot.
         identities: what the caller has proved.
         status: the document of `/status`.
         wall_ms: the time.
@@ -48,17 +48,17 @@ class Sight:
         """Equal for callers that see the same, and so can share results."""
         return (self.chroot, *self.identities)
 
-    def limited_to(self, chroot: str) -> Sight:
-        """Return a sight that finds only locks below a chroot. Paths remain those of the cell."""
-        sight = self.knowing(chroot)
-        sight.chroot = chroot.encode(errors="surrogatepass")
-        return sight
+    def limited_to(self, chroot: str) -> AuthorizedView:
+        """Return a view that finds only locks below a chroot. Paths remain those of the cell."""
+        view = self.knowing(chroot)
+        view.chroot = chroot.encode(errors="surrogatepass")
+        return view
 
-    def inside(self) -> Sight:
-        """Return a sight whose paths are relative to the chroot, as for a client that has this chroot."""
-        sight = copy.copy(self)
-        sight._base = self.chroot  # noqa: SLF001 -- same class
-        return sight
+    def inside(self) -> AuthorizedView:
+        """Return a view whose paths are relative to the chroot, as for a client that has this chroot."""
+        view = copy.copy(self)
+        view._base = self.chroot  # noqa: SLF001 -- same class
+        return view
 
     def value(self, path: bytes) -> bytes | None:
         """Return a znode's value; None if it does not exist or may not be read."""
@@ -96,13 +96,13 @@ class Sight:
         self._finds.update(dict.fromkeys(way, can))
         return can
 
-    def knowing(self, path: str) -> Sight:
+    def knowing(self, path: str) -> AuthorizedView:
         """Return what the caller may see from a path on that it has named itself, though it may not be able to find it."""
-        sight = copy.copy(self)
+        view = copy.copy(self)
         raw = path.rstrip("/").encode(errors="surrogatepass")
         known = (one for one in (raw, self.chroot) if one.startswith(b"/"))
-        sight._finds = {one: self.may_list(one) for one in known}  # noqa: SLF001 -- same class
-        return sight
+        view._finds = {one: self.may_list(one) for one in known}  # noqa: SLF001 -- same class
+        return view
 
     def documents(self, directory: bytes) -> Iterator[tuple[str, Document]]:
         """Yield the name and the JSON object of each child that has one."""

@@ -43,7 +43,7 @@ async def in_thread(work: Callable[[], T]) -> T:
     return await future
 
 
-class Names:
+class Resolver:
     """The addresses of this replica's peers by host name."""
 
     def __init__(self) -> None:

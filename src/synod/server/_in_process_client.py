@@ -87,7 +87,7 @@ def acl_of(node: Znode) -> tuple[ACL, ...]:
     return tuple(found)
 
 
-async def ask_as_operator(host: Host, *requests: Request) -> None:
+async def send_as_operator(host: Host, *requests: Request) -> None:
     """Send requests with the rights of an operator, one after the other. Those after a refused one are not sent.
 
     Raises:
@@ -101,7 +101,7 @@ async def ask_as_operator(host: Host, *requests: Request) -> None:
     path = requests[0].path
     try:
         async with asyncio.timeout(ANSWER_S):
-            host.operator_inside(client)
+            host.grant_operator_rights(client)
             client.data_received(framed(encode_connect_request(ConnectRequest(0, SESSION_MS, 0, bytes(16)))))
             if not await transport.frames.get():
                 raise NotApplied("this replica serves no clients now; nothing was changed")
@@ -127,12 +127,12 @@ async def ask_as_operator(host: Host, *requests: Request) -> None:
         raise error
 
 
-async def connect_inside(host: Host, make_protocol: Callable[[], asyncio.Protocol]) -> None:
+async def connect_in_process(host: Host, make_protocol: Callable[[], asyncio.Protocol]) -> None:
     """Connect a client in this process to the replica, with the rights of an operator."""
     loop = asyncio.get_running_loop()
     own, others = socket.socketpair()
     client = ClientConnection(host)
     make: Callable[[], Any] = lambda: client  # noqa: E731 -- compiled classes have no base class of asyncio's
     await loop.connect_accepted_socket(make, own)
-    host.operator_inside(client)
+    host.grant_operator_rights(client)
     await loop.connect_accepted_socket(make_protocol, others)  # see `_dialer._speak`

@@ -6,12 +6,12 @@ import asyncio
 import time
 from typing import Final
 
-STEP_S: Final = 0.002
+SLICE_S: Final = 0.002
 """How long one piece takes at most, but for what one round of a loop does."""
 
 
-class Steps:
-    """Call `done` after each round of a long loop.
+class TimeSlice:
+    """Call `checkpoint` after each round of a long loop.
 
     Attributes:
         took: seconds of CPU time, without the pauses: a busy machine shall not make the page slower still.
@@ -21,9 +21,9 @@ class Steps:
         self.took = 0.0
         self.resume()
 
-    async def done(self) -> None:
+    async def checkpoint(self) -> None:
         """Let the replica do its other work, if it is time."""
-        if time.perf_counter() - self._began > STEP_S:
+        if time.perf_counter() - self._began > SLICE_S:
             self.pause()
             await asyncio.sleep(0)
             self.resume()

@@ -1,6 +1,6 @@
 """The troubles of a cell: each as a sentence with its causes.
 
-`act` means that an operator must do something, `look` that it may pass by itself. The sentences are keys of the page's table of
+`act` means that an operator must do something, `scan` that it may pass by itself. The sentences are keys of the page's table of
 translations: `{0}` stands for a part that the page fills in.
 """
 
@@ -12,8 +12,8 @@ from typing import Any, Final
 
 from synod.base import SHARDS_PATH
 
-from ._queues import LONG_MS, Contender, View, directory_of
-from ._sight import Document, Sight, text
+from ._authorized_view import AuthorizedView, Document, text
+from ._locks import LONG_MS, Contender, VisibleLocks, directory_of
 
 SHARDS: Final = SHARDS_PATH.encode() + b"/"
 """Where the locks of shards are. A new owner waits there until the runs of the old one have ended, which is no trouble."""
@@ -28,9 +28,11 @@ LAG_SLOTS_MAX: Final = 1_000
 """A replica that is further behind than this cannot take over at once."""
 
 
-def troubles(sight: Sight, view: View, jobs: list[Document], services: list[Document]) -> list[Document]:
+def troubles(
+    view: AuthorizedView, visible: VisibleLocks, jobs: list[Document], services: list[Document]
+) -> list[Document]:
     """Return the troubles, the most urgent first."""
-    found = [*_cell(sight), *deadlocks(sight, view), *_waits(sight, view), *_jobs(jobs), *_services(services)]
+    found = [*_cell(view), *deadlocks(view, visible), *_waits(view, visible), *_jobs(jobs), *_services(services)]
     return sorted(found, key=lambda one: one["kind"] != "act")
 
 
@@ -39,14 +41,14 @@ def trouble(kind: str, id_: str, title: list[Any], why: list[list[Any]], **more:
     return {"kind": kind, "id": id_, "title": title, "why": why, **more}
 
 
-def _cell(sight: Sight) -> Iterator[Document]:
-    status = sight.status
+def _cell(view: AuthorizedView) -> Iterator[Document]:
+    status = view.status
     if not status["readable"]:
         yield trouble("act", "cell", ["This replica hears no majority of the cell"], [["It shows what it last knew."]])
     elif status["read_only"]:
         yield trouble("act", "full", ["The cell only reads"], [["A majority of its replicas has no room on the disk."]])
-    for number, danger in enumerate((*status["dangers"], *status["damage"])):
-        yield trouble("look", f"danger-{number}", ["{0}", danger], [])
+    for number, warning in enumerate((*status["dangers"], *status["damage"])):
+        yield trouble("look", f"danger-{number}", ["{0}", warning], [])
     for peer in status["peers"]:
         if not peer["connected"]:
             yield trouble(
@@ -61,16 +63,16 @@ def _cell(sight: Sight) -> Iterator[Document]:
             )
 
 
-def deadlocks(sight: Sight, view: View) -> Iterator[Document]:
-    """Yield each circle of clients that wait for each other, once for the same locks."""
+def deadlocks(view: AuthorizedView, visible: VisibleLocks) -> Iterator[Document]:
+    """Yield each cycle of clients that wait for each other, once for the same locks."""
     seen = set()
-    for circle in view.circles:
-        held = [directory_of(one) for one in circle]
-        if frozenset(held) in seen or not view.lasts(circle, sight.tree):
+    for cycle in visible.cycles:
+        held = [directory_of(one) for one in cycle]
+        if frozenset(held) in seen or not visible.lasts(cycle, view.tree):
             continue
         seen.add(frozenset(held))
         paths = sorted(map(text, held))
-        is_certain = all(one.teller is not None for one in circle)
+        is_certain = all(one.origin is not None for one in cycle)
         yield trouble(
             "act" if is_certain else "look",
             "deadlock:" + " ".join(paths),
@@ -82,28 +84,28 @@ def deadlocks(sight: Sight, view: View) -> Iterator[Document]:
                 paths[-1],
             ],
             [
-                ["{0} holds {1} and waits for another one.", _named(one, sight), text(path)]
-                for one, path in zip(circle, held, strict=True)
+                ["{0} holds {1} and waits for another one.", _named(one, view), text(path)]
+                for one, path in zip(cycle, held, strict=True)
             ]
             + [["None of them can go on by itself."]] * is_certain,
-            at_ms=max(one.since_ms for one in circle),
+            at_ms=max(one.since_ms for one in cycle),
             locks=paths,
         )
 
 
-def _waits(sight: Sight, view: View) -> Iterator[Document]:
-    """Yield the longest waits, but for those that a circle explains."""
-    explained = {directory_of(one) for circle in view.circles for one in circle}
-    left = (queue for queue in view.waited if queue.path not in explained and SHARDS not in queue.path)
+def _waits(view: AuthorizedView, visible: VisibleLocks) -> Iterator[Document]:
+    """Yield the longest waits, but for those that a cycle explains."""
+    explained = {directory_of(one) for cycle in visible.cycles for one in cycle}
+    left = (queue for queue in visible.waited if queue.path not in explained and SHARDS not in queue.path)
     for old in islice(left, WAITS_MAX):
-        queue = old.present(sight.tree)
+        queue = old.present(view.tree)
         if queue is None or not queue.waiting():
             continue
         since, count = queue.waiting()[0].since_ms, len(queue.waiting())
-        if sight.wall_ms - since < LONG_MS:
+        if view.wall_ms - since < LONG_MS:
             continue
         holder = queue.holders()[0]
-        silent = sight.silent_ms(holder.session)
+        silent = view.silent_ms(holder.session)
         yield trouble(
             "look",
             f"wait:{text(queue.path)}",
@@ -111,7 +113,7 @@ def _waits(sight: Sight, view: View) -> Iterator[Document]:
             if count == 1
             else ["{0} clients wait for {1}", count, text(queue.path)],
             [
-                ["{0} holds it.", _named(holder, sight)],
+                ["{0} holds it.", _named(holder, view)],
                 *([["The cell has heard nothing of this client for {0} s.", silent // 1_000]] * bool(silent)),
             ],
             at_ms=since,
@@ -119,8 +121,8 @@ def _waits(sight: Sight, view: View) -> Iterator[Document]:
         )
 
 
-def _named(one: Contender, sight: Sight) -> str:
-    told = one.described(sight)
+def _named(one: Contender, view: AuthorizedView) -> str:
+    told = one.described(view)
     place = f"{told['host']}:{told['pid']}" if told["host"] else told["session"]
     return f"{told['name']} {place}".strip()
 
