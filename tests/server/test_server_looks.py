@@ -100,7 +100,7 @@ async def test_messages_behind_the_hello_of_a_disk_check_are_ignored() -> None:
 
     class Host:
         inputs = Inputs()
-        welcomed = staticmethod(lambda peer, changes: welcomes.append(peer))
+        disk_accepted = staticmethod(lambda peer, changes: welcomes.append(peer))
         peer_refused = staticmethod(lambda connection, reason: refusals.append(reason))
 
     connection = _peers.PeerConnection(cast("Host", Host()), dialled=3, look=True)

@@ -104,8 +104,10 @@ def respond(host: Host, client: ClientConnection, word: bytes, rest: bytes) -> b
         if not is_user:
             return NO_LOGIN
     if word in OPEN:  # needs no login, so it must stay cheap: do not compute the whole status
-        front = replica.front
-        only_reads = replica.paxos.read_only or (front.isolated and not front.cannot_serve)
+        frontend = replica.frontend
+        only_reads = replica.paxos.read_only or (
+            frontend.read_only_sessions.isolated and not frontend.read_only_sessions.cannot_serve
+        )
         return _from_status(word, {"read_only": only_reads, "readable": replica.can_read}, ())
     if word in SHOWN and word.decode() not in PATH_WORDS - {*host.config.words}:
         if not replica.can_read:
@@ -115,7 +117,7 @@ def respond(host: Host, client: ClientConnection, word: bytes, rest: bytes) -> b
 
 
 def _client_lines(host: Host) -> list[ClientLine]:
-    known, began_ms = host.replica.front.connections, host.clock_origin_ms()
+    known, began_ms = host.replica.frontend.connections, host.clock_origin_ms()
     return [
         ClientLine(
             client.address,

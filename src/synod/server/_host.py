@@ -406,7 +406,7 @@ class Host:
             self.measures.noted(note, monotonic())
             logger.info(NOTE, note.kind, note.text)
         if ready.stop is not None:
-            if ready.forgetful:
+            if ready.disk_rolled_back:
                 with contextlib.suppress(StorageError, DataDirError):  # without the mark its peers still refuse it
                     mark_rolled_back(self._fs, self.config.data_dir, ready.stop)
             self.failed(ready.stop)
@@ -478,11 +478,11 @@ class Host:
     def client_data(self, conn: int, data: bytes) -> None:
         """Pass a client's bytes to the core, and schedule the next step."""
         now = monotonic()
-        is_local = conn in self.replica.front.local
+        is_local = conn in self.replica.frontend.read_only_sessions.local
         is_ping = data == PING and not is_local  # this replica answers those of its read-only sessions by itself
         if not self._timed and not is_ping:
             self._timed, self._timed_at = conn, now
-        others_wait = is_ping and self._timer is not None and bool(self.replica.front.touches.heard)
+        others_wait = is_ping and self._timer is not None and bool(self.replica.frontend.heartbeats.heard)
         if is_local:
             self._notice_sleep(now)
         try:
@@ -527,10 +527,10 @@ class Host:
 
     def _sweep(self) -> None:
         """Close connections that did not complete their connect request within `GREETING_S`."""
-        self.clients.close_silent(self.replica.front.connections, opened_before_s=self._loop.time() - GREETING_S)
-        refused = self.replica.front.refused_frames
+        self.clients.close_silent(self.replica.frontend.connections, opened_before_s=self._loop.time() - GREETING_S)
+        refused = self.replica.frontend.table.refused_frames
         if refused:
-            self.replica.front.refused_frames = 0
+            self.replica.frontend.table.refused_frames = 0
             self.measures.refusals["frames"] += refused
             self.warn_limited("frames", f"{refused} connections were closed for malformed or oversize frames")
         if not self._stopped:
@@ -582,11 +582,11 @@ class Host:
         self.measures.refusals["peer"] += 1
         self.warn_limited(f"peer {connection.peer}: {reason}", f"a peer connection is refused: {reason}")
 
-    def forgotten(self, peer: int, reason: str) -> bool:
+    def disk_rolled_back(self, peer: int, reason: str) -> bool:
         """Tell the core that a peer reports this disk as rolled back. False if the peer has only judged a late hello."""
         if self._stopped:
             return True
-        counts: bool = self.inputs.forgotten(peer, reason, monotonic())
+        counts: bool = self.inputs.disk_rolled_back(peer, reason, monotonic())
         self.poke()
         return counts
 
@@ -594,10 +594,10 @@ class Host:
         """The open main or bulk connection to a peer, or None."""
         return (self._bulks if bulk else self._mains).get(peer)
 
-    def welcomed(self, peer: int, changes: int) -> None:
+    def disk_accepted(self, peer: int, changes: int) -> None:
         """Tell the core that a peer has checked the state of this disk and accepts it."""
         if not self._stopped:
-            self.inputs.welcomed(peer, changes, monotonic())
+            self.inputs.disk_accepted(peer, changes, monotonic())
             self.poke()
 
     def refused(self, peer: int, *, departed: bool) -> None:

@@ -68,8 +68,8 @@ class PeerEvents(Protocol):
     def peer_message(self, peer: int, message: bytes) -> None: ...
     def peer_refused(self, connection: PeerConnection, reason: str) -> None: ...
     def peer_lost(self, connection: PeerConnection) -> None: ...
-    def forgotten(self, peer: int, reason: str) -> bool: ...
-    def welcomed(self, peer: int, changes: int) -> None: ...
+    def disk_rolled_back(self, peer: int, reason: str) -> bool: ...
+    def disk_accepted(self, peer: int, changes: int) -> None: ...
     def refused(self, peer: int, *, departed: bool) -> None: ...
 
 
@@ -195,7 +195,7 @@ class PeerConnection:
         peer = self.peer or self._dialled
         if peer is None:
             raise RemoteProtocolError("a peer did not begin with a hello")
-        if not self._host.forgotten(peer, printable(message[1:])):
+        if not self._host.disk_rolled_back(peer, printable(message[1:])):
             raise RemoteProtocolError(f"replica {peer} refuses a hello that arrived late")
         raise RemoteProtocolError(f"replica {peer} refuses this one because its disk was rolled back")
 
@@ -219,7 +219,7 @@ class PeerConnection:
             self._send_hello(hello.id)
         if self._look:
             if self._dialled is not None:
-                self._host.welcomed(hello.id, hello.changes)
+                self._host.disk_accepted(hello.id, hello.changes)
             self.close_gently()
             return
         self.peer = hello.id

@@ -76,11 +76,11 @@ def host_status(host: Host) -> dict[str, object]:
     """The values behind `/status`, the metrics and the four-letter words."""
     replica = host.replica
     tree = replica.tree
-    front = replica.front
-    outstanding = sum(c.outstanding for c in front.connections.values())
+    frontend = replica.frontend
+    outstanding = sum(c.outstanding for c in frontend.connections.values())
     return {
         **replica_status(replica),
-        "connections": sum(c.greeted for c in front.connections.values()),
+        "connections": sum(c.greeted for c in frontend.connections.values()),
         "znodes": tree.znodes,
         "watches": len(tree.watches),
         "ephemerals": tree.ephemerals,
@@ -105,8 +105,8 @@ def host_status(host: Host) -> dict[str, object]:
             for role in ("followers", "observers")
         },
         "outstanding": outstanding,
-        "received": front.received,
-        "sent": front.received - outstanding + front.events,
+        "received": frontend.received,
+        "sent": frontend.received - outstanding + frontend.table.events,
         "latency": host.latency,
         "last_election": host.measures.last_election,
         "measures": host.measures.summary(),
@@ -149,8 +149,8 @@ def replica_status(replica: Replica) -> dict[str, object]:
         "digest": tree.digest().to_bytes(16, "big").hex(),
         "digest_slot": tree.digest_slot,
         "sessions": len(tree.sessions),
-        "connections": len(replica.front.connections),
-        "read_only": replica.front.read_only,
+        "connections": len(replica.frontend.connections),
+        "read_only": replica.frontend.read_only,
         "feature_level": tree.feature_level,
         "supported_level": tree.supported_level,
         "snapshot_slot": replica.snapshot_slot,
@@ -187,7 +187,7 @@ def why_not_ready(replica: Replica) -> str:
         return replica.outdated
     if not replica.admitted:
         return replica.voting.why_not()
-    if not replica.voting.has_room:
+    if not replica.voting.has_space:
         return "there is no room on the disk"
     if replica.is_damaged:
         return "data on this disk is damaged, and the peers have not supplied it yet"

@@ -36,7 +36,7 @@ class ConnectionFilter:
         """Close the connections of one session or of all, and refuse new ones for a while."""
         key = session_id or _ALL
         self._closed_until[key] = asyncio.get_running_loop().time() + seconds
-        connections = server.host.replica.front.connections
+        connections = server.host.replica.frontend.connections
         for client in self._clients:
             known = connections.get(client.conn)
             if key == _ALL or (known is not None and known.session == key):

@@ -161,7 +161,7 @@ class LocalCell:
             for _ in range(_TURNS):  # until the host has noticed which connections are closed
                 await asyncio.sleep(0)
             replica = host.replica
-            connected = {connection.session for connection in replica.front.connections.values()}
+            connected = {connection.session for connection in replica.frontend.connections.values()}
             ended = set(replica.tree.sessions) - connected if session_id is None else {session_id}
             epochs: dict[int, int] = {}
             while ended := ended & set(replica.tree.sessions):
