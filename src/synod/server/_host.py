@@ -528,9 +528,8 @@ class Host:
     def _sweep(self) -> None:
         """Close connections that did not complete their connect request within `GREETING_S`."""
         self.clients.close_silent(self.replica.frontend.connections, opened_before_s=self._loop.time() - GREETING_S)
-        refused = self.replica.frontend.table.refused_frames
+        refused = self.replica.frontend.table.refused_frames - self.measures.refusals["frames"]  # since the last sweep
         if refused:
-            self.replica.frontend.table.refused_frames = 0
             self.measures.refusals["frames"] += refused
             self.warn_limited("frames", f"{refused} connections were closed for malformed or oversize frames")
         if not self._stopped:
