@@ -410,7 +410,7 @@ async def test_a_slow_reader_of_a_lasting_watch_gets_every_event_up_to_the_end_o
 
 async def test_a_hung_client_is_disconnected_after_its_session(server, monkeypatch):
     """After its session has ended, a client that does not read its last replies is disconnected."""
-    monkeypatch.setattr(clients_module, "LOOK_S", 0.01)
+    monkeypatch.setattr(clients_module, "CHECK_S", 0.01)
     monkeypatch.setattr(clients_module, "STALLED_S", 0.1)
     port = server.config.client.port
     async with synod.connect(f"127.0.0.1:{port}") as cell:
