@@ -399,7 +399,7 @@ async def test_a_mounted_service_hears_of_the_lifespan():
         for step, is_member in (("startup", True), ("shutdown", False)):
             from_server.put_nowait({"type": f"lifespan.{step}"})
             assert await to_server.get() == {"type": f"lifespan.{step}.complete"}
-            assert (service._member is not None) == is_member
+            assert (service._instance is not None) == is_member
         await serving
 
 
@@ -434,7 +434,7 @@ async def test_middleware_may_change_what_the_service_gets():
 
 async def test_instances_whose_middleware_is_full_do_not_wait_for_each_other_for_long(monkeypatch):
     """A write that is passed on has a place there and needs one here. The caller is told that it was not applied."""
-    monkeypatch.setattr("synod.framework.service._passage.ARRIVAL_S", 0.5)
+    monkeypatch.setattr("synod.framework.service.owned_keys._middleware_deadline.ARRIVAL_S", 0.5)
     done = []
 
     async def item(request):

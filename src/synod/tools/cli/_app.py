@@ -22,7 +22,7 @@ from ._output import INTERRUPTED, USER, print_error, report_errors
 
 
 class Subcommand(NamedTuple):
-    """What is known about a subcommand without importing it.
+    """The location and summary of a subcommand, which are known without importing it.
 
     Attributes:
         target: `module:name` of the click command, in this package.

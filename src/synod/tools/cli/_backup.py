@@ -1,4 +1,4 @@
-"""`synod backup` writes the state of a cell to one file; `synod verify` checks a backup or a data directory."""
+"""`synod backup`: download a snapshot of a running cell into one file, and verify the file."""
 
 from __future__ import annotations
 

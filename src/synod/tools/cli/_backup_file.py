@@ -1,4 +1,4 @@
-"""`synod backup` writes the state of a cell to one file; `synod verify` checks a backup or a data directory."""
+"""Open a backup file, and verify its checksums and the digest of its state."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 class Damaged(NotApplied):
-    """The backup is damaged. Definite: nothing was changed."""
+    """The backup is corrupted. Nothing was changed."""
 
     code = -9_001  # not a code of the protocol, and not -1, which means that no replica was reached
 

@@ -1,4 +1,4 @@
-"""`synod init` and `synod certs`: issue certificates and logins, and print what to do with them."""
+"""`synod certs`: issue and renew the certificates of a cell, replace its CA, and print how to install the new files."""
 
 from __future__ import annotations
 
@@ -195,9 +195,9 @@ def make_replica(given: str | None, id_: int, host: str, names: Sequence[str], *
 
 def make_shared(given: str | None, *, days: int) -> None:
     """Issue one certificate for all replicas, and print how pods get it."""
-    room = find_bundle(given).issue_shared(days=days)
-    print(room)
-    sys.stderr.write(f"{pods_command(room)}\n")
+    secret_dir = find_bundle(given).issue_shared(days=days)
+    print(secret_dir)
+    sys.stderr.write(f"{pods_command(secret_dir)}\n")
 
 
 def renew(given: str | None, *, days: int) -> None:
@@ -347,14 +347,14 @@ def _issue_all(bundle: Bundle, days: int) -> None:
     for user in bundle.users:
         print(bundle.issue_user(user, days=days))
     if bundle.has_shared:
-        room = bundle.issue_shared(days=days)
-        print(room)
-        sys.stderr.write(f"{pods_command(room)}\n")
+        secret_dir = bundle.issue_shared(days=days)
+        print(secret_dir)
+        sys.stderr.write(f"{pods_command(secret_dir)}\n")
 
 
-def pods_command(room: Path) -> str:
+def pods_command(secret_dir: Path) -> str:
     """Return the command that gives pods a certificate, whether or not they have one."""
-    secret = f"kubectl create secret generic synod-tls --from-file={room} --dry-run=client -o yaml"
+    secret = f"kubectl create secret generic synod-tls --from-file={secret_dir} --dry-run=client -o yaml"
     return f"{secret} | kubectl apply -f - gives it to the pods"
 
 

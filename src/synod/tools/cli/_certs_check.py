@@ -1,4 +1,4 @@
-"""`synod certs check`: find certificates that other machines would refuse, from the files alone."""
+"""`synod certs check`: find certificates that other machines would reject. It reads files, and contacts no replica."""
 
 from __future__ import annotations
 
@@ -36,13 +36,13 @@ CONFIG: Final = ETC / NAME
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """The result for one set of files.
+    """The result of checking one set of files.
 
     Args:
-        path: of the config or login.
-        text: what the files are; or what is wrong with them, and what to do.
-        is_good: whether they can be used.
-        expires: when the certificate expires, in UTC.
+        path: of the replica's or client's config.
+        text: a description of the files, or the problem and how to fix it.
+        is_good: whether the files are usable.
+        expires: the certificate's expiration time, in UTC.
     """
 
     path: str
@@ -106,15 +106,15 @@ def _read_toml(path: Path) -> dict[str, Any]:
 def _check_tar(path: Path) -> Finding:
     files = unpacked(path)
     with tempfile.TemporaryDirectory(prefix="synod-check-") as made:  # with mode 0700
-        room = Path(made)
+        staging = Path(made)
         for name, text in files.items():
-            write_file(room / name, text)
+            write_file(staging / name, text)
         try:
             if "replica.toml" in files:
-                return _check_replica(path, room / "replica.toml")
-            identity = load(Files(room / "ca.pem", room / "replica.pem", room / "replica.key"))
+                return _check_replica(path, staging / "replica.toml")
+            identity = load(Files(staging / "ca.pem", staging / "replica.pem", staging / "replica.key"))
         except UserError as wrong:
-            raise UserError(str(wrong).replace(f"{room}/", "")) from wrong
+            raise UserError(str(wrong).replace(f"{staging}/", "")) from wrong
     return _verdict(path, (identity.begins, identity.expires), "a replica's certificate, without a config")
 
 

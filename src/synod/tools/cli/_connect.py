@@ -1,4 +1,4 @@
-"""Run a command's work with a cell: report early when no replica answers, and always close the session."""
+"""Run a command's work in a client session: explain a slow connection attempt early, and always close the session."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
-"""`synod cron`: run commands on schedules, each tick on one of all hosts that have the same schedules.
+"""`synod cron`: run commands on schedules. Each scheduled run executes on only one of the hosts that share the schedule.
 
-`synod.Jobs` decides who runs what and when; here its functions start commands. A reload works like a rolling upgrade inside one
-process: new `Jobs` start, and the old ones stop claiming ticks and wait for their commands. Read `run_cron`, then `_Schedules`.
+`synod.Jobs` decides which host runs what and when; the job functions here only start commands. A reload works like a rolling
+upgrade inside one process: a new `Jobs` starts, and the old one stops claiming runs and waits for its commands. Start with
+`run_cron`, then read `_Schedules`.
 """
 
 from __future__ import annotations

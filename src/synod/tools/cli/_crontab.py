@@ -1,4 +1,4 @@
-"""Read a crontab as `crontab -l` prints it.
+"""Parse a crontab in the format that `crontab -l` prints.
 
     # comment
     PATH=/usr/local/bin:/usr/bin
@@ -6,8 +6,8 @@
     0 3 * * *    ./nightly.sh --full
     @hourly      ./tidy.sh
 
-A line that would run at the wrong time, or run the wrong command, is refused with its number. A line that is merely suspicious
-gets a warning. Start with `read_crontab`. Ref: crontab(5) of Debian's cron and of cronie, which has CRON_TZ.
+A line that would run at the wrong time, or run the wrong command, is rejected with its line number. A line that is merely
+suspicious gets a warning. Start with `read_crontab`. Ref: crontab(5) of Debian's cron and of cronie, which has CRON_TZ.
 """
 
 from __future__ import annotations
@@ -47,13 +47,13 @@ class Entry:
     """A command with its schedule.
 
     Attributes:
-        name: of the job.
+        name: the job's name.
         schedule: five fields, or a name such as `@daily`.
-        tz: the time zone in which the schedule is meant.
-        words: the command.
-        environment: variables for the command.
+        tz: the time zone of the schedule.
+        words: the command and its arguments.
+        environment: additional variables for the command.
         time_limit: seconds after which a run is stopped; None for no limit.
-        line: its number in the crontab; 0 for a command line's.
+        line: the line number in the crontab; 0 if the entry comes from the command line.
     """
 
     name: str
@@ -153,7 +153,7 @@ def zone_warning(schedule: str, local: str | None) -> str | None:
 
 
 class _Reader:
-    """The state that earlier lines pass on to later ones."""
+    """Parses a crontab line by line, and keeps the settings that apply to later lines."""
 
     def __init__(self, tz: str | None, time_limit: float | None, *, is_system: bool) -> None:
         self.entries: list[Entry] = []

@@ -1,7 +1,7 @@
-"""Recognize crontab lines that parse, but do not mean what their author intended.
+"""Detect crontab lines that parse, but do not mean what their author intended.
 
-Everything after five fields is valid as a shell command, so a sixth field or a column with the user would otherwise fail only
-when the job is due. A certain mistake raises UserError; a likely one is returned as a warning.
+Any text after five fields is a valid shell command, so a sixth field or a user column would otherwise fail only when the job is
+due. A definite mistake raises `UserError`; a probable mistake is returned as a warning.
 """
 
 from __future__ import annotations

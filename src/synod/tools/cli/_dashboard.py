@@ -1,4 +1,4 @@
-"""`synod locks` and `synod services`: the data of the live page, in a terminal."""
+"""Fetch the data of a dashboard page from a replica and print it, for `synod locks` and `synod services`."""
 
 from __future__ import annotations
 

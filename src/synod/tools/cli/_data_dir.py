@@ -1,4 +1,7 @@
-"""Format a replica's data directory, and make the service's user its owner."""
+"""Format a replica's data directory, and transfer its ownership to the user of the systemd service.
+
+`synod serve --format` imports this module, so it must not import click.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands that test synod under faults: `sim`, `replay`, `demo` and `torment`."""
+"""`synod demo`: the options of the end-to-end demonstration in `synod.tools.demo`."""
 
 from __future__ import annotations
 

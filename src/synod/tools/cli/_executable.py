@@ -1,6 +1,6 @@
-"""Find out why a command cannot be run: the kernel says the same when the file or its interpreter is missing.
+"""Explain why a command cannot be executed. The kernel reports the same error for a missing file and a missing interpreter.
 
-Read `why_not_found`. Ref: execve(2), "Interpreter scripts".
+Ref: execve(2), "Interpreter scripts".
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The commands that run replicas: their options; each does its work elsewhere."""
+"""`synod format`: initialize a replica's data directory, or generate the id of a new cell."""
 
 from __future__ import annotations
 

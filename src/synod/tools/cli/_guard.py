@@ -1,11 +1,11 @@
-"""The processes of a command of `synod lock`, and a process that kills them when `synod lock` itself cannot.
+"""The guard process, which kills the command of `synod lock` when `synod lock` itself cannot, and the command's process tree.
 
-The guard runs beside every such command, in a session of its own, and reads from a pipe whose other end only `synod lock`
-has. Each line names the command's process group and its deadline: `GROUP MICROSECONDS`, on the clock that includes suspend.
-The guard kills the command at the deadline, which passes if `synod lock` is stopped for too long, and at the end of the
-pipe, when `synod lock` was killed. When the command has ended, `synod lock` kills the guard.
+One guard runs alongside every such command, in a separate session. It reads from a pipe whose write end only `synod lock` holds.
+Each line contains the command's process group and its deadline: `GROUP MICROSECONDS`, on the clock that includes suspend. The
+guard kills the command when the deadline passes (`synod lock` was paused for too long) or when the pipe closes (`synod lock` was
+killed). After the command has exited, `synod lock` kills the guard.
 
-This file runs as a script that imports nothing else of synod: that would cost a tenth of a second and some MiB.
+This file runs as a script and imports nothing from synod, which would cost a tenth of a second and several MiB.
 """
 
 from __future__ import annotations
@@ -30,10 +30,11 @@ _BOOT_CLOCK = getattr(time, "CLOCK_BOOTTIME", time.CLOCK_MONOTONIC)
 
 
 class ProcessTree:
-    """The processes that a command has started.
+    """A command and all processes that it has started.
 
-    `timeout`, shells with job control and daemons move into process groups or sessions of their own. So a process counts
-    if it is in the command's group, if it has inherited the run's id in its environment, or if its parent counts.
+    `timeout`, shells with job control, and daemons move into their own process groups or sessions. A process therefore belongs to
+    the tree if it is in the command's group, if it has inherited the run's id in its environment, or if its parent belongs to the
+    tree.
 
     Args:
         group: the command's process group.

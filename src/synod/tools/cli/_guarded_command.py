@@ -1,12 +1,14 @@
-"""Run a command while this process holds a lock or a claim, and stop it before another process could get that.
+"""Run a command while this process holds a lock or a claim, and stop the command before another process could acquire it.
 
-The lease counts from the send time of the last answered ping, on this machine's own clock. When only a third of it is
-left, the command gets TERM, and shortly before its end KILL. This does not depend on the network. Nor does it depend on
-this process: a guard process kills the command when this one has ended, or was stopped for too long.
+The lease is measured on the local clock, from the time at which the last acknowledged ping was sent. The command gets SIGTERM
+when a third of the lease is left, and SIGKILL shortly before the lease expires. Stopping the command does not depend on the
+network. It does not depend on this process either: a guard process kills the command if this process exits, or is paused for too
+long.
 
-The command has a process group of its own, and an id in its environment that its children inherit: so all that it has
-started can be stopped with it (`_guard.ProcessTree`). It gets the terminal when it reads from it. Read `run_command`, then
-`_GuardedCommand.watch`.
+The command has its own process group, and an id in its environment that its children inherit. Everything that it starts can
+therefore be stopped with it (`_guard.ProcessTree`). It gets the terminal when it tries to read from it. Start with `run_command`,
+then read `_GuardedCommand.watch`.
+
 Ref: HashiCorp Consul issue 9788 (a child that outlived its lock by 20 s).
 """
 
@@ -33,29 +35,29 @@ from ._signals import NOT_OURS, Signals
 from ._terminal import WANTS_TERMINAL, Terminal, stopped_by
 
 TERM_SHARE: Final = 3
-"""TERM is sent when a third of the session's timeout is left, ..."""
+"""SIGTERM is sent when a third of the session timeout is left."""
 
 KILL_BEFORE_MS: Final = 300
-"""... and KILL when this much is left, because a busy machine may deliver it late."""
+"""SIGKILL is sent when this much of the lease is left, because a busy machine may deliver it late."""
 
 POLL_S: Final = 0.05
 
 SETTLE_S: Final = 1.0
-"""Longest wait until killed processes are gone. Without /proc, killed processes that no parent collects seem to run on."""
+"""Longest wait until killed processes are gone. Without /proc, killed processes that no parent reaps appear to be running."""
 
 TIDY_S: Final = 5.0
 """Time between TERM and KILL for processes that a command has left behind."""
 
 FOLLOW_S: Final = 1.0
-"""Time in which processes in other groups may end by themselves after their command, before they get TERM as well."""
+"""Time in which processes in other groups may exit on their own after the command, before they also get SIGTERM."""
 
 
 class LockOrClaim(Protocol):
-    """What a command depends on: a lock, or the claim of a job's run."""
+    """What protects a command: a lock, or the claim on a job's run."""
 
     @property
     def fencing_token(self) -> int:
-        """The number that a resource compares."""
+        """The token by which the protected resource rejects an earlier holder."""
         ...
 
     def check(self) -> None:
@@ -64,11 +66,11 @@ class LockOrClaim(Protocol):
 
 
 class CommandResult(NamedTuple):
-    """How a command ended.
+    """How a command exited.
 
     Attributes:
-        code: as a shell reports it: 128 plus the signal's number, 126 or 127 if it could not be run.
-        is_lost: whether what it depends on was lost, so that it was stopped.
+        code: as a shell reports it: 128 plus the number after a signal, and 126 or 127 if it could not be executed.
+        is_lost: whether it was stopped because the lock or claim was lost.
         has_run: whether it was started at all.
     """
 
@@ -78,7 +80,7 @@ class CommandResult(NamedTuple):
 
 
 class ExitCode(Exception):
-    """A command has failed with this exit code."""
+    """A command failed with this exit code. The name of this class is stored in the job's record."""
 
 
 def outcome_of(ended: CommandResult, signals: Signals) -> tuple[Literal["done", "failed", "interrupted"], str]:
@@ -98,17 +100,17 @@ async def run_command(
     environment: Mapping[str, str] | None = None,
     has_terminal: bool = True,
 ) -> CommandResult:
-    """Run a command for as long as `held` lasts, and return when all that must end has ended.
+    """Run a command while `held` is valid, and return once every process that must be stopped has exited.
 
     If the caller is cancelled, the command is killed first.
 
     Args:
-        cell: whose session holds `held`.
-        held: what the command depends on.
-        words: the command with its arguments.
-        signals: of this process.
-        name: of `held`, for messages.
-        environment: variables for the command beside those of this process.
+        cell: the client whose session holds `held`.
+        held: the lock or claim.
+        words: the command and its arguments.
+        signals: the signals that this process receives.
+        name: the name of `held` in messages.
+        environment: variables for the command, in addition to those of this process.
         has_terminal: whether the command may use the terminal and standard input of this process.
     """
     die_with_parent = dying_with_parent(signal.SIGKILL)
@@ -164,17 +166,17 @@ async def run_command(
 
 
 class _GuardedCommand:
-    """A command that runs under a lock, with all that it has started.
+    """A running command and its descendants, which must be stopped before the lease expires.
 
     Args:
-        cell: whose session holds `held`.
-        held: what the command depends on.
-        name: of `held`.
-        signals: of this process.
-        guard: gets the command's deadline.
-        process: the command itself, the leader of its process group.
-        started: the processes that it has started, and itself.
-        has_terminal: whether it may use this process's terminal.
+        cell: the client whose session holds `held`.
+        held: the lock or claim.
+        name: the name of `held` in messages.
+        signals: the signals that this process receives.
+        guard: is told the command's deadline.
+        process: the command itself, which leads its process group.
+        started: the command and its descendants.
+        has_terminal: whether the command may use this process's terminal.
     """
 
     def __init__(
@@ -203,14 +205,14 @@ class _GuardedCommand:
         self._is_beyond_reach = False
 
     async def watch(self) -> CommandResult:
-        """Wait until the command has ended; stop it when what it depends on cannot be kept."""
+        """Wait until the command exits; stop it if the lock or claim is lost, or its lease is about to expire."""
         waiting = asyncio.create_task(self._process.wait())
         lost = has_told_all = False
         tidied_at = killed_at = 0.0
         now = asyncio.get_running_loop().time
         while not waiting.done() or ((lost or self._is_ending(waiting)) and self._started.are_running()):
             left_ms = self._left_ms()
-            self._see_whether_it_can_be_stopped(lost=lost)
+            self._warn_if_unstoppable(lost=lost)
             if left_ms <= max(KILL_BEFORE_MS * 2, self._cell.session_timeout_ms // TERM_SHARE) and not lost:
                 lost = True
                 print_error(self._why_lost())
@@ -261,15 +263,15 @@ class _GuardedCommand:
         return None
 
     def _left_ms(self) -> int:
-        """Return the milliseconds until another client could get what is held, and update the guard's deadline."""
+        """Return the milliseconds until another client could acquire the lock, and update the guard's deadline."""
         deadline = self._cell.lease_deadline
         if self._must_die or self._loss() is not None:
             deadline = 0
         self._guard.set_deadline(self._started.group, deadline - KILL_BEFORE_MS * MILLISECOND)
         return (deadline - boot_clock()) // MILLISECOND
 
-    def _see_whether_it_can_be_stopped(self, *, lost: bool) -> None:
-        """Say it once when the command runs as another user, as behind `sudo`: the lock may pass while it runs."""
+    def _warn_if_unstoppable(self, *, lost: bool) -> None:
+        """Warn once if the command runs as another user, as under `sudo`: it cannot be stopped when the lock is lost."""
         if self._is_beyond_reach or not self._started.are_beyond_reach():
             return
         self._is_beyond_reach = True
@@ -357,7 +359,7 @@ class _Guard:
                 os.write(self._pipe, f"{group} {until}\n".encode())
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        """End the guard. Processes that the command has left behind may run on, as under a shell."""
+        """Stop the guard. Processes that the command has left behind may keep running, as under a shell."""
         if kind is None:
             self._process.kill()
         os.close(self._pipe)

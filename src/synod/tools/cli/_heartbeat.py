@@ -1,4 +1,4 @@
-"""How `synod run` tells a hung instance from a working one, and from one that is paused in a debugger.
+"""The heartbeat by which `synod run` distinguishes a hung instance from a working one, and from one paused in a debugger.
 
 A thread in the instance writes one byte to a pipe every `BEAT_S`:
 
@@ -6,11 +6,11 @@ A thread in the instance writes one byte to a pipe every `BEAT_S`:
     -------------------------------------------------------  ----------  -------------------------------------
     has a thread at the prompt of pdb, ipdb or pudb          PAUSED      waits; kills it when it must stop
     has the debugger of an IDE, which pauses all threads     ATTACHED    waits
-    runs its event loop, or has none yet or any more         ALIVE       -
-    has not run its event loop since the last beat           BLOCKED     counts the silence
-    is stopped, or C code holds the interpreter lock         none        counts the silence
+    runs its event loop, or is starting or shutting down     ALIVE       -
+    has not run its event loop since the last beat           BLOCKED     counts a missed heartbeat
+    is stopped, or C code holds the interpreter lock         none        counts a missed heartbeat
 
-Heartbeats have their own pipe. While `synod run` is suspended they fill it, and must not crowd out the instance's events.
+Heartbeats have a dedicated pipe. They fill it while `synod run` is suspended, and must not displace the instance's events.
 """
 
 from __future__ import annotations
@@ -48,7 +48,7 @@ PAUSED: Final = b"p"
 
 
 class HeartbeatSender:
-    """The instance's side."""
+    """Sends heartbeats from a thread of the instance."""
 
     def __init__(self) -> None:
         self.loop: asyncio.AbstractEventLoop | None = None
@@ -108,10 +108,10 @@ def _is_at_debugger_prompt() -> bool:
 
 
 class HeartbeatReceiver:
-    """The supervisor's side.
+    """Reads an instance's heartbeats in the supervisor.
 
-    Silence is counted in calls of `take`, not read from a clock. Time for which the supervisor or the whole machine was
-    suspended therefore does not count against the instance.
+    Time without a heartbeat is counted in calls of `take`, not read from a clock. Time for which the supervisor or the whole machine
+    was suspended therefore does not count against the instance.
 
     Args:
         pipe: the file descriptor to read from.

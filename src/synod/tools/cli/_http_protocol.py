@@ -42,7 +42,7 @@ class PublicProtocol(HttpToolsProtocol):
 
 
 class _Parser:
-    """Stands in for the parser of a connection, and replaces it after a declined offer."""
+    """Wraps the parser of a connection, and replaces that parser after a declined upgrade."""
 
     def __init__(self, protocol: PublicProtocol) -> None:
         self._protocol = protocol

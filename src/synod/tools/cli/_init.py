@@ -1,4 +1,4 @@
-"""The commands for a cell on several machines: `init`, `install`, `user` and `certs`."""
+"""`synod init`: create the CA of a multi-machine cell, and one file with a config and a certificate for each machine."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""`synod install`: turn this machine into a replica that systemd runs, from one file of `synod init`.
+"""`synod install`: turn this machine into a replica that systemd runs, from one of the files that `synod init` writes.
 
-The command can be interrupted anywhere and run again: everything is checked before anything is written, and the config
-is written after the data directory. So a config without data means that the data was lost, and a replica that lost its
-data must not vote as if it had never voted.
+The command can be interrupted at any point and run again. All checks come before the first write, and the config is written after
+the data directory. A config without data therefore means that the data was lost, and a replica that lost its data must not vote
+as if it had never voted.
 """
 
 from __future__ import annotations
@@ -340,10 +340,10 @@ def _check_newer(file: Path, files: Mapping[str, str], etc: Path) -> None:
     except CertError:
         return  # the installed files are unusable, so any others are better
     with raise_on_signals(), tempfile.TemporaryDirectory(prefix="synod-install-") as made:  # with mode 0700
-        room = Path(made)
+        staging = Path(made)
         for name, contents in files.items():
-            write_file(room / name, contents)
-        given = load(Files(room / "ca.pem", room / "replica.pem", room / "replica.key"))
+            write_file(staging / name, contents)
+        given = load(Files(staging / "ca.pem", staging / "replica.pem", staging / "replica.key"))
     is_same_ca = certificates_in(files["ca.pem"]) == certificates_in((etc / "ca.pem").read_text())
     if given.begins < present.begins - (CLOCKS_DIFFER if is_same_ca else timedelta(0)):
         raise UserError(
@@ -367,27 +367,27 @@ def _load_checked(file: Path, files: Mapping[str, str], stop: str, *, source: Pa
     from synod.server import load_config
 
     with raise_on_signals(), tempfile.TemporaryDirectory(prefix="synod-install-") as made:  # with mode 0700
-        room = Path(made)
+        staging = Path(made)
         for name, contents in files.items():
-            write_file(room / name, contents)
+            write_file(staging / name, contents)
         try:
-            config = load_config(str(room / CONFIG))
+            config = load_config(str(staging / CONFIG))
         except UserError as wrong:
-            where = str(wrong).replace(f"{room}/", "")
+            where = str(wrong).replace(f"{staging}/", "")
             raise UserError(f"{source} cannot be used, and nothing was changed: {where}") from wrong
-        beside = Files(room / "ca.pem", room / "replica.pem", room / "replica.key")
+        beside = Files(staging / "ca.pem", staging / "replica.pem", staging / "replica.key")
         if config.tls not in (None, beside):
             raise UserError(
                 f"{source} names other files of certificates than install writes; nothing was changed: copy ca.pem, replica.pem "
                 f"and replica.key of the .tar over them"
             )
         try:
-            names = load(Files(room / "ca.pem", room / "replica.pem", room / "replica.key")).names
+            names = load(Files(staging / "ca.pem", staging / "replica.pem", staging / "replica.key")).names
         except UserError as wrong:
-            where = str(wrong).replace(f"{room}/", "")
+            where = str(wrong).replace(f"{staging}/", "")
             raise UserError(f"{file} cannot be used, and nothing was changed: {where}") from wrong
-        if Path(config.data_dir).is_relative_to(room):  # a relative path: the config belongs into another directory
-            config = replace(config, data_dir=str(ETC / Path(config.data_dir).relative_to(room)))
+        if Path(config.data_dir).is_relative_to(staging):  # a relative path: the config belongs into another directory
+            config = replace(config, data_dir=str(ETC / Path(config.data_dir).relative_to(staging)))
     if replica_uri(config.cell_id, config.id) not in names:
         raise UserError(
             f"this machine is replica {config.id} of the cell {config.cell_id}, and {file} belongs to "

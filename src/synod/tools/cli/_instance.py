@@ -1,14 +1,14 @@
-"""One instance of `synod run`: the application in uvicorn, on a socket that all instances of this machine share.
+"""`synod instance`, the hidden command by which `synod run` starts an instance: uvicorn on the machine's shared socket.
 
-It leaves in steps, so that no request fails:
+An instance shuts down in steps, so that no request fails:
 
-    1. the keys go to other instances; every answer tells its caller to close the connection
-    2. after `linger` seconds it accepts no more connections. Those that wait go to the other instances of the machine; if
-       all leave, this one takes them first
-    3. after a moment for requests on connections just accepted, the idle connections are closed
-    4. the runs under way end, within `drain` seconds
+    1. Its keys move to other instances, and every response tells the caller to close the connection.
+    2. After `linger` seconds, it stops accepting connections. Queued connections go to the other instances on the machine. If
+       all instances are shutting down, this one accepts the queued connections first.
+    3. It waits briefly for requests on newly accepted connections, and then closes the idle connections.
+    4. In-flight requests finish, within `drain` seconds.
 
-Read `Instance.handle_exit`.
+Start with `Instance.handle_exit`.
 """
 
 from __future__ import annotations
@@ -95,12 +95,10 @@ def with_lifespan(app: Any, service: Service, others: Iterable[Service] = ()) ->
 
 
 class StreamEnd:
-    """What libraries find that look for uvicorn's server behind the handler of SIGTERM.
+    """Stands in for uvicorn's server when a library looks for that server behind the SIGTERM handler.
 
-    sse-starlette ends every stream as soon as the server's `should_exit` is set. A run keeps its stream until it has ended.
-
-    Args:
-        instance: the server.
+    sse-starlette closes every stream as soon as the server's `should_exit` is set. An in-flight request must keep its stream until it
+    finishes.
     """
 
     def __init__(self, instance: Instance) -> None:
@@ -117,14 +115,14 @@ class StreamEnd:
 
 
 class Instance(uvicorn.Server):
-    """The server of one instance.
+    """The uvicorn server of one instance, with a graceful shutdown.
 
     Args:
-        service: the application.
-        config: of uvicorn.
-        listening: the public port.
-        linger_s: how long new requests are still accepted after the signal to end.
-        others: services of the application beside this one.
+        service: the application's service.
+        config: uvicorn's configuration.
+        listening: the socket of the public port.
+        linger_s: how long new requests are still accepted after the shutdown signal.
+        others: the application's other services.
         heartbeat: reports whether the event loop keeps running.
     """
 

@@ -1,4 +1,4 @@
-"""The process of one instance as `synod run` sees it: what it reports, and what it leaves behind when it dies."""
+"""The supervisor's view of one instance: the events that its process reports, and the cleanup after it dies."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ DRAIN_S: Final = 30.0
 
 
 class InstanceProcess:
-    """One instance.
+    """The child process of one instance.
 
     Args:
-        command: to run.
+        command: the program and its arguments.
         public: the listening socket.
-        directory: its working directory; None for that of this process.
-        variables: its additional environment variables.
+        directory: the working directory; None for the supervisor's.
+        variables: additional environment variables.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""Run a command's work with a cell: report early when no replica answers, and always close the session."""
+"""Treat SIGTERM and SIGHUP like Ctrl-C, so that an interrupted command closes its session and deletes unfinished files."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Print what `synod.jobs` logs as sentences on stderr, as all commands do. Read `printed`."""
+"""Print the log records of `synod.jobs` on stderr, in the format of the other messages of a command."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from ._output import print_error
 
 
 class _Log(logging.Handler):
-    """Prints what `synod.jobs` logs, as sentences on stderr."""
+    """A logging handler that prints each record as a sentence on stderr."""
 
     def emit(self, record: logging.LogRecord) -> None:
         """Print a record."""

@@ -1,9 +1,7 @@
-"""The names of jobs that are commands, and where the cell keeps them.
+"""The names of the jobs of `synod once` and `synod cron`, and the paths of their records.
 
-A record is at `/jobs/APP/NAME`. A name is text that people read, such as `./nightly.sh --full`; its znode has the
-characters that a path cannot have as %XX. All hosts must compute the same name from the same command.
-
-Read `job_path`.
+A job's record is the znode `/jobs/APP/NAME`. A name is human-readable text, such as `./nightly.sh --full`. Characters that are
+invalid in a path are encoded as %XX. All hosts must derive the same name from the same command.
 """
 
 from __future__ import annotations

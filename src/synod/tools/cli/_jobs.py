@@ -1,6 +1,6 @@
-"""`synod jobs`: what the cell knows of all jobs, of `synod.Jobs` as well as of `synod once` and `synod cron`.
+"""`synod jobs`: list, forget and adopt the jobs of `synod.Jobs`, `synod once` and `synod cron`.
 
-Each job has a record, from which everything here follows; no process is asked. Read `find_jobs`, then `forget`.
+All information comes from the jobs' records in the cell; no application process is contacted. Start with `find_jobs`.
 """
 
 from __future__ import annotations
@@ -107,14 +107,14 @@ def jobs_adopt(name: str | None, app: str, force: bool, cell: str, as_json: bool
 
 @dataclass(frozen=True)
 class JobStatus:
-    """A job as the cell knows it.
+    """The state of a job, as it is stored in the cell.
 
     Attributes:
-        app: the application.
-        znode: the last part of the record's path.
-        record: as it was read.
-        version: of the record's znode.
-        is_running: whether a process runs it at this moment.
+        app: the application's name.
+        znode: the last component of the record's path.
+        record: the job's record.
+        version: the version of the record's znode.
+        is_running: whether a process is currently running the job.
     """
 
     app: str

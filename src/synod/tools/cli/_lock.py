@@ -1,6 +1,6 @@
-"""`synod lock`: acquire a lock, run a command while it is held, and release it.
+"""`synod lock`: acquire a lock, run a command while the lock is held, and release it.
 
-`_command` runs the command, and stops it before another client could acquire the lock. Read `run_locked`.
+`_guarded_command` runs the command, and stops it before another client could acquire the lock. Start with `run_locked`.
 """
 
 from __future__ import annotations
@@ -26,14 +26,14 @@ CONNECT_S: Final = 10.0
 """Longest wait for the cell when the user gives no timeout; the wait for the lock itself has no limit then."""
 
 REACH_S: Final = 1.0
-"""Shortest time for the way to the cell, so that a lock that is free is acquired within any `--timeout`."""
+"""Minimum time allowed for connecting, so that a free lock is acquired within any `--timeout`."""
 
 RELEASE_S: Final = 5.0
-"""Longest wait for the release of the lock. Longer than a fail-over, so that the next holder need not wait for the
+"""Longest wait for the release of the lock. Longer than a failover, so that the next holder need not wait for the
 lease."""
 
 RELEASE_AFTER_LOSS_S: Final = 0.5
-"""The same when the lease was lost: the cell is unreachable, and the lock becomes free by itself."""
+"""Longest wait for the release after a lost lease. The cell is unreachable then, and the lock expires automatically."""
 
 
 @click.command(cls=OptionsAround, context_settings={"allow_interspersed_args": False})

@@ -1,4 +1,4 @@
-"""`synod locks` and `synod services`: the data of the live page, in a terminal."""
+"""`synod locks`: show the dashboard's locks, waiters and deadlocks in a terminal, or break a lock."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`synod member`: show and change the members of a cell. Each command changes at most one, and waits for the result."""
+"""`synod member`: list and change the members of a cell. A command changes at most one member, and waits for the result."""
 
 from __future__ import annotations
 
@@ -253,9 +253,9 @@ def for_machine(
     if action == "member-move":
         again = f"synod member move {machine.id} {asked['address']} --bundle {bundle.directory}"
     with raise_on_signals(), tempfile.TemporaryDirectory(dir=bundle.directory, prefix=".member.") as made:
-        room = Path(made)  # with mode 0700
-        inherit(room, bundle.directory)
-        changed.issue_replica(machine, room=room, keeps_config=False)
+        staging = Path(made)  # with mode 0700
+        inherit(staging, bundle.directory)
+        changed.issue_replica(machine, room=staging, keeps_config=False)
         try:
             answer = change(hosts, action, {**bundle.listens(host), **asked}, deadline.left)
         except OutcomeUnknown as unknown:
@@ -269,9 +269,9 @@ def for_machine(
             )
             raise
         try:
-            changed.add_config(machine, answer["config"], moves=action == "member-move", room=room)
+            changed.add_config(machine, answer["config"], moves=action == "member-move", room=staging)
             changed.save()
-            path = (room / machine.file).replace(bundle.directory / machine.file)
+            path = (staging / machine.file).replace(bundle.directory / machine.file)
             for left in bundle.machines:
                 if left.id == machine.id and left.file != machine.file:
                     (bundle.directory / left.file).unlink(missing_ok=True)

@@ -1,4 +1,4 @@
-"""The commands for jobs that run once in the cluster: `synod once`, `synod cron`, `synod migrate`, `synod jobs`."""
+"""`synod migrate`: run Alembic's migrations on one host while the other hosts wait."""
 
 from __future__ import annotations
 

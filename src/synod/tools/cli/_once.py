@@ -1,9 +1,9 @@
-"""`synod once`: run a command on one of several hosts that all start it.
+"""`synod once`: run a command on only one of the hosts that start it.
 
-With `--revision`, one host runs the command, and the others wait until it is done. With `--within`, the first host runs
-it, and the others do nothing. The cell keeps a record of what has run, so this holds when the first host is gone as well.
+With `--revision`, one host runs the command, and the others wait until it has finished. With `--within`, the first host runs the
+command, and the others skip it. The cell records each run, so this also works after the first host has exited.
 
-Read `run_once`, then `_Once.begin`.
+Start with `run_once`, then read `_Once.begin`.
 """
 
 from __future__ import annotations
@@ -144,14 +144,14 @@ def _now() -> float:
 
 
 class _Once:
-    """A command that runs once, for a revision or within a time.
+    """A job that runs once per revision, or once within a period.
 
     Args:
         cell: the client.
         app: the application to which the job belongs.
-        name: of the job.
-        revision: None for a command that runs once within a time.
-        within: that time in seconds.
+        name: the job's name.
+        revision: None for a job that runs once within a period.
+        within: the period, in seconds.
     """
 
     def __init__(self, cell: Cell, app: str, name: str, *, revision: str | None, within: float) -> None:

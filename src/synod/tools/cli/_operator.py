@@ -1,4 +1,8 @@
-"""Send an operator's request to the right replica of a cell, and turn its answer into a result or an error."""
+"""Send an operator's request to the right replica of a cell, and convert the response to a result or an error.
+
+`find_leader`, `find_member` and `find_replicas` discover admin ports from the replicas' status. `operate` sends the request. Its
+errors distinguish a request that changed nothing from one whose outcome is unknown.
+"""
 
 from __future__ import annotations
 
@@ -29,22 +33,22 @@ REFUSALS: Final = frozenset({401, 403, 409})
 
 
 class RefusedByCell(NotApplied):
-    """The cell refuses the request. Definite: nothing was changed."""
+    """The cell rejected the request. Nothing was changed."""
 
     code = -9_000  # not a code of the protocol, and not -1, which means that no replica was reached
 
 
 @dataclass(frozen=True, slots=True)
 class ReplicaEndpoint:
-    """A replica that serves.
+    """A running replica, and how to reach its admin port.
 
     Args:
-        id: of the replica.
-        http: `host:port` of its HTTP.
-        leads: whether it leads its cell.
-        tls: the context with the user's login; None if its HTTP has no TLS.
-        cell_id: of its cell.
-        applied: the last slot that it has applied.
+        id: the replica's id.
+        http: `host:port` of the admin port.
+        leads: whether the replica is the leader.
+        tls: a context with the user's credentials; None if the admin port has no TLS.
+        cell_id: the id of the replica's cell.
+        applied: the last slot that the replica has applied.
     """
 
     id: int
@@ -56,7 +60,7 @@ class ReplicaEndpoint:
 
 
 class Deadline:
-    """The end of a command's timeout, which all its requests share.
+    """The time at which a command's timeout expires. All requests of the command share it.
 
     Args:
         timeout: in seconds from now.

@@ -1,4 +1,4 @@
-"""Declare commands: arguments with a help text, and the options that many commands share."""
+"""Building blocks for declaring commands: click's classes with synod's help format and error handling, and shared options."""
 
 from __future__ import annotations
 
@@ -41,11 +41,11 @@ _UNITS: Final = {"ms": 0.001, "s": 1, "m": 60, "h": 3_600, "d": 86_400}
 
 
 class Seconds(click.FloatRange):
-    """A duration from `min` on: a number of seconds, or with a unit, such as `20ms`, `30s`, `5m`, `1h`, `2d`.
+    """A duration: a number of seconds, or a number with a unit, such as `20ms`, `30s`, `5m`, `1h` or `2d`.
 
     Args:
-        min: in seconds.
-        is_finite: whether `inf` is refused.
+        min: the shortest valid duration, in seconds.
+        is_finite: whether `inf` is rejected.
     """
 
     def __init__(self, min: float = 0, *, is_finite: bool = False) -> None:  # noqa: A002 -- as in click

@@ -1,7 +1,12 @@
 """Output, error messages and exit codes of the commands.
 
-Exit codes: 0 done; 1 refused by the cell; 2 usage error; 3 unavailable or outcome unknown; 130 interrupted. An error
-prints one sentence on stderr. With --json, stdout contains only JSON.
+    0      success
+    1      rejected by the cell
+    2      usage error
+    3      the cell is unavailable, or the outcome is unknown
+    130    interrupted
+
+An error prints one sentence on stderr. With `--json`, stdout contains only JSON.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""Live settings on the page of a replica. The rooms for that are loaded at the first change: most replicas never need them."""
+"""Change settings from a replica's dashboard.
+
+The server must not import the framework, so `synod serve` passes `edit` to it. The client and the settings package are imported
+at the first change, because most replicas never need them.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +20,7 @@ Document = dict[str, Any]
 
 
 class _DryRunDone(Exception):
-    """A version was tried, and shall not be published."""
+    """A version was validated, and must not be published."""
 
 
 async def edit(connect: Callable[[Callable[[], asyncio.Protocol]], Awaitable[object]], asked: Document) -> Document:

@@ -1,4 +1,4 @@
-"""The command `synod plan`. The arithmetic is in the room `plan`; `_measure` runs a cell for `--measure`."""
+"""`synod plan`: the options of the capacity planner in `synod.tools.plan`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Time the writes of a new cell on this machine, for `synod plan --measure`."""
+"""Measure the write latency of a temporary cell on this machine, for `synod plan --measure`."""
 
 from __future__ import annotations
 

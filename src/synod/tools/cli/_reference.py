@@ -1,6 +1,6 @@
-"""The list of commands in docs/reference/cli.md, made from their help texts.
+"""Generate the list of commands in docs/reference/cli.md from their help texts.
 
-`python -m synod.tools.cli._reference docs/reference/cli.md` writes it again; a test compares the two.
+`python -m synod.tools.cli._reference docs/reference/cli.md` updates the page. A test checks that the page is up to date.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The commands that test synod under faults: `sim`, `replay`, `demo` and `torment`."""
+"""`synod replay`: run a replica's recorded inputs through the core again, and compare the outputs."""
 
 from __future__ import annotations
 

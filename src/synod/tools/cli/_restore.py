@@ -1,7 +1,7 @@
 """`synod restore`: start a new cell from a backup, or write a backup's contents into a running cell.
 
-A new cell gets the complete state, because the replicas' directories are formatted with it. A running cell gets the
-contents as a client would write them; docs/decisions/backup.md says what that omits, and why.
+A new cell gets the complete state, because its data directories are formatted with it (`_restore_replica`). For a cell on several
+machines, this module writes one file per machine. A running cell gets only what a client can write (`_restore_online`).
 """
 
 from __future__ import annotations

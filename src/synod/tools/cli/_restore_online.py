@@ -1,7 +1,6 @@
-"""`synod restore`: start a new cell from a backup, or write a backup's contents into a running cell.
+"""Write the znodes of a backup into a running cell, as a client.
 
-A new cell gets the complete state, because the replicas' directories are formatted with it. A running cell gets the
-contents as a client would write them; docs/decisions/backup.md says what that omits, and why.
+docs/decisions/backup.md explains which parts of the state a client cannot restore, and why.
 """
 
 from __future__ import annotations
@@ -80,7 +79,7 @@ class RestorableZnode:
 
 @dataclass(slots=True)
 class RestoreCounts:
-    """Numbers of znodes, by what happened to them."""
+    """The numbers of znodes, by what the restore did with them."""
 
     created: int = 0
     changed: int = 0
@@ -170,8 +169,8 @@ def restore_online(file: str, hosts: str, *, below: str, force: bool, timeout: f
 
 def users_of(tree: Tree) -> dict[str, bytes]:
     """Return the records of the users that log in with a token, by path."""
-    room = f"{USERS_PATH}/".encode()
-    return {path.decode(): node.data or b"" for path, node in tree.nodes.items() if path.startswith(room)}
+    prefix = f"{USERS_PATH}/".encode()
+    return {path.decode(): node.data or b"" for path, node in tree.nodes.items() if path.startswith(prefix)}
 
 
 async def restore_users(cell: Cell, users: dict[str, bytes]) -> None:
@@ -234,9 +233,9 @@ def _with_entry(acl: Sequence[ACL], entry: ACL) -> tuple[ACL, ...]:
 class OnlineRestore:
     """The restore of a backup into a running cell.
 
-    At no moment may a client read data that the znode's list does not permit, also if the restore is interrupted. But a
-    list may forbid this login to create children and to write. So the restore proves an identity of its own, which is in
-    these lists until the end. Its password comes from the contents: so a restore that is run again has the same one.
+    A client must never be able to read data that the znode's ACL protects, even if the restore is interrupted. But that ACL may also
+    forbid the operator to create children or to write. The restore therefore authenticates with a separate identity, which stays in
+    those ACLs until the end. The identity's password is derived from the backup's contents, so a repeated restore has the same one.
     """
 
     def __init__(self, cell: Cell, wanted: dict[str, RestorableZnode], below: str, *, force: bool) -> None:

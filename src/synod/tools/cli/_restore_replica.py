@@ -1,7 +1,6 @@
-"""`synod restore`: start a new cell from a backup, or write a backup's contents into a running cell.
+"""Format the data directory of a new cell's replica with the state in a backup.
 
-A new cell gets the complete state, because the replicas' directories are formatted with it. A running cell gets the
-contents as a client would write them; docs/decisions/backup.md says what that omits, and why.
+`synod serve --format` may import this module, so it must not import click.
 """
 
 from __future__ import annotations

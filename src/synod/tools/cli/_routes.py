@@ -1,4 +1,4 @@
-"""`synod routes`: prints each route of a service with its key. It imports the application, and needs no cell."""
+"""`synod routes`: print each route of a service with its key. The command imports the application, and needs no cell."""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The command for services: `synod run`. The work is done in `_instances` and `_instance`."""
+"""`synod run`: check the options, find or start a cell, and start the supervisor of the instances.
+
+`_supervisor` starts and replaces the instances, and `_instance` runs inside each of them. Every instance imports this module for
+`instance_options`, so the supervisor's modules are imported inside the functions.
+"""
 
 from __future__ import annotations
 

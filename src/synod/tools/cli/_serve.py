@@ -1,7 +1,8 @@
-"""`synod serve`, without the modules that the other commands need.
+"""Run a replica for `synod serve`, without importing click.
 
-Parsing options with click takes 1.7 MiB of memory, which a replica would keep, and 30 ms of each start. So this module
-parses the plain forms of this one command; anything else, such as `--help` or a mistake, is left to click.
+Parsing options with click costs 30 ms at each start, and 1.7 MiB of memory that a replica would never release. This module
+therefore parses the common forms of the command itself. Anything else, such as `--help` or a usage error, is left to the
+declaration in `_serve_command`.
 """
 
 from __future__ import annotations

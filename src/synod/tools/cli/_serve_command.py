@@ -1,4 +1,4 @@
-"""The commands that run replicas: their options; each does its work elsewhere."""
+"""The click declaration of `synod serve`, for `--help`, `--keys` and usage errors. A normal start needs only `_serve`."""
 
 from __future__ import annotations
 

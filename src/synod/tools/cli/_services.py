@@ -1,4 +1,4 @@
-"""The commands `synod locks` and `synod services`, which show what the live page shows."""
+"""`synod services`: show the dashboard's services and instances in a terminal, or drain an instance."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`synod settings`: look at live settings, change them, and go back. A running instance tries each version first."""
+"""`synod settings`: show, change and roll back dynamic configuration. A running instance validates each version first."""
 
 from __future__ import annotations
 

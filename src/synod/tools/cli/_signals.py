@@ -1,7 +1,4 @@
-"""The signals of a process that runs commands: they end its waiting, and the commands get them as well.
-
-Read `Signals`.
-"""
+"""Signal handling for `synod lock`, `once` and `cron`: a signal interrupts the wait, and is forwarded to running commands."""
 
 from __future__ import annotations
 
@@ -25,16 +22,16 @@ NOT_OURS: Final = "this user may not signal it"
 
 
 class Signals:
-    """The signals of this process. They are forwarded to the commands that run.
+    """Receives this process's signals, and forwards them to the running commands.
 
-    The handlers are installed at the very beginning. Otherwise a signal that arrives just after the start of the
-    command would end this process, and the command would run on without a lock.
+    The handlers are installed before anything else. Otherwise a signal that arrives just after a command has started would terminate
+    this process, and the command would keep running without a lock.
 
     Args:
         is_of_process: False only for `for_one_command`, whose signals come from the object that created it.
 
     Attributes:
-        received: the first signal that tells this process to end.
+        received: the first signal that asks this process to exit.
     """
 
     def __init__(self, *, is_of_process: bool = True) -> None:

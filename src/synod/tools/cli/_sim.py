@@ -1,4 +1,4 @@
-"""The commands that test synod under faults: `sim`, `replay`, `demo` and `torment`."""
+"""`synod sim`: the options of the deterministic simulator in `synod.tools.sim`."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""`synod status`: a table with the status of each replica.
+"""`synod status`: print a table with the status of each replica.
 
-Replicas that serve no clients answer as well; those that are down have a row too.
+The table includes replicas that are not serving clients, and replicas that are down.
 """
 
 from __future__ import annotations

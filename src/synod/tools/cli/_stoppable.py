@@ -1,4 +1,4 @@
-"""`synod stoppable`: check before a restart that the cell keeps a majority without the replica of a config."""
+"""`synod stoppable`: check before a restart that the cell keeps its quorum without a given replica."""
 
 from __future__ import annotations
 

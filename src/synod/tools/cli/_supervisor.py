@@ -1,22 +1,23 @@
-"""`synod run`: several instances of a service on one machine, with one public port.
+"""The supervisor of `synod run`: it keeps several instances of a service running on one machine, behind one public port.
 
-The processes share the listening socket, so that no connection is lost when one of them leaves. This process sees them end:
+The instances share the listening socket, so no connection is lost when one of them shuts down. The supervisor handles each exit:
 
-    an instance has ended       what happens
+    an instance exits           what happens
     --------------------------  ---------------------------------------------------------------------
-    after SIGTERM from here     the rest of its process group is killed; it has handed over its keys
-    after SIGTERM from others   a new instance starts as soon as this one accepts no more requests
-    for any other reason        the rest of its process group is killed, then its sessions at the cell
-                                are ended, so that others get its keys; a new instance starts
+    after SIGTERM from here     the rest of its process group is killed; it has handed off its keys
+    after SIGTERM from outside  a new instance starts as soon as the old one stops accepting requests
+    for any other reason        the rest of its process group is killed, then its sessions are closed
+                                so that other instances get its keys; a new instance starts
 
-A hung instance is killed, which leads to the last row; see `_hangs`.
+A hung instance is killed, which leads to the last row; see `_watchdog`.
 
-The order matters: while a part of the old instance lives, its sessions must live too.
+The order in the last row matters: an instance's sessions must stay open as long as any of its processes is alive.
 
-When all instances leave, this process closes its socket first. So the port refuses connections as soon as the last instance
-has accepted its last one, while runs are still under way. Otherwise the kernel would accept connections that no process serves.
+When all instances shut down, the supervisor closes its own copy of the socket first. The port then refuses connections as soon as
+the last instance stops accepting them, while requests are still in flight. Otherwise the kernel would accept connections that no
+process serves.
 
-Read `Supervisor.run`.
+Start with `Supervisor.run`.
 """
 
 from __future__ import annotations
@@ -38,12 +39,12 @@ from ._run_logging import log
 from ._watchdog import Watchdog
 
 RESTART_DELAY_S: Final = 0.1
-"""Pause before a dead instance is started again. It doubles up to `RESTART_DELAY_S_MAX` if new ones die soon."""
+"""Delay before a dead instance is restarted. It doubles up to `RESTART_DELAY_S_MAX` while new instances keep crashing."""
 
 RESTART_DELAY_S_MAX: Final = 5.0
 
 HEALTHY_S: Final = 10.0
-"""Time after which an instance that dies has not died soon."""
+"""Uptime after which a crash no longer increases the restart delay."""
 
 KILL_AFTER_S: Final = 10.0
 """Time beyond `linger` and `drain` after which an instance that does not end is killed. One that is not ready yet has nothing
@@ -68,13 +69,13 @@ class SupervisorOptions:
 
 
 class Supervisor:
-    """All instances on this machine.
+    """Starts, replaces and stops the instances on this machine.
 
     Args:
-        arguments: of the hidden command `synod instance`, without the socket.
-        options: how many instances, and how they end.
+        arguments: for the hidden command `synod instance`, without the socket.
+        options: the number of instances, and how they shut down.
         host: the public address.
-        port: the public port; 0 for any free one.
+        port: the public port; 0 for any free port.
         releases: finds the code for each new instance.
         watchdog: kills instances that hang or start too slowly.
     """

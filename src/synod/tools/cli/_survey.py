@@ -1,7 +1,7 @@
-"""Ask all replicas of a cell for their status, starting from the addresses that the user has given.
+"""Query the status of all replicas of a cell, starting from the addresses that the user has given.
 
-Every replica answers the word `synd` on the clients' port, even if it serves no clients. The answer contains the
-addresses of the other members, so one replica that answers is enough to find them all.
+Every replica responds to the four-letter word `synd` on its client port, even while it is not serving clients. The response
+contains the addresses of the other members, so one reachable replica is enough to discover them all.
 """
 
 from __future__ import annotations
@@ -42,8 +42,8 @@ class StatusCredentials:
     """The user's credentials for status requests.
 
     Args:
-        tls: the context with the user's certificate, if there is one; None for plain text.
-        token: `NAME:TOKEN` of the user; empty if there is none.
+        tls: a context with the user's certificate, if there is one; None for plaintext.
+        token: the user's `NAME:TOKEN`; empty if there is none.
     """
 
     tls: ssl.SSLContext | None = None

@@ -1,8 +1,8 @@
-"""Lend the terminal to a command in a process group of its own.
+"""Hand the terminal to a command that runs in a separate process group.
 
-Ctrl-C and Ctrl-Z send signals to the terminal's foreground group, and only that group may read. At first this is the
-group of `synod lock`, to which the rest of a pipeline belongs. When the command tries to read, the kernel stops it, and
-`synod lock` makes the command's group the foreground group.
+Ctrl-C and Ctrl-Z signal the terminal's foreground group, and only that group may read. Initially this is the group of
+`synod lock`, which includes the rest of a pipeline. When the command tries to read, the kernel stops it, and `synod lock` makes
+the command's group the foreground group.
 
 Ref: tcsetpgrp(3), credentials(7); GNU C Library manual, "Implementing a Shell".
 """

@@ -1,4 +1,4 @@
-"""The commands that test synod under faults: `sim`, `replay`, `demo` and `torment`."""
+"""`synod torment`: the options of the fault injector for real processes in `synod.tools.torment`."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The commands for a whole cell: status, leader, backups. The work is done in `_status`, `_backup` and `_restore`."""
+"""`synod transfer-leader`: ask the leader to hand its leadership to another replica."""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
-"""`synod up`: run a local cell. Each replica is a process with its own subdirectory.
+"""`synod up`: run a local cell. Each replica is a child process with its own subdirectory.
 
-Members may join and leave while it runs. A `replica-N/` that has been formatted is started, whether it is a new member
-or one that was replaced. A replica that was removed from the cell is not started again, and not reported as missing.
+Members may join and leave while the command runs. Every formatted `replica-N/` is started, whether it is a new member or a
+replacement. A replica that was removed from the cell is not restarted, and is not reported as missing.
 
-Other replicas of the cell may run elsewhere, by `synod serve`. So the replicas are asked for the members of the cell
-(`_ask_members`); the processes here do not tell. Read `_watch`, then `_has_lost_majority`.
+Other replicas of the cell may run elsewhere, under `synod serve`. The membership therefore comes from the replicas
+(`_ask_members`), not from the list of local processes. Start with `LocalCell._watch`, then read `_has_lost_majority`.
 """
 
 from __future__ import annotations
@@ -85,13 +85,13 @@ def up(replicas: int, client_port: int, data_dir: str, restart: bool, settings: 
 
 @dataclass(frozen=True, slots=True)
 class Members:
-    """The members of a cell, as one of its replicas knows them.
+    """The membership of a cell, as one of its replicas reports it.
 
     Args:
-        generation: the number of changes of the members so far.
+        generation: the number of membership changes so far.
         incarnations: by member id.
-        voters: the members that count for a majority.
-        connected: the members that have a connection to the replica.
+        voters: the members that count toward a majority.
+        connected: the members that are connected to the reporting replica.
     """
 
     generation: int = -1
@@ -116,14 +116,14 @@ class Members:
 
 
 class LocalCell:
-    """One run of `synod up`.
+    """The directories and processes of the cell that `synod up` runs.
 
     Args:
-        replicas: their number.
-        client_port: of the first; replica i gets this plus i - 1.
-        data_dir: holds `replica-i/` with config, data and log.
-        restart: whether to restart replicas that end unexpectedly.
-        settings: `section.key=value`, written into every config.
+        replicas: the number of replicas.
+        client_port: the first replica's port; replica i gets this port plus i - 1.
+        data_dir: contains `replica-i/` with the config, data and log.
+        restart: whether to restart replicas that exit unexpectedly.
+        settings: `section.key=value` pairs, written into every config.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""`synod user`: names and tokens for programs that log in without a certificate. Only for operators."""
+"""`synod user`: manage the names and tokens of applications that log in without a certificate. Only operators may use it."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`synod backup` writes the state of a cell to one file; `synod verify` checks a backup or a data directory."""
+"""`synod verify`: check a backup or a stopped replica's data directory for corruption, without changing it."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""`synod demo`: a cell, three instances of a small service, real requests, a restart, two kills, and an audit.
+"""`synod demo`: run a cell and three instances of a small service under load, restart one, kill two processes, and audit.
 
-Read `_app` first: it is the service, written as a user of the framework would write it. `_run` starts all processes,
-`_load` sends the requests, `_history` records them with their answers, and `audit`, a separate process, compares this
-record with the store.
+Start with `_app`: it is the service, written as a user of the framework would write it. `_run` starts all processes, and `_load`
+sends the requests. `_history` records the requests and responses. `audit`, a separate process, compares that history with the
+database.
 """
 
 from __future__ import annotations

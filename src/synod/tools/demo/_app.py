@@ -1,10 +1,10 @@
-"""The inventory ledger: a small real HTTP service, built with the framework.
+"""The inventory ledger: a small but real HTTP service, built with the framework.
 
     PUT /items/{sku}   {"id": "r-1", "op": "restock" | "reserve", "quantity": 3}
     GET /items/{sku}
 
-`make_app` turns it into a distributed service: `synod.Service` runs the writes to one item one at a time, over all
-instances, and the ledger writes in a transaction of `synod.fenced`. Otherwise it is an application like any other.
+`make_app` turns it into a distributed service. `synod.Service` serializes the writes to each item across all instances, and the
+ledger writes in a `synod.fenced` transaction. Everything else is an ordinary application.
 """
 
 from __future__ import annotations

@@ -1,15 +1,13 @@
-"""Check a history against the store: pure functions over the contents of both.
+"""Check a history against the database, with pure functions over the contents of both.
 
-The promises that are checked, and how:
+These guarantees are checked:
 
-- every acknowledged write is applied exactly once: its id is in the ledger once, with the same numbers as in the
-answer;
-- per-key order: a write that was answered before another write to its key was first sent precedes it in the ledger; a
-read
-  shows a state at least as new as all writes acknowledged before it was sent, and only writes that had been sent;
-- fencing tokens never fall along a key's writes;
-- each item is the sum of its ledger;
-- no attempt fails while an instance is restarted.
+- Every acknowledged write is applied exactly once: its id is in the ledger once, with the same numbers as in the response.
+- Writes to a key are ordered: a write that was acknowledged before another write was first sent precedes it in the ledger.
+- A read reflects all writes that were acknowledged before it was sent, and only writes that had been sent.
+- Fencing tokens never decrease along the writes to a key.
+- Each item's stock is the sum of its ledger entries.
+- No attempt fails during a graceful restart of an instance.
 """
 
 from __future__ import annotations
@@ -31,7 +29,7 @@ elections."""
 
 
 class Row(NamedTuple):
-    """A write in the store's ledger."""
+    """A write in the ledger table."""
 
     position: int
     id: str
@@ -70,12 +68,13 @@ class Kill:
 
 @dataclass(slots=True)
 class Restart:
-    """An instance that was replaced in order, as for a new version.
+    """A graceful restart of an instance, as in a deployment.
 
     Args:
-        at: when it began.
+        at: when the restart started.
         what: the instance.
-        until: its end, or the first kill of another instance during it, to which later failures belong.
+        until: when the restart finished. If another instance was killed before that, the time of the kill, which explains later
+            failures.
     """
 
     at: int
@@ -153,7 +152,7 @@ def _end_restarts(run: Run, at: int) -> None:
 
 @dataclass(slots=True)
 class Check:
-    """A promise, and its violations."""
+    """A guarantee and its violations."""
 
     name: str
     examined: int = 0

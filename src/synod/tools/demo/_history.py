@@ -1,4 +1,4 @@
-"""The history of a run as JSON lines: every attempt and answer, as the load client saw them.
+"""The history of a run as JSON lines: every attempt and response, as the load client saw them.
 
     {"event": "sent", "at": 17, "id": "r-1", "type": "write", "key": "sku-1", "op": "restock", "quantity": 2}
     {"event": "answer", "at": 31, "id": "r-1", "instance": "b", "stock": 2, "version": 1, "token": 99, ...}
@@ -6,8 +6,8 @@
     {"event": "kill", "at": 900, "what": "replica 2, the leader"}
     {"event": "restarting", "at": 950, "what": "instance c"}
 
-`at` is in microseconds of the load client's monotonic clock. It is taken before the first byte of a request is sent,
-and after the last byte of its answer was read. The audit uses no other times.
+`at` is in microseconds on the load client's monotonic clock. It is taken before the first byte of a request is sent, and after
+the last byte of the response is read. The audit uses no other timestamps.
 """
 
 from __future__ import annotations

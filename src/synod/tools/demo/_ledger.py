@@ -1,7 +1,7 @@
-"""The store that all instances share: the items, and the ledger of all writes to them.
+"""The SQLite database that all instances share: the items, and a ledger of all writes to them.
 
-Each write is one transaction of `synod.fenced`, which refuses an instance that has lost the item to another one, and
-applies a repeated request only once. The process itself keeps no state.
+Each write is one `synod.fenced` transaction. It rejects an instance that no longer owns the item, and applies a retried request
+only once. The instances keep no state in memory.
 """
 
 from __future__ import annotations
@@ -28,13 +28,13 @@ CREATE TABLE IF NOT EXISTS ledger (
 
 
 class Ledger:
-    """The store, opened by one instance.
+    """One instance's connection to the database.
 
     Args:
-        path: of the SQLite file.
-        instance: recorded with each write.
+        path: the SQLite file.
+        instance: the name that is recorded with each write.
         guard: check the fencing token; turned off only to make the audit fail.
-        duplicate_check: recognise repeated requests; turned off only to make the audit fail.
+        duplicate_check: detect retried requests; turned off only to make the audit fail.
     """
 
     def __init__(self, path: Path, instance: str, *, guard: bool = True, duplicate_check: bool = True) -> None:

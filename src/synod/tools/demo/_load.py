@@ -1,7 +1,7 @@
-"""The load client: it sends requests through the framework's transport, and repeats each until it is answered.
+"""The load client: it sends requests through the framework's transport, and retries each until it gets a response.
 
-A request is sent again with the same id if its outcome is unknown or the refusal is temporary. The history contains
-every attempt and every answer.
+A request is retried with the same id if its outcome is unknown or the error is transient. Every attempt and every response is
+recorded in the history.
 """
 
 from __future__ import annotations
@@ -31,15 +31,15 @@ RETRIED_STATUS: Final = frozenset({423, 500, 502, 503, 504})
 
 
 class Load:
-    """One run of a stream.
+    """Sends a stream of requests.
 
     Args:
-        cell: a started client, for the discovery of instances.
-        history: records every attempt and answer.
+        cell: a started client, for service discovery.
+        history: records every attempt and response.
         concurrency: the number of concurrent requests.
-        policy: of the balancer.
-        progress: called after every request with the number of finished ones.
-        seed: for the balancer.
+        policy: the load balancer's policy.
+        progress: called after every request with the number of finished requests.
+        seed: for the load balancer.
     """
 
     def __init__(

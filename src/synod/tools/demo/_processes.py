@@ -1,6 +1,6 @@
-"""The processes of the demo: a cell below `synod up`, and each instance of the service below a `synod run`.
+"""The processes of the demo: a cell under `synod up`, and each instance of the service under its own `synod run`.
 
-With one `synod run` for each instance, the three behave as on three machines, and each has an address of its own.
+With a separate `synod run` and a separate address, each instance behaves as if it ran on its own machine.
 """
 
 from __future__ import annotations
@@ -48,12 +48,12 @@ class NotStarted(SynodError):
 
 
 class Process:
-    """A child process that prints a line once it serves, and stops on SIGTERM.
+    """A Python child process that prints a line once it is serving, and exits on SIGTERM.
 
     Args:
-        arguments: after the Python interpreter.
-        log: a file for its standard error.
-        environment: variables for the child.
+        arguments: for the Python interpreter.
+        log: the file for its stderr.
+        environment: additional variables.
     """
 
     def __init__(self, arguments: list[str], log: Path, environment: Mapping[str, str] | None = None) -> None:
@@ -143,14 +143,14 @@ class Replicas:
 
 
 class Instance:
-    """An instance of the service, run by `synod run`, which starts it again after a kill.
+    """An instance of the service under `synod run`, which restarts it after a kill.
 
     Args:
-        name: of the instance.
+        name: the instance's name.
         port: for callers that do not use `synod.Transport`.
-        hosts: of the cell.
-        directory: for its log.
-        environment: what `instance` reads.
+        hosts: the cell's addresses.
+        directory: for the log.
+        environment: the variables that the module `instance` reads.
     """
 
     def __init__(self, name: str, port: int, hosts: str, directory: Path, environment: Mapping[str, str]) -> None:

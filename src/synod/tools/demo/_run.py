@@ -1,4 +1,4 @@
-"""One run of the demo, from an empty directory to the verdict."""
+"""Run the demo: start the processes in an empty directory, send the load, inject the faults, and run the audit."""
 
 from __future__ import annotations
 
@@ -226,7 +226,7 @@ class Demo:
 
 
 class Faults:
-    """Starts each fault once, when its number of requests is done; it runs concurrently with the load."""
+    """Injects each fault once, after a given number of requests has finished. Faults run concurrently with the load."""
 
     def __init__(self, at: dict[int, Callable[[], Coroutine[Any, Any, None]]]) -> None:
         self._at = at

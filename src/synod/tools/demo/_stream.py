@@ -1,7 +1,9 @@
-"""The requests of a run: generated, or read from JSON lines and checked completely before anything starts.
+"""The requests of a run. They are generated, or read from JSON lines and fully validated before any process starts.
 
-{"id": "r-17", "type": "write", "key": "sku-17", "op": "reserve", "quantity": 2}
-{"id": "r-18", "type": "read", "key": "sku-17"}
+Each line is one request:
+
+    {"id": "r-17", "type": "write", "key": "sku-17", "op": "reserve", "quantity": 2}
+    {"id": "r-18", "type": "read", "key": "sku-17"}
 """
 
 from __future__ import annotations
@@ -31,14 +33,14 @@ Op = Literal["restock", "reserve"]
 
 @dataclass(frozen=True, slots=True)
 class LedgerRequest:
-    """A request of the load client.
+    """A request that the load client sends.
 
     Args:
-        id: identifies it; a repeated attempt has the same id.
-        type: whether it writes or reads its key.
+        id: identifies the request; a retry has the same id.
+        type: whether the request writes or reads its key.
         key: the item.
-        op: of a write.
-        quantity: of a write, at least 1.
+        op: the operation of a write.
+        quantity: the amount of a write, at least 1.
     """
 
     id: str

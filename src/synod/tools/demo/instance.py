@@ -1,6 +1,6 @@
 """An instance of the ledger service: `synod run synod.tools.demo.instance:app`.
 
-These variables of the environment describe it:
+These environment variables configure it:
 
     SYNOD_DEMO_STORE       the SQLite file that all instances share; by default store.sqlite
     SYNOD_DEMO_INSTANCE    the name of the instance; by default a

@@ -1,7 +1,7 @@
-"""How large a cell should be, and what it will do: replicas, places, latency, throughput, memory, availability.
+"""The capacity planner: how many replicas a cell needs and where, and its latency, throughput, memory and availability.
 
-Pure arithmetic on the user's figures. Read `_planner` first: it puts the parts together. `_distance` has the times of reads
-and writes, `_availability` what failures cost, `_costs` the measured costs of this implementation.
+Everything here is arithmetic on the user's `Requirements`. Start with `_planner`, which combines the parts: `_placement` computes
+latencies, `_availability` the downtime from machine failures, and `_costs` the CPU and memory that a replica needs.
 """
 
 from __future__ import annotations

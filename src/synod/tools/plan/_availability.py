@@ -1,7 +1,7 @@
-"""What failures of single machines cost a cell, if the machines fail independently of each other.
+"""The availability of a cell whose machines fail independently of each other.
 
-A machine fails every F and is repaired in R, so it is up for the share a = F / (F + R) of the time. A cell of n voters serves
-while a quorum of q is up. An outage begins when exactly q are up and one of them fails.
+A machine with a mean time between failures F and a repair time R is up for the fraction a = F / (F + R) of the time. A cell of n
+voters is available while a quorum of q voters is up. An outage starts when exactly q voters are up and one of them fails.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ YEAR_S: Final = 365.25 * 86_400
 
 @dataclass(frozen=True, slots=True)
 class Availability:
-    """What to expect of a cell.
+    """The expected availability of a cell.
 
     Args:
-        voters: how many.
-        share: of the time in which a quorum is up.
-        down_s_per_year: the rest, in seconds a year.
-        outage_every_s: mean time between the beginnings of two outages; `inf` if machines never fail.
-        outage_s: mean length of one.
+        voters: the number of voters.
+        share: the fraction of time in which a quorum is up.
+        down_s_per_year: the expected downtime, in seconds per year.
+        outage_every_s: the mean time between the starts of two outages; `inf` if machines never fail.
+        outage_s: the mean duration of an outage.
     """
 
     voters: int

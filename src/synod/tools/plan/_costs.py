@@ -1,8 +1,8 @@
-"""What a replica needs of its machine: measured costs of this implementation, and formulas on top of them.
+"""The CPU and memory that a replica needs: measured costs of this implementation, and formulas based on them.
 
-The CPU times are those of the compiled core on one core of an AMD EPYC; `python -m bench.costs` measures them. A replica uses
-one core. It works for each slot, whatever the slot carries, and for each request. So the cost of a write falls as more of them
-share a slot.
+The CPU times are those of the compiled build on one core of an AMD EPYC; `python -m bench.costs` measures them. A replica uses
+one core. It has a fixed cost per slot, whatever the slot contains, and a cost per request. The cost of a write therefore falls as
+more writes are batched into one slot.
 """
 
 from __future__ import annotations
@@ -39,12 +39,12 @@ replica keeps the last 32 MiB that were written (`PaxosOptions.cache_bytes_max`)
 
 @dataclass(frozen=True, slots=True)
 class Load:
-    """How busy a cell is.
+    """The utilization of a cell.
 
     Args:
-        slots_in_flight: of the leader, at this distance.
-        writes_per_s_max: how many writes a second the cell can do, with as many open requests as `Requirements` has.
-        core_share: of the leader, the busiest replica, at the wanted rates; 1 is all of its core.
+        slots_in_flight: the number of slots that the leader has in flight at this latency.
+        writes_per_s_max: the maximum write throughput, with the number of concurrent requests in `Requirements`.
+        core_share: the CPU utilization of the leader, the busiest replica, at the required rates; 1 is a whole core.
     """
 
     slots_in_flight: int

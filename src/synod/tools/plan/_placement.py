@@ -1,13 +1,13 @@
-"""Where voters stand, and what reads and writes take from each site.
+"""The placement of voters, and the resulting latency of reads and writes at each site.
 
-L is the leader, i the replica of the client, d(x, y) the round trip between two sites, q the quorum of n voters, and Q the
-round trip to the (q - 1)th nearest other voter of the leader: together they are a quorum.
+L is the leader, i the client's replica, d(x, y) the round-trip time between two sites, and q the quorum of n voters. Q is the
+round-trip time from the leader to its (q - 1)th nearest other voter, which completes a quorum.
 
 - A write takes d(i, L) + Q.
-- A linearizable read takes d(i, L) + Q as well, since a quorum confirms that L still leads. In a cell of three, the leader and
-  a voter that asks are a quorum already: d(i, L).
+- A linearizable read also takes d(i, L) + Q, because a quorum confirms that L is still the leader. In a cell of three, the leader
+  and the requesting voter already form a quorum, so the read takes d(i, L).
 
-All times are without what the cell itself needs, which is the same at each site.
+All times exclude the cell's processing time, which is the same at each site.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Put the parts of a plan together."""
+"""Combine placement, availability and costs into a plan, with recommended timeouts and warnings."""
 
 from __future__ import annotations
 
@@ -30,15 +30,15 @@ OBSERVERS_MAX: Final = 50
 
 @dataclass(frozen=True, slots=True)
 class Site:
-    """One site of a plan. Times are without the cell's own.
+    """One site of a plan. Latencies exclude the cell's processing time.
 
     Args:
-        name: as the user calls it.
-        voters: replicas that vote.
-        observers: replicas that only serve clients.
-        write_ms: of a client here.
-        read_ms: the same, for a linearizable read. Local reads take no time on the way.
-        mean_write_ms_if_it_leads: the mean write of all sites while the leader is here; None without a voter.
+        name: the user's name for the site.
+        voters: the number of voting replicas.
+        observers: the number of replicas that only serve clients.
+        write_ms: the write latency for a client at this site.
+        read_ms: the latency of a linearizable read. Local reads have no network delay.
+        mean_write_ms_if_it_leads: the mean write latency of all sites while the leader is here; None without a voter.
     """
 
     name: str
@@ -51,20 +51,20 @@ class Site:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What `synod plan` proposes.
+    """The cell that `synod plan` recommends.
 
     Args:
         needs: the input.
-        sites: with their replicas.
-        leader: the site where the leader is best.
-        availability: of this cell.
-        others: of cells with other numbers of voters, for comparison.
-        election_timeout_ms: for `timing.election_timeout_ms`.
+        sites: the sites with their replicas.
+        leader: the best site for the leader.
+        availability: the availability of this cell.
+        others: the availability with other numbers of voters, for comparison.
+        election_timeout_ms: the value for `timing.election_timeout_ms`.
         session_timeout_ms: the shortest session timeout to use.
-        memory_bytes: of each replica.
-        load: how busy the busiest replica is, and how much the cell can do.
-        lock_wait_s: the mean wait for the lock of `needs`; `inf` if it is wanted more than it can be had. None without one.
-        warnings: what speaks against this plan, a sentence each.
+        memory_bytes: the memory of each replica.
+        load: the utilization of the busiest replica, and the cell's maximum throughput.
+        lock_wait_s: the mean wait for the contended lock; `inf` if demand exceeds its capacity, None without such a lock.
+        warnings: the drawbacks of this plan, one sentence each.
     """
 
     needs: Requirements

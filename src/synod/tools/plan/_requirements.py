@@ -1,4 +1,4 @@
-"""What a user tells the planner."""
+"""The planner's input, and its validation."""
 
 from __future__ import annotations
 
@@ -22,11 +22,11 @@ SESSIONS_MAX: Final = 131_072
 
 @dataclass(frozen=True, slots=True)
 class ContendedLock:
-    """One lock that many clients want.
+    """A lock for which many clients compete.
 
     Args:
-        hold_s: how long each of them holds it.
-        per_s: how many want it in a second.
+        hold_s: how long each client holds the lock.
+        per_s: the number of acquisitions per second.
     """
 
     hold_s: float
@@ -40,23 +40,23 @@ class ContendedLock:
 
 @dataclass(frozen=True, slots=True)
 class Requirements:
-    """What the cell is for, and where.
+    """The workload of a cell, its locations, and the failures that it must survive.
 
     Args:
-        sites: where clients are: rooms, zones or regions. A replica can stand at each.
-        round_trips_ms: between two sites, by the pair of their names in either order.
-        readers: further sites whose clients mostly read.
-        survive: failed machines at one time.
-        fails_every_s: mean time between two failures of one machine.
-        repaired_in_s: mean time until it is back or replaced.
-        znodes: in the tree.
-        value_bytes: size of a value.
-        sessions: clients that are connected.
-        writes_per_s: in the whole cell.
-        reads_per_s: the same.
-        open_requests: writes that clients wait for at one time.
-        lock: the lock that is wanted most; None if there is none.
-        own_ms: what a write takes without any distance; measured, or the usual value.
+        sites: the rooms, zones or regions that have clients. Each can host replicas.
+        round_trips_ms: the round-trip time between two sites, by the pair of their names in either order.
+        readers: additional sites whose clients mostly read.
+        survive: the number of simultaneous machine failures to tolerate.
+        fails_every_s: the mean time between failures of one machine.
+        repaired_in_s: the mean time to repair or replace a machine.
+        znodes: the number of znodes.
+        value_bytes: the size of a value.
+        sessions: the number of connected clients.
+        writes_per_s: across the whole cell.
+        reads_per_s: across the whole cell.
+        open_requests: the number of concurrent writes.
+        lock: the most contended lock, if there is one.
+        own_ms: the latency of a write without network delay; measured, or a typical value.
     """
 
     sites: tuple[str, ...] = ("here",)

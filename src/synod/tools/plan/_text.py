@@ -1,4 +1,4 @@
-"""A plan as people read it."""
+"""Format a plan as human-readable text."""
 
 from __future__ import annotations
 
