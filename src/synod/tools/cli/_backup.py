@@ -22,7 +22,6 @@ from ._interrupts import raise_on_signals
 from ._operator import REFUSALS, Deadline, RefusedByCell, ReplicaEndpoint, connected, find_replicas
 from ._options import Command, argument, cell_options, flag
 from ._output import print_json
-from ._verify import verify  # noqa: F401 # TEMPORARY
 
 PART_BYTES: Final = 1 << 20
 
