@@ -12,6 +12,8 @@ Each replica plays all three roles of Paxos:
 - As a *learner*, it finds out which slots are chosen. Its *chosen mark* (`mark` in the code) is the slot up to which it
   holds every chosen value. Raft calls this the commit index.
 
+A member that does not vote yet is also called a learner. It receives every proposal, but counts toward no quorum.
+
 Phase 1 runs once per ballot and covers all slots. Phase 2 runs once per slot, so under a stable leader a write costs
 one round trip and one disk sync on each replica, in parallel:
 

@@ -17,7 +17,8 @@ ballot b, and a candidate collects Promises from a quorum for a higher ballot c:
 1. The two quorums share an acceptor, because both are majorities.
 2. That acceptor accepted v before it promised c. After the promise, it would have rejected b.
 3. So its Promise reports the slot with a ballot of at least b.
-4. By induction, every ballot from b up to c has proposed v. So the highest ballot reported has v, and c proposes v.
+4. By induction, no ballot from b to just below c has proposed another value. So the highest ballot reported has v, and
+   the candidate proposes v.
 
 For example, in a cell of A, B and C, leader A writes "x" to slot 7 on A and B, acknowledges it, and crashes. C has
 never seen "x", but it needs B's Promise to become the leader. That Promise reports "x", so C proposes "x" in slot 7.
