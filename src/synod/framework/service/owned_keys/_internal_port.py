@@ -24,7 +24,6 @@ import ipaddress
 import secrets
 import socket
 import ssl
-from collections.abc import Awaitable, Callable, MutableMapping
 from typing import Any, Final
 
 from uvicorn import Config
@@ -32,9 +31,9 @@ from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol
 from uvicorn.server import ServerState
 
 from synod._platform import IS_POSIX
-from synod.base import UserError
+from synod.base import Address, UserError
 from synod.certs import Pair, Pem, add_certificate, self_signed
-from synod.framework.service.asgi import Message, Receive
+from synod.framework.service.asgi import App, Receive, Scope, Send
 from synod.framework.service.peers import (
     CALLER_HEADER,
     FAREWELL,
@@ -47,8 +46,6 @@ from synod.framework.service.peers import (
 
 from ._finalizer import with_true_end
 from ._instance_options import ports_text
-
-App = Callable[[MutableMapping[str, Any], Receive, Callable[[Message], Awaitable[None]]], Awaitable[None]]
 
 KEPT_S: Final = 60
 """Time after which an unused connection is closed: more than callers keep theirs (`_exchange.KEPT_S`)."""
@@ -150,8 +147,7 @@ class InternalPort:
         except OSError as failure:
             raise UserError(f"the internal port cannot listen at {where}: {failure}; nothing was started") from failure
         port = self._server.sockets[0].getsockname()[1]
-        address = f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
-        self._peer = Peer(address, pair.cert if pair else None, self._secret)
+        self._peer = Peer(str(Address(host, port)), pair.cert if pair else None, self._secret)
 
     async def close(self, drain_s: float) -> None:
         """Stop listening, and end all connections: those without a request at once, the others after their answer.
@@ -216,9 +212,7 @@ class _SecretGuard:
         self._app = app
         self._secret = secret.encode()
 
-    async def __call__(
-        self, scope: MutableMapping[str, Any], receive: Receive, send: Callable[[Message], Awaitable[None]]
-    ) -> None:
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         secret = caller = b""
         headers = []  # a new list, since uvicorn adds a request's trailers to its own
         for pair in scope["headers"]:
@@ -238,7 +232,7 @@ class _SecretGuard:
             await self._app(scope, receive, send)
 
 
-async def _refuse(send: Callable[[Message], Awaitable[None]]) -> None:
+async def _refuse(send: Send) -> None:
     why = b"this port is for other instances of the service: the request was not applied; use the public port\n"
     headers = [
         (b"content-type", b"text/plain; charset=utf-8"),

@@ -21,7 +21,7 @@ from collections.abc import AsyncIterable, Callable, Iterable
 from dataclasses import dataclass, field
 from typing import Final
 
-from synod.base import BadArguments, is_loopback
+from synod.base import BadArguments, is_loopback, split_address
 from synod.framework.shards import Instance
 
 from ._connection import Broken, Connection, NotSent, PeerResponse
@@ -183,9 +183,8 @@ class _Pool:
     """
 
     def __init__(self, peer: Peer) -> None:
-        host, _, port = peer.address.rpartition(":")
+        self.host, port = split_address(peer.address)
         self.peer = peer
-        self.host = host.removeprefix("[").removesuffix("]")
         self.port = int(port)
         if not self.host or not 0 < self.port < 1 << 16:
             raise ValueError("it is not host:port")

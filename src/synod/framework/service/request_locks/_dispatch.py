@@ -12,9 +12,9 @@ from typing import Any, Final
 from synod.client import arguments
 from synod.framework.balance import Lease, NoEndpoint, Outcome
 from synod.framework.service.transport import (
-    ATTEMPTS_MAX,
     CONNECT_S,
     CONNECT_SOON_S,
+    Attempts,
     key_bytes,
     needs_short_connect_timeout,
     now_micros,
@@ -156,9 +156,7 @@ class Dispatcher:
         self._deadline = deadline
         self._key = key_bytes(key)
         self._lock = lock
-        self._tried: set[str] = set()
-        self._lost = 0
-        self._failure: Exception | None = None
+        self._attempts = Attempts()
         self.outcome: RequestOutcome | None = None
 
     @contextlib.contextmanager
@@ -173,44 +171,42 @@ class Dispatcher:
         """
         if self._deadline.left == 0:
             late = f"no node was tried within {self._deadline.seconds:g} s; the request was not applied"
-            raise _give_up(self._failure or NodeUnreachable(late, Outcome.UNRELATED))
+            raise _give_up(self._attempts.failure or NodeUnreachable(late, Outcome.UNRELATED))
         try:
-            lease = self._nodes.pick(self._key, self._tried)
+            lease = self._nodes.pick(self._key, self._attempts.tried)
         except NoEndpoint as none:
-            raise _give_up(self._failure or none) from none
+            raise _give_up(self._attempts.failure or none) from none
         attempt = Attempt(
-            lease, self._lock, self._deadline, is_write=self._is_write, has_failed=self._failure is not None
+            lease, self._lock, self._deadline, is_write=self._is_write, has_failed=self._attempts.failure is not None
         )
         began = now_micros()
-        judged = Outcome.CANCELLED
+        health = Outcome.CANCELLED
         try:
             with self._own_errors():
                 yield attempt
-            judged = Outcome.SUCCESS
+            health = Outcome.SUCCESS
             self._handled(attempt)
         except NodeUnreachable as unreachable:
-            judged = unreachable.outcome
-            if judged is Outcome.UNRELATED:  # the reason is on this machine, so other nodes cannot be reached either
+            health = unreachable.outcome
+            if health is Outcome.UNRELATED:  # the reason is on this machine, so other nodes cannot be reached either
                 _give_up(unreachable)
                 raise
-            self._failure = unreachable
+            self._attempts.failure = unreachable
             if self._lock is not None and not self._lock.is_held:
                 self.outcome = RequestOutcome(handled=False, reason=LOST_BEFORE)
         except NodeLost as lost:
-            # One request may eject only one node. If the next ones are lost as well, the request may be the cause.
-            judged = lost.outcome if not self._lost else Outcome.UNRELATED
-            self._lost += 1
-            if self._is_write or self._lost >= ATTEMPTS_MAX:
+            health = self._attempts.record_loss(lost.outcome)
+            if self._is_write or self._attempts.is_exhausted:
                 raise
-            self._failure = lost
+            self._attempts.failure = lost
         except NodeError as answer:
-            judged = outcome_of_status(answer.status)
+            health = outcome_of_status(answer.status)
             raise
         except Exception:
-            judged = Outcome.ERROR if self._nodes.handler(lease) is not None else Outcome.UNRELATED
+            health = Outcome.ERROR if self._nodes.handler(lease) is not None else Outcome.UNRELATED
             raise
         finally:
-            self._nodes.done(lease, judged, began, attempt.report)
+            self._nodes.done(lease, health, began, attempt.report)
 
     @contextlib.contextmanager
     def _own_errors(self) -> Iterator[None]:

@@ -47,6 +47,7 @@ from synod.base import (
     UserError,
 )
 from synod.client import Cell, ForkGuard, Stat, Unavailable, arguments
+from synod.framework._ephemeral_node import EphemeralNode
 from synod.framework.balance import WEIGHT_DEFAULT, Endpoint
 from synod.framework.service.transport import (
     decode_entry,
@@ -199,7 +200,7 @@ class Registration:
                 await writer.settle(min(CLOSE_S, self._cell.timeout))
 
 
-class _EntryWriter:
+class _EntryWriter(EphemeralNode):
     """The only writer of an entry, until the entry is deleted.
 
     Args:
@@ -209,6 +210,7 @@ class _EntryWriter:
     """
 
     def __init__(self, cell: Cell, service_path: str, wanted: Endpoint) -> None:
+        super().__init__()
         self.fork_guard = ForkGuard("this registration")
         self.wanted: Endpoint | None = wanted
         self.starts = 0  # the calls of `start` that wait, or have returned
@@ -222,10 +224,10 @@ class _EntryWriter:
         self._mark = cell.draw_name()  # distinguishes this registration's entry from those of other processes
         self._has_written = False
         self._is_unsure = False  # whether a write without an answer may still take effect
-        self._said = ""
-        self._changed = asyncio.Event()
+        self._logged = ""
+        self._serving: list[asyncio.Future[None]] = []  # the callers that the current round wakes
         self._waiting: list[asyncio.Future[None]] = []
-        self._drain = Drain(cell, service_path.rpartition("/")[2], wanted.name, self._changed.set)
+        self._drain = Drain(cell, service_path.rpartition("/")[2], wanted.name, self.invalidate)
         self._task = cell.run_in_background(self._keep())
         self._task.add_done_callback(self._ended)
 
@@ -249,7 +251,7 @@ class _EntryWriter:
         """Delete the entry in the background."""
         self.wanted = None
         if self._has_written:
-            self._changed.set()
+            self.invalidate()
         else:
             self._task.cancel()
 
@@ -267,7 +269,7 @@ class _EntryWriter:
             return
         settled: asyncio.Future[None] = asyncio.get_running_loop().create_future()
         self._waiting.append(settled)
-        self._changed.set()
+        self.invalidate()
         try:
             async with asyncio.timeout(seconds):
                 await settled
@@ -285,12 +287,12 @@ class _EntryWriter:
         failure: BaseException | None = None if task.cancelled() else task.exception()
         if failure is None and self.is_wanted and not self.was_ours:
             failure = self._closed()
-        self._tell(self._waiting, failure)
+        self._wake(self._waiting, failure)
 
     def _closed(self) -> Unavailable:
         return Unavailable(f"the cell was closed; {self._path} is not registered")
 
-    def _tell(self, waiting: list[asyncio.Future[None]], failure: BaseException | None) -> None:
+    def _wake(self, waiting: list[asyncio.Future[None]], failure: BaseException | None) -> None:
         for settled in waiting:
             if settled.done():
                 continue
@@ -300,36 +302,31 @@ class _EntryWriter:
                 settled.set_exception(failure)
 
     async def _keep(self) -> None:
-        """Update the entry whenever the wanted state or the entry changes, and after the end of a session."""
-        waiting: list[asyncio.Future[None]] = []
         try:
-            while True:
-                self._changed.clear()
-                waiting, self._waiting = self._waiting, []
-                try:
-                    is_over = await self._look()
-                except SynodError as failure:
-                    if not waiting and self._said != str(failure):
-                        self._said = str(failure)
-                        _log.warning("%s: %s; registering again", self._path, failure)
-                    self._tell(waiting, failure)
-                    await asyncio.sleep(RETRY_S)
-                    await self._cell.wait_connected()
-                else:
-                    self._tell(waiting, None)
-                    if is_over:
-                        return
-                    await self._changed.wait()
+            await self.keep()
         except Unavailable:  # the client is closed, and the end of its session deletes the entry
             return
         finally:
-            self._waiting += waiting  # `_ended` wakes them
-            self._cell.unwatch(self._path, self._ring)
+            self._waiting += self._serving  # `_ended` wakes them
+            self._cell.unwatch(self._path, self.invalidate)
 
-    def _ring(self, _event: object) -> None:
-        self._changed.set()
+    async def reconcile(self) -> bool:
+        """Update the entry, and wake the callers that were waiting when this round started."""
+        self._serving, self._waiting = self._waiting, []
+        is_over = await self._update()
+        self._wake(self._serving, None)
+        return is_over
 
-    async def _look(self) -> bool:
+    async def recover(self, error: SynodError) -> None:
+        """Pass the error to the waiting callers, or log it if there are none, and wait for a connection."""
+        if not self._serving and self._logged != str(error):
+            self._logged = str(error)
+            _log.warning("%s: %s; registering again", self._path, error)
+        self._wake(self._serving, error)
+        await asyncio.sleep(RETRY_S)
+        await self._cell.wait_connected()
+
+    async def _update(self) -> bool:
         """Bring the entry into the wanted state. True if no change can follow."""
         await self._drain.known()
         while True:
@@ -337,10 +334,10 @@ class _EntryWriter:
             if self._is_unsure:
                 await self._cell.sync(self._path)  # after this, the write was applied or never will be
                 self._is_unsure = False
-            self._cell.unwatch(self._path, self._ring)
+            self._cell.unwatch(self._path, self.invalidate)
             with contextlib.suppress(BadVersion, NodeExists, NoNode):  # another process was faster: look again
                 try:
-                    value, stat = await self._cell.get(self._path, watch=self._ring)
+                    value, stat = await self._cell.get(self._path, watch=self.invalidate)
                 except NoNode:
                     if wanted is None:
                         return True

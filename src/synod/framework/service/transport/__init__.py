@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from ._attempts import ATTEMPTS_MAX, Attempts
 from ._balancers import PolicyChoice, key_bytes, make_balancer, now_micros
 from ._discovery import Discovery
 from ._outcomes import (
-    ATTEMPTS_MAX,
     CONNECT_S,
     CONNECT_SOON_S,
     RequestProgress,
@@ -32,6 +32,7 @@ __all__ = [
     "CONNECT_SOON_S",
     "LOCATION",
     "SERVICES",
+    "Attempts",
     "Discovery",
     "PolicyChoice",
     "RequestProgress",

@@ -12,13 +12,11 @@ import json
 from collections.abc import Callable, Iterable
 from typing import Final
 
-from synod.base import NoAuth, NoNode, SynodError, read_json
+from synod.base import CALLERS_PATH, NoAuth, NoNode, SynodError, read_json
 from synod.client import Cell, clock_here, rng_here, waiting
 from synod.framework.balance import HealthState, MemberStatistics
 
 from ._registry import service_path
-
-CALLERS: Final = "/callers"
 
 ASKED_S: Final = 60.0
 """How long a caller reports after it was asked. A page that is still open asks again before that."""
@@ -41,7 +39,7 @@ class CallerReports:
 
     def __init__(self, cell: Cell, service: str, state: Callable[[], Iterable[MemberStatistics]]) -> None:
         self._cell = cell
-        self._path = f"{CALLERS}/{service_path(service).rpartition('/')[2]}"
+        self._path = f"{CALLERS_PATH}/{service_path(service).rpartition('/')[2]}"
         self._state = state
         self._own = ""  # the path of the present report
         self._until = 0.0

@@ -36,9 +36,6 @@ LIBRARIES: Final = ("httpx2", "httpx")
 CONNECTIONS_MAX: Final = 100
 """Maximum number of concurrent requests from one client to one instance [httpx's default]. More would wait there."""
 
-ATTEMPTS_MAX: Final = 3
-"""Maximum number of attempts of a request that may have reached an instance [SRE book, chapter 22: three attempts]: the
-request may be what ends the instances. Refused connections do not count."""
 
 IDLE_S: Final = 1.0
 """How long an idle connection is kept. Servers close theirs after 2 s (gunicorn), 5 s (uvicorn, Node) or more, and a

@@ -40,9 +40,10 @@ from synod.framework.service.peers import (
 )
 from synod.framework.shards import ROOT, Directory, is_creation_key
 
+from ._attempts import Attempts
 from ._balancers import PolicyChoice, make_balancer, now_micros, result_of_lookup
 from ._caller_reports import CallerReports
-from ._outcomes import ATTEMPTS_MAX, RequestProgress
+from ._outcomes import RequestProgress
 from ._registry import service_path
 
 REPEATED_BYTES_MAX: Final = 1 << 20
@@ -125,10 +126,12 @@ class OwnedService:
             is_read = key is None
         outgoing = await _OutgoingRequest.of(http, request, needs_id=not is_read and self._is_checked(key))
         maybe_applied: Exception | None = None  # why an earlier attempt may have been applied
-        tried = {name for name, until in self._avoided.items() if loop.time() < until}
-        attempts = losses = 0
+        attempts = Attempts()
+        tried = attempts.tried
+        tried.update(name for name, until in self._avoided.items() if loop.time() < until)
+        rounds = 0
         while True:
-            attempts, began = attempts + 1, loop.time()
+            rounds, began = rounds + 1, loop.time()
             outgoing.progress.is_sent = maybe_applied is not None
             try:
                 lease = self._pick(key, tried, affinity)
@@ -152,11 +155,10 @@ class OwnedService:
                 is_late = isinstance(broken.__cause__, TimeoutError)
                 failure = (http.ReadTimeout if is_late else http.ReadError)(str(broken), request=request)
                 outcome = Outcome.TIMEOUT if is_late else Outcome.BROKEN
-                # One read may eject only one instance. If the next ones fail as well, the request may be the cause.
-                lease.done(Outcome.UNRELATED if is_read and losses else outcome, now_micros())
+                reported = attempts.record_loss(outcome)
+                lease.done(reported if is_read else outcome, now_micros())
                 may_repeat = outgoing.is_repeatable and (is_read or (self._is_checked(key) and outgoing.has_id))
-                losses += 1
-                is_last = losses >= ATTEMPTS_MAX or (is_late and (not is_read or lease.is_last))
+                is_last = attempts.is_exhausted or (is_late and (not is_read or lease.is_last))
                 if is_last or not may_repeat:
                     raise failure from broken
                 maybe_applied = None if is_read else failure
@@ -165,7 +167,7 @@ class OwnedService:
                 until = loop.time() + PATIENCE_S  # the attempt may have used it up
             except BaseException as ended:
                 # A write that its caller gives up may only have waited for its key.
-                has_given_up = is_read and not losses and isinstance(ended, asyncio.CancelledError)
+                has_given_up = is_read and not attempts.losses and isinstance(ended, asyncio.CancelledError)
                 lease.done(Outcome.CANCELLED if has_given_up else Outcome.UNRELATED, now_micros())
                 raise
             else:
@@ -175,7 +177,7 @@ class OwnedService:
                 if is_last and (
                     maybe_applied is None or not any(name == APPLIED_HEADER for name, _ in response.headers)
                 ):
-                    return _response_of(http, response, outgoing), lease, attempts
+                    return _response_of(http, response, outgoing), lease, rounds
                 await outgoing.end(response)
                 lease.done(Outcome.SUCCESS, now_micros())
                 failure = http.ConnectError(f"{self._name}: no instance has taken the request", request=request)

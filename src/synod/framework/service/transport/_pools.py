@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import ipaddress
 import os
 import ssl
 import time
@@ -24,7 +23,7 @@ from http.cookiejar import CookieJar, DefaultCookiePolicy
 from types import ModuleType, TracebackType
 from typing import Any, Final, Self
 
-from synod.base import UserError
+from synod.base import UserError, is_ip_address
 
 from ._outcomes import CONNECTIONS_MAX, IDLE_S, RequestProgress
 
@@ -98,7 +97,7 @@ class ConnectionPools:
     async def _send(self, origin: _Origin, request: Any) -> Any:  # noqa: ANN401 -- httpx's type or httpx2's
         pool = self._pools.get(origin)
         if pool is None:
-            pool = self._pools[origin] = _Pool(self._make(origin[0]), is_named=not _is_ip_address(origin[1]))
+            pool = self._pools[origin] = _Pool(self._make(origin[0]), is_named=not is_ip_address(origin[1]))
         pool.in_flight += 1
         has_slot = False
 
@@ -194,14 +193,6 @@ class _Pool:
         """Whether the next request needs a new pool."""
         is_unused = not self.in_flight and now - self.used_at >= IDLE_S
         return is_unused or self.given_up >= GIVEN_UP_MAX or (self._is_named and now - self._made_at >= NAME_S)
-
-
-def _is_ip_address(host: str) -> bool:
-    try:
-        ipaddress.ip_address(host)
-    except ValueError:
-        return False
-    return True
 
 
 _closing: Final[set[asyncio.Task[None]]] = set()

@@ -12,10 +12,10 @@ import json
 from typing import Final
 from urllib.parse import urlsplit
 
-from synod.base import BadArguments, UserError
+from synod.base import SERVICES_PATH, BadArguments, UserError
 from synod.framework.balance import WEIGHT_DEFAULT, Endpoint
 
-SERVICES: Final = "/services"
+SERVICES: Final = SERVICES_PATH
 
 _NO_ENTRY: Final = (ValueError, KeyError, TypeError, AttributeError, OverflowError, RecursionError, BadArguments)
 """Errors from reading another program's JSON: OverflowError for an infinite weight, RecursionError for deep nesting."""

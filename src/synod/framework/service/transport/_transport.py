@@ -22,9 +22,9 @@ from synod.client import Cell, ForkGuard, waiting
 from synod.framework.balance import Balancer, Lease, NoEndpoint, Outcome
 from synod.framework.service.asgi import LOAD_HEADER, SAFE_METHODS, parse_report
 
+from ._attempts import Attempts
 from ._balancers import PolicyChoice, ServiceBalancers, key_bytes, now_micros
 from ._outcomes import (
-    ATTEMPTS_MAX,
     CONNECT_SOON_S,
     LIBRARIES,
     RequestProgress,
@@ -181,39 +181,47 @@ class Transport(_Base):
             response, lease, attempts = await owned.send(self._http, request, is_read=is_read, affinity=key)
             return self._finish_response(request, response, lease, began, attempts=attempts, is_chosen=is_read)
         assert balancer is not None
+        return await self._send_balanced(service, request, balancer, key, is_read=is_read)
+
+    async def _send_balanced(
+        self,
+        service: str,
+        request: Any,  # noqa: ANN401 - of either library
+        balancer: Balancer,
+        key: bytes | None,
+        *,
+        is_read: bool,
+    ) -> Any:  # noqa: ANN401 - of either library
+        """Send a request to a registered instance, and retry at other instances as long as that is safe."""
         is_repeatable = is_read and isinstance(request.stream, self._http.ByteStream)
-        tried: set[str] = set()
-        reached = 0
-        last: Exception | None = None
+        attempts = Attempts()
         while True:
             try:
-                lease = balancer.pick(now_micros(), key, tried)
+                lease = balancer.pick(now_micros(), key, attempts.tried)
             except NoEndpoint as none:
-                if last is not None:
-                    raise last from none
+                if attempts.failure is not None:
+                    raise attempts.failure from none
                 raise self._http.ConnectError(f"{service}: {none}", request=request) from none
-            tried.add(lease.endpoint.name)
+            attempts.tried.add(lease.endpoint.name)
             began = now_micros()
             progress = RequestProgress(
                 is_traced=self._is_traced, is_repeatable=is_repeatable, also=request.extensions.get("trace")
             )
             try:
                 response = await self._inner.handle_async_request(
-                    self._addressed(request, lease, progress, has_failed=last is not None)
+                    self._addressed(request, lease, progress, has_failed=attempts.failure is not None)
                 )
             except BaseException as failure:
                 is_unknown, outcome = classify_failure(failure, progress)
-                # One request may eject only one instance. If the next ones fail as well, the request may be the cause.
-                lease.done(Outcome.UNRELATED if reached and is_unknown else outcome, now_micros())
+                lease.done(attempts.record_loss(outcome) if is_unknown else outcome, now_micros())
                 if outcome is Outcome.UNRELATED or not isinstance(failure, Exception):
                     raise
                 failed_attempt(lease.endpoint.name, failure)
-                reached += is_unknown
-                if is_unknown and (not is_repeatable or reached >= ATTEMPTS_MAX):
+                if is_unknown and (not is_repeatable or attempts.is_exhausted):
                     raise
-                last = failure
+                attempts.failure = failure
             else:
-                return self._finish_response(request, response, lease, began, attempts=len(tried))
+                return self._finish_response(request, response, lease, began, attempts=len(attempts.tried))
 
     def _check_caller(self) -> None:
         if self._fork_guard is None:
