@@ -1,7 +1,24 @@
-"""The request framework: registration, discovery, middleware, HTTP transport, DistributedSystem.
+"""The request framework: serializes the writes to a key across processes, and balances requests over instances.
 
-Connects the cell (through `client` and `recipes`) with `balance`, and does not depend on replicas. Start with `_system`,
-the simplest interface; `_asgi` and `_transport` are the parts for HTTP services.
+There are two request models. Both are public, and neither imports the other. New features go into the first.
+
+    package          entry points                  how two writes to one key exclude each other
+    ---------------  ----------------------------  ---------------------------------------------------------------
+    `owned_keys`     `Service`                     One instance owns the key and queues its writes in memory. Other
+                                                   instances forward to it. A write needs no round trip to the cell.
+    `request_locks`  `DistributedSystem`,          Every write acquires the key's lock in the cell, and releases it
+                     `KeyedRequests`,              afterwards. Any instance can handle any key.
+                     `Registration`
+
+They build on four packages. Each one imports only packages that are listed below it.
+
+    `routes`         derives the key of a request from the application's routes, for `owned_keys`
+    `transport`      the caller's side of both models: `Transport` for httpx, discovery, retries, connection pools
+    `peers`          a small, fast HTTP client for the internal ports of instances, and request forwarding
+    `asgi`           ASGI types, request body buffering, problem responses, the fencing token and load headers
+
+To follow a keyed request, start with the docstring of `owned_keys`. The owner of a key is chosen in
+`synod.framework.shards`, and the instance for a read in `synod.framework.balance`.
 """
 
 from __future__ import annotations

@@ -1,4 +1,12 @@
-"""The asgi of services."""
+"""ASGI building blocks that both request models use.
+
+`_types`, `_layers`        type aliases, and the inspection of an application behind its middleware
+`_upload`, `_body_limit`   buffers a request's body before its key is acquired
+`_fencing_token`           calls an application with a fencing token
+`_problems`                the error responses of `synod.Service`
+`_load`                    measures an instance's load, and reports it in a header
+`_lazy_timeout`            a timeout that starts no timer unless the operation has to wait
+"""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""How large the body of a write may be.
+"""Determines the size limit for the body of a write.
 
-synod reads the whole body before the application sees the request, so the application's own limit would come too late. This
-module finds that limit in Starlette, FastAPI and Litestar applications, so that synod can apply it first.
+synod reads the whole body before the application sees the request, so the application's own limit would come too late.
+This module finds that limit in Starlette, FastAPI and Litestar applications, so that synod can apply it first.
 """
 
 from __future__ import annotations

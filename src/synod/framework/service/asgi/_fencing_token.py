@@ -1,4 +1,4 @@
-"""The fencing token of a request."""
+"""Calls an application for a write, and passes the fencing token to the application and to the caller."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _TOKEN_NAME: Final = TOKEN_HEADER.encode()
 
 
 async def run_with_token(app: App, token: int, key: str | bytes, scope: Scope, receive: Receive, send: Send) -> None:
-    """Run an application for a write, and show it and its caller the fencing token."""
+    """Call an application with the fencing token in its scope, and add the token to the response's headers."""
     header = (_TOKEN_NAME, b"%d" % token)
     # Some servers share one state between all requests of a connection [hypercorn 0.17]. So the application gets a copy,
     # and what it sets there is copied back for outer middleware.

@@ -1,4 +1,4 @@
-"""The application that a `Service` wraps, which may be hidden behind middleware."""
+"""Inspects the application that a `Service` wraps, which may be hidden behind layers of middleware."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""A timeout that costs nothing when there is nothing to wait for.
+"""A timeout that starts no timer unless the operation has to wait.
 
-`asyncio.timeout` takes some microseconds for a timer and its end. Most calls of a server's `receive` and `send` return
-without waiting: the body of a small request has arrived with its headers, and the kernel takes a small answer at once. So
-the call is begun first, and the timer only if it has to wait.
+`asyncio.timeout` takes several microseconds to set and cancel its timer. Most calls of a server's `receive` and `send`
+return without waiting: the body of a small request arrives with its headers, and the kernel accepts a small response
+immediately. So the operation is started first, and the timer is set only if the operation suspends.
 """
 
 from __future__ import annotations
@@ -18,10 +18,10 @@ _DONE: Final = object()
 
 
 async def lazy_timeout(seconds: float, work: Awaitable[T]) -> T:
-    """Await something for a limited time.
+    """Await `work` for at most `seconds`.
 
     Raises:
-        TimeoutError: it took longer; it was cancelled.
+        TimeoutError: `work` took longer, and was cancelled.
     """
     steps: Any = _as_coroutine(work).__await__()
     try:
@@ -33,7 +33,7 @@ async def lazy_timeout(seconds: float, work: Awaitable[T]) -> T:
 
 
 def begin_with_lazy_timeout(seconds: float, work: Awaitable[None]) -> Awaitable[None] | None:
-    """Like `lazy_timeout` for work without a result, and cheaper: return None if it is done, else the rest, which must be awaited."""
+    """A cheaper `lazy_timeout` for work without a result: return None if it has finished, else the rest to await."""
     steps = _as_coroutine(work).__await__()
     waits_for = next(steps, _DONE)
     return None if waits_for is _DONE else _finish(seconds, steps, waits_for)

@@ -1,6 +1,6 @@
-"""The load of this instance, and the header that reports it.
+"""Measures the load of this instance, and reports it to callers in a response header.
 
-The header is that of ORCA in its text form, which Envoy and clients with gRPC-style weights understand too:
+The header uses ORCA's text format, which Envoy and clients with gRPC-style weights also understand:
 
     endpoint-load-metrics: TEXT cpu_utilization=0.31, rps_fractional=120.5, eps=0.5
 

@@ -1,28 +1,28 @@
-"""Answers of `synod.Service` itself: a request was refused, or its run ended early.
+"""The error responses that `synod.Service` itself sends when it rejects a request, or when a request's run ends early.
 
-They are problem details [RFC 9457]. `applied` says whether the request can have had an effect. If it cannot, the answer has
-the header `synod-applied: no`, and `Transport` sends the request again, also a write.
+They are problem details [RFC 9457]. `applied` tells whether the request may have had an effect. If it had none, the
+response has the header `synod-applied: no`, and `Transport` may retry the request, even a write.
 
-    status  applied   why
+    status  applied   cause
     ------  --------  ------------------------------------------------------------------------------
-    400     no        the `Idempotency-Key` is too long, or the server has dropped the body
-    408     no        the request's body stopped, or did not come in time
-    409     no *      the key has a run, and the request does not wait; or it would wait for itself
+    400     no        the `Idempotency-Key` is too long, or the server dropped the body
+    408     no        the request's body stalled, or did not arrive in time
+    409     no *      the key is busy and the route does not wait; or the request would wait for itself
     413     no        the request's body is too large
     414     no        the key is too long
-    421     no        another instance owns the key: only at the internal port
-    422     no **     the `Idempotency-Key` was used for another request
-    423     no *      the key was not free in time
-    499     no        the caller has left: only logs see it
+    421     no        another instance owns the key (only at the internal port)
+    422     no **     the `Idempotency-Key` was used for a different request
+    423     no *      the key did not become free in time
+    499     no        the caller disconnected (only logs see this status)
     500     no        no template covers the path of a write, and the service is strict
-    503     no        no instance owned the key in time; or with `fenced=True`, the store has refused the run's token; or middleware
-                      around the service has not let the request through
+    503     no        no instance owned the key in time; or, with `fenced=True`, the database rejected the token; or
+                      middleware around the service did not let the request through
     502     perhaps   the owner was lost while it processed the request
-    503     perhaps   the instance has lost the key while the request ran, or a token was refused
+    503     perhaps   the instance lost the key while the request ran, or a token was rejected
     504     perhaps   the run took too long
 
-    *  perhaps, while another attempt with the same `Idempotency-Key` runs or waits
-    ** perhaps, without `fenced=True` or after another block of the request: the store speaks for one block only
+    *  perhaps, while another attempt with the same `Idempotency-Key` is running or waiting
+    ** perhaps, without `fenced=True` or after an earlier block of the request: the database rejects only one block
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ UNAPPLIED: Final = (APPLIED_HEADER, b"no")
 
 
 def without_applied_header(send: Send) -> Send:
-    """Remove `synod-applied` from an application's answer: it may come from another service, and not speak of this request."""
+    """Strip `synod-applied` from an application's response: it may have been copied from another service's response."""
 
     async def send_on(message: Message) -> None:
         if message["type"] == "http.response.start":
@@ -52,14 +52,14 @@ def without_applied_header(send: Send) -> Send:
 
 
 class Problem(Exception):
-    """An answer that the service gives instead of the application's.
+    """An error response that the service sends instead of the application's response.
 
     Args:
-        status: of the answer.
-        detail: what happened, and what to do.
+        status: the HTTP status.
+        detail: what happened, and what the caller should do.
         applied: whether the request may have had an effect.
-        retry_after_s: seconds after which the caller may try again; None says nothing about it.
-        more: further members of the answer.
+        retry_after_s: the value of `Retry-After`; None omits the header.
+        more: additional members of the JSON body.
     """
 
     def __init__(
@@ -80,7 +80,7 @@ class Problem(Exception):
 
     @classmethod
     def of(cls, messages: Iterable[Message]) -> Problem:
-        """Read an answer of another instance, which has not applied the request."""
+        """Parse the response with which another instance rejected a request without applying it."""
         start, *parts = messages
         try:
             detail = str(json.loads(b"".join(part.get("body", b"") for part in parts))["detail"])
@@ -97,7 +97,7 @@ class Problem(Exception):
             return "Client Closed Request"
 
     async def respond(self, send: Send) -> None:
-        """Send this answer."""
+        """Send this problem as the response."""
         members = {
             "title": self.title,
             "status": self.status,

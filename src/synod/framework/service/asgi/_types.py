@@ -1,4 +1,4 @@
-"""The types of a request."""
+"""The types of the ASGI interface, and the HTTP methods that only read."""
 
 from __future__ import annotations
 

@@ -1,7 +1,7 @@
-"""Buffers a request's body before its lock is requested, so that a client that stops sending does not keep a key locked.
+"""Buffers a request's body before its key is acquired, so that a client that stops sending cannot keep a key locked.
 
-The application receives the body unchanged. A large one is kept in a temporary file, as reverse proxies do that buffer
-requests. Start with `read`, then `receive`.
+The application receives the body unchanged. A large body is spooled to a temporary file, as in a buffering reverse
+proxy. Start with `Upload.read`, then `Upload.receive`.
 """
 
 from __future__ import annotations
@@ -31,12 +31,7 @@ _DIGITS_MAX: Final = 20
 
 
 class BodyRejected(Exception):
-    """The body of a request was not read, so the application is not called.
-
-    Args:
-        status: of the response.
-        why: for its text.
-    """
+    """A request's body is too large or did not arrive, so the caller gets `status` and the application is not called."""
 
     def __init__(self, status: int, why: str) -> None:
         super().__init__(why)
@@ -54,7 +49,7 @@ def _check_size(size: int, limit: int) -> int:
 
 
 class Upload:
-    """The body of one request, and the end of its connection.
+    """The buffered body of one request. It also detects when the client disconnects.
 
     Args:
         receive: the server's `receive` function.

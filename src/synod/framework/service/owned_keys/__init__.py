@@ -1,4 +1,24 @@
-"""The owned keys of services."""
+"""Owned keys: `synod.Service`, in which one instance owns each key and runs its writes one at a time.
+
+A keyed request passes through these steps:
+
+    1. `_service.Service.__call__`     accepts the request; `_serve` looks its key up in a `routes.KeyTable`
+    2. `_keyed_write.KeyedWrite.run`   buffers the body, and asks `shards.Ownership.hold` for a turn at the key
+    3. `KeyedWrite._run_locally`       if this instance owns the key: calls the application with a fencing token
+       `KeyedWrite._forward`           otherwise: forwards the request to the owner with `peers.forward`
+    4. `_internal_port.InternalPort`   at the owner: checks the secret, and enters `Service._serve` again
+
+This package never chooses an owner. `synod.framework.shards` hashes a key to a shard (`_table`), and assigns the shards
+to instances (`_planner`).
+
+    subject                            modules
+    ---------------------------------  ----------------------------------------------------------------------
+    startup and shutdown               `_lifespan`, `_lifecycle`, `_instance`, `_instance_options`, `_supervisor`
+    keys                               `_service_keys`, `_idempotency`, `_functions`, `_django_tests`
+    the end of a response              `_response_guard`, `_finalizer`, `_generator_hook`, `_expected_errors`
+    requests from other instances      `_internal_port`, `_middleware_deadline`, `_probe`
+    logs and warnings                  `_access_log`, `_unprotected`, `_unfenced`, `_workers`
+"""
 
 from __future__ import annotations
 

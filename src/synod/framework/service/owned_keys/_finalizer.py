@@ -1,26 +1,23 @@
-"""Corrects an application's answer just before the server gets it.
+"""Corrects a response just before the server receives it, outside all middleware.
 
-    what happens                              uvicorn by itself                       here
-    ----------------------------------------  --------------------------------------  ------------------------------------
-    an error after a complete answer          closes the connection, and with it the  logs the error
+    situation                                 uvicorn alone                            with `with_true_end`
+    ----------------------------------------  ---------------------------------------  ----------------------------------
+    an exception after a complete response    closes the connection, which fails the   logs the exception
                                               next request
-    a service breaks an answer off, inside    gets a proper end from the middleware   gets none, and closes the connection
-    of Starlette's middleware
-    the same, and an outer middleware, which  gets the beginning of the error         gets the error
-    held it back, answers with an error
-    middleware around a service sets a        gets the old value last, which counts   gets the value from the owner of the
-    cookie that the handler has changed                                               key only
-    middleware around a service adds a        gets it twice                           gets it once
-    header
+    a service aborts a response, inside       gets a clean end from the middleware     gets no end, and closes the
+    Starlette's middleware                                                             connection
+    the same, but an outer middleware held    gets only the start of the error         gets the whole error response
+    the response and sends an error instead   response
+    outer middleware sets a cookie that the   gets the old value last, so it wins      gets only the value from the
+    handler has changed                                                                key's owner
+    outer middleware adds a header            gets the header twice                    gets the header once
 
-Errors after an answer come from background tasks, and from Starlette, which answers with 500 before it raises the error. The next
-request on the connection has nothing to do with them: other instances send the writes of all their callers over a few connections, and
-so does a reverse proxy.
+Exceptions after a response come from background tasks, and from Starlette, which sends a 500 before it raises. They
+must not fail the next request on the connection: other instances, like a reverse proxy, send the writes of all their
+callers over a few connections.
 
-A write that is passed on goes through the middleware around the service in two instances. The first one does not know what the handler
-has changed in the user's session, and some middleware sets its cookie with each answer.
-
-Read `with_true_end`.
+A forwarded write passes through the outer middleware in two instances. The forwarding instance does not know what the
+handler changed in the user's session, and some middleware sets its cookie on every response.
 """
 
 from __future__ import annotations
@@ -36,7 +33,7 @@ from ._access_log import with_access_log
 from ._supervisor import supervisor
 
 FINALIZER_IN_SCOPE: Final = "synod.end"
-"""The name of an `ResponseFinalizer` in the scope of a request."""
+"""The scope entry that holds a request's `ResponseFinalizer`."""
 
 Header = tuple[bytes, bytes]
 
@@ -45,10 +42,12 @@ _log: Final = logging.getLogger("uvicorn.error")
 
 
 class ResponseFinalizer:
-    """What a service and `with_true_end` tell each other of a request, whatever middleware is between them. That may copy the scope.
+    """The state that a service and `with_true_end` share for one request.
+
+    It is a mutable object in the scope, because middleware between the two may copy the scope.
 
     Args:
-        path: the path with which the request has come to the server, encoded.
+        path: the raw path with which the request reached the server.
     """
 
     __slots__ = ("headers", "is_broken_off", "path")
@@ -56,19 +55,19 @@ class ResponseFinalizer:
     def __init__(self, path: bytes | None) -> None:
         self.path = path
         self.is_broken_off = False
-        """Whether the answer has begun and will not be complete."""
+        """Whether the response has started and will not be completed."""
         self.headers: list[Header] = []
-        """Of the answer from the owner of the key, if the request was passed on."""
+        """The headers of the owner's response, if the request was forwarded."""
 
     @classmethod
     def of(cls, scope: Scope) -> ResponseFinalizer:
-        """Return that of a request."""
+        """Return the finalizer of a request, or a detached one if the request did not pass through `with_true_end`."""
         end = scope.get(FINALIZER_IN_SCOPE)
         return end if isinstance(end, cls) else cls(None)
 
 
 def with_true_end(app: App) -> App:
-    """Return an application whose answers are corrected as the table above says.
+    """Return an application whose responses are corrected as in the table of this module.
 
     Both ports of an instance serve their requests through this function. Under `synod run` it also adds the access log.
     """
@@ -104,12 +103,12 @@ def with_true_end(app: App) -> App:
 
 
 def _has_length(headers: Iterable[Header]) -> bool:
-    """Whether a caller can tell a part of the answer from the whole. Answers to errors have a length, and streams have none."""
+    """Whether a caller can detect a truncated body. Error responses have a length, and streams do not."""
     return any(name.lower() == b"content-length" for name, _ in headers)
 
 
 def _without_repeats(headers: Iterable[Header], owners: list[Header]) -> list[Header]:
-    """Remove what middleware has added here, if the owner's answer has it already: the same header, or a newer cookie."""
+    """Drop what local middleware added if the owner's response already has it: the same header, or a newer cookie."""
     cookies = {value.partition(b"=")[0] for name, value in owners if name == b"set-cookie"}
     left = Counter(owners)
     kept = []

@@ -1,10 +1,11 @@
-"""Plain functions whose calls run at the owner of a key: `@service.writes(key="/orders/{order_id}")`.
+"""Keyed functions, whose calls run in the instance that owns their key: `@service.writes(key="/orders/{order_id}")`.
 
-A call is an HTTP request inside the cluster, to a path that names the function and the parts of the key:
+A call is an internal HTTP request, whose path contains the function's name and the parameters of the key:
 
     await pay("o-17", 500)    POST /.synod/functions/pay/o-17    {"order_id": "o-17", "cents": 500}
 
-So it waits for its key, is forwarded and is refused as any other write. Read `KeyedFunction.__call__`, then `FunctionsApp`.
+So a call waits for its key, and is forwarded or rejected, like any other write. Start with `KeyedFunction.__call__`,
+then `FunctionsApp`.
 """
 
 from __future__ import annotations
@@ -40,11 +41,11 @@ _serving: set[asyncio.Task[None]] = set()  # the loop keeps only weak references
 
 
 class CallFailed(SynodError):
-    """The function has raised an error; its work may be done in part.
+    """A keyed function raised an exception; its work may be incomplete.
 
     Args:
-        kind: the name of the error's class.
-        text: its message.
+        kind: the name of the exception's class.
+        text: the exception's message.
     """
 
     def __init__(self, kind: str, text: str) -> None:
@@ -54,7 +55,7 @@ class CallFailed(SynodError):
 
 
 class RequestServer(Protocol):
-    """Runs a request as if it had come from outside."""
+    """The part of `Service` that a keyed function needs: it serves an in-process request like an external one."""
 
     async def request(self, scope: Scope, body: bytes, send: Send) -> None:
         """Serve a request of this process."""
@@ -103,7 +104,7 @@ class KeyedFunction(Generic[P, R]):
         return await self.function(*bound.args, **bound.kwargs)  # `*rest` and `**more` are one argument each
 
     async def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Call the function at the owner of the key. Once it has begun, it goes on even if this call is cancelled.
+        """Call the function at the owner of the key. Once started, it continues even if this call is cancelled.
 
         Raises:
             NotApplied: the key was not free in time; the function has not run.
@@ -121,7 +122,7 @@ class KeyedFunction(Generic[P, R]):
         outcome = _CallResult()
         try:
             await self._caller.request(_scope(path), body, outcome.send)
-        except Broken as broken:  # in the middle of the answer
+        except Broken as broken:  # in the middle of the response
             raise OutcomeUnknown(f"{self.name} may have run, but its result was lost: {broken}") from broken
         return outcome.result(self.name)  # type: ignore[no-any-return]  # what the function has returned, by JSON
 
@@ -158,7 +159,7 @@ def _scope(path: str) -> Scope:
 
 
 class _CallResult:
-    """The result of a call inside this process."""
+    """Collects the HTTP response to a call, and turns it into a return value or an exception."""
 
     def __init__(self) -> None:
         self._status = 0
@@ -266,7 +267,7 @@ class FunctionsApp:
                 raise  # else the function has awaited something that was cancelled
             run = current_run()
             if error is run.refusal or isinstance(error, RunCancelled) or (isinstance(error, LockLost) and run.lost):
-                raise  # the service answers for these
+                raise  # `problem_of` chooses the response for these
             _log.exception("the function %s has failed", name)
             status, encoded = FAILED, json.dumps({"error": type(error).__name__, "text": str(error)}).encode()
         headers = [(b"content-type", b"application/json"), (b"content-length", b"%d" % len(encoded))]

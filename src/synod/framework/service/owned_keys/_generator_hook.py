@@ -1,12 +1,13 @@
-"""Closes the generators of a streamed answer before its run gives up the key.
+"""A process-wide hook that lets a run close the generators of its streamed response before it releases the key.
 
-When a stream breaks off, frameworks leave its generator at a `yield`. The garbage collector closes it later. So its `finally`
-would work beside the next run of the key, and as a part of any request that happens to be under way then.
+When a stream is aborted, frameworks leave its generator suspended at a `yield`, and the garbage collector closes it
+later. Its `finally` block would then run concurrently with the key's next run, in the context of an unrelated request.
 
-Only generators that a framework iterates over are closed here. Others may be meant to outlive the request, such as that of a
-connection which it has opened for the whole process.
+The hook is installed with `sys.set_asyncgen_hooks` in each thread that runs writes, and inspects the calling frame. It
+records only generators that a framework iterates over. Others may be meant to outlive the request, such as the
+generator of a connection that the request opened for the whole process.
 
-Read `_FirstIterationHook`, then `close_streams`.
+Start with `_FirstIterationHook`, then `close_streams`.
 """
 
 from __future__ import annotations
@@ -32,10 +33,10 @@ _log = logging.getLogger("synod.service._streams")
 
 
 class _FirstIterationHook:
-    """The hook that Python calls when an asynchronous generator begins [PEP 525].
+    """The hook that Python calls when an asynchronous generator is first iterated [PEP 525].
 
     Args:
-        hook: that of the event loop, which is called too.
+        hook: the event loop's hook, which is called too.
     """
 
     def __init__(self, hook: Callable[[AsyncGenerator[Any, Any]], None] | None) -> None:
@@ -55,7 +56,7 @@ class _FirstIterationHook:
 
 
 def install_generator_hook() -> None:
-    """Note from now on the generators that frameworks begin for runs. An event loop sets its own hook each time it starts."""
+    """Install the hook if necessary. Every write checks this, because an event loop resets the hook whenever it starts."""
     hook = sys.get_asyncgen_hooks().firstiter
     if type(hook) is not _FirstIterationHook:
         sys.set_asyncgen_hooks(firstiter=_FirstIterationHook(hook))

@@ -1,4 +1,4 @@
-"""What identifies a write: its `Idempotency-Key`, a hash of it, and the runs that wait for it."""
+"""Identifies a write by its `Idempotency-Key` and a hash of its content, so that a retry can be recognized."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def ids_of(scope: Scope, upload: Upload, chain: tuple[str, ...]) -> RunIds:
 
 
 def _unbounded(parts: Iterable[bytes], headers: Iterable[tuple[bytes, bytes]]) -> Iterator[bytes]:
-    """Return a body without the boundary of a form, which libraries choose at random each time they send it."""
+    """Yield a body without its multipart boundary, which libraries choose at random each time they send a form."""
     found = next((_BOUNDARY.match(value) for name, value in headers if name == b"content-type"), None)
     if found is None:
         yield from parts

@@ -1,6 +1,7 @@
-"""One instance as a member of its service: the client of the cell, the internal port, and the keys that it owns.
+"""This process as one instance of a service: its client of the cell, its internal port, and the keys that it owns.
 
-`Service` is the face for applications, and this is what it starts and stops. Read `LocalInstance.start`, then `LocalInstance.leave`.
+`Service` is the API for applications. It starts and stops a `LocalInstance` through `_lifecycle`. Start with
+`LocalInstance.start`, then `LocalInstance.leave`.
 """
 
 from __future__ import annotations
@@ -49,7 +50,7 @@ READY_S: Final = 10.0
 """Maximum time that the start waits for the first shards. After it, the instance starts nevertheless."""
 
 ANSWER_S: Final = 1.0
-"""Minimum time at the end for the answers to requests at the internal port, such as to runs that were cancelled."""
+"""Minimum time at shutdown for the internal port to send its responses, such as those of cancelled runs."""
 
 DEVELOPMENT_SHARDS: Final = 32
 """Number of shards in a cell for tests or development. Each shard has a lock, and locks take most of the time of a start."""
@@ -60,7 +61,7 @@ HOST: Final = "SYNOD_HOST"
 """The environment variable with the address at which other instances reach this machine."""
 
 _local_instances: Final[weakref.WeakKeyDictionary[LocalInstance, int]] = weakref.WeakKeyDictionary()
-"""The members that have begun to start and have not ended, each with the id of its process."""
+"""The instances that are starting or running, each with the id of its process."""
 
 
 class LocalInstance:
@@ -113,7 +114,7 @@ class LocalInstance:
         self._has_started = False
         self._is_discarded = False
         self.attempts: Counter[tuple[str, str | None]] = Counter()
-        """The requests here that run or wait for their key: how many there are of each key and `Idempotency-Key`."""
+        """The number of local requests that are running or waiting, by key and `Idempotency-Key`."""
         self.loop: asyncio.AbstractEventLoop | None = None
         """The event loop that the connections, the keys and their queues belong to."""
         self._calls: set[asyncio.Future[None]] = set()
@@ -268,13 +269,14 @@ class LocalInstance:
             call.cancel()
 
     async def leave(self, drain_s: float) -> None:
-        """Hand all keys over, let the runs under way end, and then leave.
+        """Hand all keys off, wait for the runs in flight, and leave the service.
 
-        A run that is cancelled after `drain_s` may have a thread that goes on, and this waits for it without limit. Another
-        instance gets its key when it has ended, or when this process has: until then, the session must last.
+        A run that is cancelled after `drain_s` may have a thread that keeps running, and this waits for that thread
+        without limit. Another instance gets the key only when the thread or this process has exited, so the session
+        must last until then.
 
         Args:
-            drain_s: maximum seconds for all runs under way, also those of this process. Then they are cancelled.
+            drain_s: maximum seconds for all runs in flight, including calls from this process. Then they are cancelled.
         """
         if self._port is not None and self._ownership is not None:
             loop = asyncio.get_running_loop()
@@ -287,7 +289,7 @@ class LocalInstance:
         await self.stop()
 
     async def stop(self) -> None:
-        """End at once."""
+        """Stop immediately, without waiting for requests."""
         _local_instances.pop(self, None)
         port, self._port = self._port, None
         if port is not None:

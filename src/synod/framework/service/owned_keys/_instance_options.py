@@ -1,4 +1,4 @@
-"""Reads and checks the options of an instance that an argument or an environment variable can set."""
+"""Reads and validates the options of an instance that can be set by an argument or by an environment variable."""
 
 from __future__ import annotations
 

@@ -1,15 +1,15 @@
-"""A port of its own for requests from inside the cluster, beside whatever server the application runs in.
+"""The internal port: a second listener for requests from within the cluster, next to the application's own server.
 
-uvicorn's HTTP protocol serves it, without uvicorn's `Server`: the event loop, the signals and the logging belong to the
-user's own server. A request counts only with the port's secret, which is published with its address in the cell; any
-other gets 403. A secret for each port also tells a late request that it has reached another process, which got the same
-port number after the one that was meant had ended.
+It uses uvicorn's HTTP protocol without uvicorn's `Server`, because the event loop, signals and logging belong to the
+user's server. A request must carry the port's secret, which is published in the cell with the port's address; any other
+request gets 403. Since each port has its own secret, a late request also notices when it reaches a different process
+that has reused the port number.
 
-On loopback the port speaks plain text. On any other address it speaks TLS, with a certificate that is made for this one
-start and published with the address: callers accept exactly that certificate, so no authority is needed.
+On loopback the port is unencrypted. On any other address it uses TLS, with a certificate that is created at startup and
+published with the address. Callers accept only that certificate, so no certificate authority is needed.
 
-Kept connections end with a farewell (`_response.FAREWELL`), so that a request which is on its way at that moment is known
-to be unprocessed.
+Before it closes an idle connection, the port sends a *farewell* (`peers.FAREWELL`). A request that is in transit at
+that moment is then known to be unprocessed.
 
 Start with `InternalPort.open`, then `_SecretGuard`.
 """
@@ -48,7 +48,7 @@ from ._finalizer import with_true_end
 from ._instance_options import ports_text
 
 KEPT_S: Final = 60
-"""Time after which an unused connection is closed: more than callers keep theirs (`_exchange.KEPT_S`)."""
+"""Time after which an unused connection is closed: more than callers keep theirs (`peers._client.KEPT_S`)."""
 REQUEST_S: Final = 10.0  # maximum time for the headers of a connection's first request, and between two parts of them
 FAREWELL_S: Final = 1.0
 """Maximum time for a caller to close its side after a farewell. Until then, what it sends is read and thrown away."""
@@ -66,7 +66,7 @@ class InternalPort:
     """Serves an ASGI application to other instances, in the running event loop.
 
     The application finds the scheme, the client, the server and the root path of the original request in its scope, and
-    may believe headers named `synod-*`. It is not asked for a lifespan.
+    may trust headers named `synod-*`. It receives no lifespan events from this port.
 
     Args:
         app: the application.
@@ -150,10 +150,10 @@ class InternalPort:
         self._peer = Peer(str(Address(host, port)), pair.cert if pair else None, self._secret)
 
     async def close(self, drain_s: float) -> None:
-        """Stop listening, and end all connections: those without a request at once, the others after their answer.
+        """Stop listening, and end all connections: idle ones immediately, the others after their response.
 
         Args:
-            drain_s: maximum time for the requests under way. Then their connections are closed and they are cancelled.
+            drain_s: maximum time for the requests in flight. Then their connections are closed and they are cancelled.
         """
         if self._server is None:
             return
@@ -206,7 +206,7 @@ def _listen(family: int, address: tuple[Any, ...], ports: range) -> socket.socke
 
 
 class _SecretGuard:
-    """Lets requests with the secret through, and shows them to the application as their callers sent them."""
+    """Rejects requests without the secret, and restores the original caller's details in the scope of the others."""
 
     def __init__(self, app: App, secret: str) -> None:
         self._app = app
@@ -269,7 +269,7 @@ class _PortState(ServerState):
 
 
 class _ServerConnection(HttpToolsProtocol):
-    """uvicorn's protocol, with limits for requests that have shown no secret yet, and with a farewell."""
+    """uvicorn's HTTP protocol, with limits for requests that are not authenticated yet, and with the farewell."""
 
     def __init__(self, config: Config, serving: _PortState, state: dict[str, Any]) -> None:
         super().__init__(config, serving, state)
@@ -284,7 +284,7 @@ class _ServerConnection(HttpToolsProtocol):
 
     @property
     def is_busy(self) -> bool:
-        """Whether a request is under way."""
+        """Whether a request is in flight."""
         return self.cycle is not None and not self.cycle.response_complete
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]  # as uvicorn has it
@@ -327,7 +327,7 @@ class _ServerConnection(HttpToolsProtocol):
         self._say_farewell()
 
     def shutdown(self) -> None:
-        """End the connection: now, or after the answer to the present request."""
+        """Close the connection now, or after the response to the current request."""
         self._is_last = True
         if not self.is_busy:
             self._say_farewell()

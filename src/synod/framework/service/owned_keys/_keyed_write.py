@@ -1,11 +1,15 @@
-"""A write on its way: to the instance that owns its key, and there to its turn at the key.
+"""Takes one write to the instance that owns its key, and runs it there when it is the write's turn.
 
-    1. its body is read, before any key is held
-    2. if this instance owns the key, the write waits in memory until the key is free, and runs
-    3. if another one does, the write is passed on to it, and its answer back
+    1. The body is buffered, before any key is held.
+    2. `Ownership.hold` is asked for a turn at the key. If this instance owns the key, the write waits in memory until the
+       key is free, and then the application runs.
+    3. Otherwise entering the turn raises `Elsewhere`, which names the owner, and the write is forwarded to that instance.
 
-Ownership may change at any moment, so the last two steps are repeated while it is certain that nothing was applied. Read
-`KeyedWrite.run`.
+Ownership can change at any moment, so steps 2 and 3 are retried as long as it is certain that nothing was applied. A
+write that may have been applied is retried only if the database deduplicates it: with `fenced=True` and an
+`Idempotency-Key`.
+
+Every write runs through this module, so its local path avoids unnecessary calls. Start with `KeyedWrite.run`.
 """
 
 from __future__ import annotations
@@ -71,7 +75,7 @@ UPLOAD_S: Final = 10.0
 """Maximum time without a byte of a request's body. Nothing is held while it is read."""
 
 _RETRY_S: Final = 0.05
-"""Minimum time between two attempts to reach a key's owner, while instances change."""
+"""Pause between two attempts to reach a key's owner, unless ownership changes sooner."""
 
 _REPEAT_ELSEWHERE: Final = (301, 307, 308)
 """Redirects that a router sends without calling a handler, such as for a trailing slash."""
@@ -81,14 +85,14 @@ class KeyedWrite:
     """One request that writes to a key.
 
     Args:
-        instance: this instance.
-        app: runs the request if the key is owned here.
-        scope: of the request.
-        receive: gives the request's body.
-        send: gets the answer.
-        key: what it writes to.
-        keyed: how it is run.
-        is_internal: whether another instance, or a caller with `Transport`, has sent it to the internal port.
+        instance: the local instance.
+        app: handles the request if this instance owns the key.
+        scope: the request's ASGI scope.
+        receive: yields the request's body.
+        send: receives the response.
+        key: the key that the request writes to.
+        keyed: the route's options, such as how long to wait for the key.
+        is_internal: whether the request came through the internal port, from another instance or from a `Transport`.
         max_body_bytes: the service's limit for the body.
     """
 
@@ -127,19 +131,19 @@ class KeyedWrite:
         self._send = send
         self._key = key
         self._keyed = keyed
-        self._chain = chain_of(scope) if is_internal or "synod.chain" in scope else ()  # others have lost the header
+        self._chain = chain_of(scope) if is_internal or "synod.chain" in scope else ()  # internal requests only
         self._may_forward = not is_internal or any(name == FORWARD_HEADER for name, _ in scope["headers"])
         self._follows_run = True
-        """Whether it may go to a former owner that has kept the run of its key. That is tried once."""
+        """Whether the write may go to a former owner that still runs a request for the key. This is tried once."""
         self._upload = Upload(receive)
         self._maybe_applied = ""
-        """Why an earlier attempt may have been applied."""
+        """The error of an earlier attempt that may have been applied; empty if there was none."""
 
     async def run(self) -> None:
-        """Run the write when its key is free, here or at the owner of the key.
+        """Run the write when its key is free, locally or at the owner of the key.
 
         Raises:
-            Problem: it was not run, or its outcome is unknown.
+            Problem: the write did not run, or its outcome is unknown.
         """
         instance, key = self._instance, self._key
         if instance.service + key in self._chain and self._keyed.busy != "share":
@@ -159,9 +163,9 @@ class KeyedWrite:
                 try:
                     return await self._run_locally(ids, wait_s)
                 except Elsewhere as elsewhere:
-                    if isinstance(elsewhere, RunElsewhere):  # only the owner knows of it, so it always passes this on
+                    if isinstance(elsewhere, RunElsewhere):  # only the owner knows of that run, so it always forwards
                         self._follows_run = False
-                    elif not self._may_forward:
+                    elif not self._may_forward:  # the sender retries, so requests cannot circle between instances
                         raise Problem(421, str(elsewhere)) from None
                     owner = elsewhere.instance
                     broken = await self._forward(owner)
@@ -173,7 +177,7 @@ class KeyedWrite:
                         is_repeatable = instance.ownership.settings.fenced and ids.idempotency_key is not None
                         if not is_repeatable or losses >= ATTEMPTS_MAX:
                             raise Problem(502, f"the owner of the key was lost: {broken}", applied=True) from None
-                        until = loop.time() + self._keyed.wait_s  # the run that was lost may have used it up
+                        until = loop.time() + self._keyed.wait_s  # the lost attempt may have exhausted the wait
                 if loop.time() > until:
                     why = unreachable(owner, broken)
                     what = f"the owner of {key} could not be reached in time; nothing was done: {why}"
@@ -182,17 +186,17 @@ class KeyedWrite:
                 await self._wait_for_owner_change()
                 wait_s = max(until - loop.time(), 0.0)
         except Problem as problem:
-            if self._maybe_applied and not problem.applied:
+            if self._maybe_applied and not problem.applied:  # never report "not applied" after an uncertain attempt
                 raise Problem(502, f"{self._maybe_applied}; the next attempt: {problem.detail}", applied=True) from None
             raise
         finally:
             self._upload.close()
 
     async def _read_body(self) -> None:
-        """Read the body of the request, before it takes its key.
+        """Buffer the request's body.
 
         Raises:
-            Problem: it is too large, or did not come.
+            Problem: the body is too large, or did not arrive.
         """
         try:
             await self._upload.read(UPLOAD_S, self._app, self._scope, self._max_body_bytes)
@@ -200,7 +204,7 @@ class KeyedWrite:
             raise Problem(refused.status, f"{refused}; nothing was done") from refused.__cause__
 
     async def _wait_for_owner_change(self) -> None:
-        """Wait for news of the instances, or for `_RETRY_S`."""
+        """Wait until the instances or their shards change, for at most `_RETRY_S`."""
         try:
             async with asyncio.timeout(_RETRY_S):
                 await self._instance.ownership.directory.changed()
@@ -208,11 +212,11 @@ class KeyedWrite:
             pass
 
     async def _run_locally(self, ids: RunIds, wait_s: float) -> None:
-        """Run the write in this instance.
+        """Wait for the key, call the application, and translate a failure into the right response.
 
         Raises:
             Elsewhere: another instance owns the key.
-            Problem: the key was not free, or was lost.
+            Problem: the key did not become free, or was lost.
         """
         scope, keyed, upload = self._scope, self._keyed, self._upload
         attempts, attempt = self._instance.attempts, (self._key, ids.idempotency_key)
@@ -232,7 +236,7 @@ class KeyedWrite:
         if ids.idempotency_key is not None:
             attempts[attempt] += 1
         try:
-            async with hold as run:
+            async with hold as run:  # waits for the key, or raises `Elsewhere` or `KeyBusy`
                 with run.as_current():
                     install_generator_hook()
                     try:
@@ -270,7 +274,7 @@ class KeyedWrite:
                 attempts[attempt] -= 1
                 if not attempts[attempt]:
                     del attempts[attempt]
-        if not response.is_begun:  # some frameworks answer for an error, and do not pass it on
+        if not response.is_begun:  # some frameworks turn an exception into a 500 and swallow it
             cause = hold.cancelled or (run.refusal if response.is_held else None)
             if cause is not None and (problem := self._problem_of(cause, hold, run)) is not None:
                 raise problem
@@ -303,14 +307,15 @@ class KeyedWrite:
         return problem_of(error, hold, run, is_fenced=self._instance.ownership.settings.fenced)
 
     async def _forward(self, owner: Instance) -> Exception | None:
-        """Pass the write on to the owner of its key.
+        """Forward the write to the owner of its key.
 
         Returns:
-            None if its caller has got an answer. `Broken` if the owner may have processed it; another error if it has not.
+            None if the caller has received a response; `Broken` if the owner may have processed the write; any other
+            exception if it has not.
 
         Raises:
-            Broken: the answer broke off.
-            Problem: the owner says that it has not applied this attempt, which does not hold for an earlier one.
+            Broken: the response was cut short.
+            Problem: the owner rejected this attempt, but an earlier attempt may have been applied.
         """
         if not owner.address:
             return NotSent(f"{owner.name} takes no requests")

@@ -1,11 +1,12 @@
-"""When an instance joins its service, and when it leaves.
+"""Decides when an instance joins its service and when it leaves, and reports its readiness at `/.synod/ready`.
 
-Servers say both through the lifespan (`_lifespan`). Without one, the first request starts the instance.
+Servers trigger both through the lifespan (`_lifespan`). Without a lifespan, the first request starts the instance.
 
-Tests mix both forms on one service, in any order and on many event loops. So a request after the end of a lifespan, or on another
-event loop, starts a new instance. Only a program that has called `close` and keeps serving gets 503.
+Tests mix both ways on one service, in any order and on many event loops. So a request that arrives after a lifespan has
+ended, or on another event loop, starts a new instance. Only an application that keeps serving after `close` responds
+with 503.
 
-Read `InstanceLifecycle.start`, then `InstanceLifecycle.close`.
+Start with `InstanceLifecycle.start`, then `InstanceLifecycle.close`.
 """
 
 from __future__ import annotations
@@ -25,12 +26,12 @@ _log = logging.getLogger("synod.service._joining")
 
 
 class InstanceLifecycle:
-    """Starts this process as an instance of a service, and ends it.
+    """Starts and stops the `LocalInstance` of a service.
 
     Args:
         service: the name of the service.
-        make: returns a new member; it may raise UserError.
-        drain_s: maximum seconds at the end for the runs under way.
+        make: creates a new instance; it may raise `UserError`.
+        drain_s: maximum seconds that shutdown waits for the runs in flight.
     """
 
     def __init__(self, service: str, make: Callable[[], LocalInstance], *, drain_s: float) -> None:
@@ -139,13 +140,13 @@ class InstanceLifecycle:
             _log.warning("%s could not start: %s", self._service, failure)
 
     async def begin_to_leave(self) -> None:
-        """Hand the keys over while requests still come."""
+        """Start handing the keys off while still serving requests."""
         self.is_leaving, self._closed_on = True, asyncio.get_running_loop()
         if self.instance is not None:
             await self.instance.ownership.drain()
 
     async def close(self) -> None:
-        """Hand the keys over, let the runs under way end, and leave. If this is interrupted, the next call goes on."""
+        """Hand the keys off, wait for the runs in flight, and leave. If this is interrupted, the next call resumes it."""
         self.is_leaving, self._closed_on = True, asyncio.get_running_loop()
         if self._starting is not None:
             self._starting.cancel()  # it undoes what it has done
@@ -155,12 +156,12 @@ class InstanceLifecycle:
     async def end_lifespan(self) -> None:
         """Leave as `close` does, but let a later request join again: a server sends none, so it comes from the next test."""
         if self._other_loop is not None and not self._is_left_behind:
-            return  # two test clients are open, and the lifespan of the first one goes on
+            return  # two test clients are open, and the lifespan of the first is still running
         await self.close()
         self._closed_on = None
 
     async def _leave(self) -> None:
-        if self.instance is not None:  # it stays set while it leaves: requests under way still need it
+        if self.instance is not None:  # it stays set while it leaves: requests in flight still need it
             if self.instance.is_stranded or self._is_left_behind:
                 await self.instance.discard()
             else:

@@ -1,21 +1,22 @@
-"""The lifespan of an application, in which its instance joins the service and leaves it.
+"""Wraps an application's ASGI lifespan, so that the instance joins its service at startup and leaves at shutdown.
 
-    the server says        the application                          the instance
-    ---------------------  ---------------------------------------  ---------------------------------------
-    lifespan.startup       starts, and says that it has             joins, then the server hears of both
-    lifespan.shutdown      hears of it when the instance has left   leaves first: its runs need the application
+    event              order
+    -----------------  ------------------------------------------------------------------------------------
+    lifespan.startup   the application starts, then the instance joins, then the server is notified
+    lifespan.shutdown  the instance leaves first, because its runs need the application; then the application stops
 
-Many applications know no lifespan: they raise an error or return without a word. Others raise an error because their start has
-failed, and do not tell the server. Such an instance must not join: a restart would replace instances that work with it.
+Many applications do not support a lifespan: they raise an exception, or return silently. Others raise because their
+startup failed, without notifying the server. Such an instance must not join, or a rolling restart would replace working
+instances with broken ones.
 
-    the application raises an error                          the instance
-    -------------------------------------------------------  ----------------------------------------------
-    since it takes the lifespan for a request                joins
-    after it has read `lifespan.startup`                     does not start
-    since Starlette or FastAPI cannot make its middleware    does not start
-    for another reason                                       joins, as ASGI demands; the error is logged
+    the application raises                                     the instance
+    ---------------------------------------------------------  ------------------------------------------------
+    because it mistakes the lifespan for a request             joins
+    after it has read `lifespan.startup`                       does not start
+    because Starlette or FastAPI cannot build its middleware   does not start
+    for another reason                                         joins, as ASGI requires; the exception is logged
 
-Read `Lifespan.run`.
+Start with `Lifespan.run`.
 """
 
 from __future__ import annotations
@@ -40,19 +41,11 @@ STARTUP_S: Final = 60.0
 
 
 class _NoRequest(RuntimeError):
-    """The application has answered the lifespan as if it were a request."""
+    """The application responded to the lifespan as if it were an HTTP request."""
 
 
 class Lifespan:
-    """One lifespan.
-
-    Args:
-        scope: of the lifespan.
-        receive: gives the server's messages.
-        send: gets the answers.
-        start: joins the service.
-        close: leaves it.
-    """
+    """One lifespan of an application. The callback `start` joins the service, and `close` leaves it."""
 
     def __init__(
         self,
@@ -76,7 +69,7 @@ class Lifespan:
         """Whether the instance has left, or has never started."""
 
     async def run(self, app: App) -> None:
-        """Run the application's lifespan, and go on without it if it ends early."""
+        """Run the application's lifespan, and complete the protocol on its behalf if it returns early."""
         failure: Exception | None = None
         try:
             await app(self._scope, self._receive_for_app, self._send_from_app)
@@ -158,10 +151,10 @@ def _has_broken_middleware(app: object) -> bool:
 
 
 class StartupGate:
-    """The time from the beginning of a lifespan until its instance has joined, or has failed to. Create it in that task.
+    """Makes calls of keyed functions wait until the instance has joined, or failed to. Create it in the lifespan's task.
 
-    Args:
-        service: the name of the service.
+    The instance joins only after the lifespan has started, since requests need what the lifespan sets up. But the
+    lifespan may start jobs and other tasks, and these may call a function immediately.
     """
 
     def __init__(self, service: str) -> None:

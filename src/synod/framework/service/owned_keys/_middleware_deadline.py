@@ -1,7 +1,7 @@
-"""The way of a request from another instance through the applications around a service, to the service.
+"""Limits the time that a forwarded request may spend in the middleware around a service.
 
-Such middleware may hold a place or a connection to a database for each request, here and in the instance that passes it on. Then two
-instances whose places are all taken wait for each other. So a request that does not arrive in time is refused.
+Such middleware may hold a request slot or a database connection for each request, both in the forwarding instance and
+in the owner. If both instances run out, they deadlock. So a request that does not reach the service in time gets a 503.
 """
 
 from __future__ import annotations
@@ -12,18 +12,14 @@ from typing import Final
 from synod.framework.service.asgi import App, Message, Problem, Receive, Scope, Send
 
 DEADLINE_IN_SCOPE: Final = "synod.passage"
-"""The name of a `MiddlewareDeadline` in the scope of a request, until it has arrived."""
+"""The scope entry that holds a request's `MiddlewareDeadline` until the request reaches its service."""
 
 ARRIVAL_S: Final = 5.0
-"""Maximum time until a request arrives at its service, or has an answer from an application around it."""
+"""Maximum time until a request arrives at its service, or gets a response from the outer application."""
 
 
 class MiddlewareDeadline:
-    """One request on its way.
-
-    Args:
-        service: that the request is for.
-    """
+    """The deadline for one forwarded request to reach `service` through the outer application."""
 
     __slots__ = ("_limit", "service")
 
@@ -32,7 +28,7 @@ class MiddlewareDeadline:
         self._limit = asyncio.timeout(ARRIVAL_S)
 
     async def run(self, app: App, scope: Scope, receive: Receive, send: Send) -> None:
-        """Serve the request with the application around the service."""
+        """Serve the request with the outer application, and respond with 503 if the deadline passes."""
         limit = self._limit
 
         async def send_on(message: Message) -> None:
@@ -54,7 +50,7 @@ class MiddlewareDeadline:
             ).respond(send)
 
     def arrive(self) -> bool:
-        """Note that the request has arrived, or is answered. False if that is too late: it is refused already."""
+        """Clear the deadline, because the request has arrived or has a response. Return False if it has already passed."""
         if self._limit.expired():
             return False
         if self._limit.when() is not None:

@@ -1,7 +1,8 @@
-"""Asks another instance at its internal port whether it answers, for `synod.framework.shards`: see `shards/_failure_detector`.
+"""Probes another instance's internal port, for the failure detector of `synod.framework.shards`.
 
-Any answer will do. What counts is why there is none: a refused connection shows that the process has ended, silence only
-that it is slow or far away, and a shortage of this machine nothing about the other one.
+Any response shows that the instance is alive. If there is none, the reason matters. A refused connection shows that the
+process has exited. A timeout shows only that it is slow or far away, and a local resource shortage shows nothing about
+it.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from synod.framework.service.peers import LOCAL_RESOURCE_ERRORS, Broken, NotSent
 from synod.framework.shards import SILENT_S, Instance, ProbeResult
 
 READY_PATH: Final = "/.synod/ready"
-"""Answers 200 while this instance has its keys, else 503: for a load balancer's or Kubernetes' check."""
+"""Responds with 200 while this instance has its keys, else 503: for a load balancer's or Kubernetes' check."""
 
 
 def unreachable(owner: Instance, failure: Exception | None) -> str:
@@ -29,7 +30,7 @@ def unreachable(owner: Instance, failure: Exception | None) -> str:
 
 
 async def probe(peer_client: PeerClient, instance: Instance) -> ProbeResult:
-    """Ask an instance; return after `SILENT_S` at the latest."""
+    """Probe an instance, for at most `SILENT_S`."""
     try:
         async with asyncio.timeout(SILENT_S):
             response = await peer_client.request(
@@ -47,7 +48,7 @@ async def probe(peer_client: PeerClient, instance: Instance) -> ProbeResult:
 
 
 def _meaning_of(cause: BaseException | None) -> ProbeResult:
-    """Return what it means that a question was not sent."""
+    """Classify the reason why a probe could not be sent."""
     if cause is None or isinstance(cause, ConnectionError | ssl.SSLError):
         return ProbeResult.REFUSED  # also by another process, which has got the same port
     if isinstance(cause, OSError) and cause.errno not in LOCAL_RESOURCE_ERRORS:

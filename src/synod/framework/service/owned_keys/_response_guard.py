@@ -1,4 +1,4 @@
-"""The answer of an application to a write, between the application and the server.
+"""Keeps an application's response to a write from misleading the caller about whether the write was applied.
 
 Start with `ResponseGuard.send`, then `problem_of`.
 """
@@ -15,16 +15,17 @@ from synod.framework.stores import IdempotencyKeyReused
 
 
 class ResponseGuard:
-    """Holds back what an application says at its end, if that would mislead the caller.
+    """Wraps the server's `send`, and holds back two kinds of messages.
 
-    An answer with the status 500: the error that caused it may call for another answer. Starlette sends the answer first, and
-    raises the application's error afterwards.
+    A response with status 500 is held, because the exception behind it may call for a different response. Starlette
+    sends the 500 first, and raises the application's exception afterwards.
 
-    The end of a stream whose run was cancelled: the caller would take a part for the whole. Some middleware and libraries end
-    a stream properly when its application has stopped in the middle. Without this message, the server breaks it off.
+    The last message of a stream is dropped if its run was cancelled, because the caller would take a partial body for a
+    complete one. Some middleware and libraries end a stream cleanly even though the application stopped midway. Without
+    the last message, the server aborts the connection.
 
     Args:
-        send: of the server.
+        send: the server's `send` function.
         hold: the request's turn at its key.
     """
 
@@ -41,11 +42,11 @@ class ResponseGuard:
 
     @property
     def is_held(self) -> bool:
-        """Whether an answer with the status 500 waits for `finish`."""
+        """Whether a response with status 500 is waiting for `finish`."""
         return bool(self._held)
 
     def send(self, message: Message) -> Awaitable[None]:
-        """The `send` function for the application; no coroutine function, since each one costs a small write 1 % of its time."""
+        """The application's `send`. It is not a coroutine function, since each of those costs a small write 1% of its time."""
         kind = message["type"]
         if kind == "http.response.start":
             self._read_headers(message)
@@ -60,7 +61,7 @@ class ResponseGuard:
         return self._send(message)
 
     def _read_headers(self, start: Message) -> None:
-        """Note whether the answer is a stream or a success, and remove `synod-applied`: see `without_applied_header`."""
+        """Record whether the response is a stream or a success, and strip `synod-applied` (see `without_applied_header`)."""
         self.status = start.get("status", 0)
         has_length = False
         for name, _ in start.get("headers", ()):
@@ -82,11 +83,11 @@ class ResponseGuard:
 
 
 async def _nothing() -> None:
-    """Stand for a message that is not sent now."""
+    """Stand in for sending a message that is held or dropped."""
 
 
 def with_connection_close(send: Send) -> Send:
-    """Have the server close the connection after the answer."""
+    """Make the server close the connection after the response."""
 
     async def send_last(message: Message) -> None:
         if message["type"] == "http.response.start":
@@ -97,11 +98,11 @@ def with_connection_close(send: Send) -> Send:
 
 
 def problem_of(error: Exception, hold: KeyTurn, run: Run | None, *, is_fenced: bool) -> Problem | None:
-    """Return the answer to a request whose run was told to stop, or None for an error of the application.
+    """Return the response for a request whose run was stopped, or None if the error is the application's own.
 
-    Callers repeat a write that was not applied. An error of `synod.fenced` says so for its own block only. For the request it
-    holds if the run itself was refused before any other block was committed, and if the service promises that all its writes
-    are checked (`is_fenced`).
+    Callers retry a write that was not applied. An error of `synod.fenced` proves that only for its own block. It proves
+    it for the whole request only if the run was rejected before any other block was committed, and if the service
+    guarantees that all its writes are checked (`is_fenced`).
     """
     has_written = run is None or run.has_written or error is not run.refusal
     if isinstance(error, IdempotencyKeyReused):

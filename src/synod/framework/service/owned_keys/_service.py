@@ -1,14 +1,15 @@
-"""`synod.Service`: an ASGI application whose writes to one key run one at a time, over all instances of the service.
+"""`synod.Service`: an ASGI application whose writes to one key run one at a time, across all instances of the service.
 
-What happens to a request:
+    request                                handling
+    -------------------------------------  ----------------------------------------------------------------------
+    a read, or a path without a key        runs immediately, in the instance that received it
+    a write to a key of this instance      its body is buffered, it waits in memory until the key is free, and runs
+    a write to a key of another instance   is forwarded to the owner, whose response is passed back
 
-    a read, or a path without a key      the application runs at once, in the instance that has got it
-    a write to a key of this instance    its body is read; it waits in memory until the key is free; it runs
-    a write to another one's key         it is forwarded to the owner, and its answer is passed back
+None of this needs a round trip to the cell, which only tracks ownership (`synod.framework.shards`).
 
-The cell is asked for none of this. It only says which instance owns which keys (`synod.framework.shards`).
-
-Start with `Service.__call__`. `_service_keys` decides the keys, `_write` runs a write, and `_joining` starts and stops.
+Start with `Service.__call__` and `Service._serve`, which hands a write to `_keyed_write`. `_service_keys` decides the
+keys, and `_lifecycle` starts and stops the instance.
 """
 
 from __future__ import annotations
@@ -66,7 +67,7 @@ _WITH_KEY: Final = (Keyed, Creates)
 
 
 class Service:
-    """An ASGI application whose writes to one key run one at a time, over all instances.
+    """An ASGI application whose writes to one key run one at a time, across all instances.
 
         app = synod.Service("inventory", app, key="/items/{sku}")
 
@@ -81,9 +82,9 @@ class Service:
         keys: an alternative to decorators: `{"POST /chats/{chat}/run": Keyed(busy="refuse"), "POST /login": unkeyed()}`.
         cell: the cell's addresses; None is the cell that `SYNOD_CELL` or the user's `client.toml` names, else one inside
             this process, for development.
-        fenced: every write of a request is made in `synod.fenced(connection)`, with the request's own key. Then writes go on
-            while the cell cannot be reached, keys move sooner when an instance is lost, and a write whose instance was lost
-            is repeated. Another check of `synod.current_run().token` is not enough: it would apply the repeat again.
+        fenced: every write of a request is made in `synod.fenced(connection)`, with the request's own key. Then writes continue
+            while the cell is unreachable, keys move sooner when an instance is lost, and a write whose instance was lost
+            is retried. Checking `synod.current_run().token` yourself is not enough: the retry would be applied again.
         strict: respond with 500 to a write that has no key and is not `unkeyed`, and do not run it.
         host: the address at which other instances reach this machine; None uses `SYNOD_HOST`, else the address that this
             machine has on the way to the cell.
@@ -141,7 +142,7 @@ class Service:
     def writes(
         self, *, key: str, busy: Busy = "wait", wait_s: float = WAIT_S, run_s: float = RUN_S, read_only: bool = False
     ) -> Callable[[Callable[P, Awaitable[R]]], KeyedFunction[P, R]]:
-        """Have the calls of a coroutine function run at the owner of their key, one at a time.
+        """Decorate a coroutine function, so that its calls run one at a time in the instance that owns their key.
 
             @billing.writes(key="/orders/{order_id}")
             async def pay(order_id: str, cents: int) -> dict: ...
@@ -209,10 +210,10 @@ class Service:
         return getattr(layer_with(self._app, "routes"), "routes", ())
 
     def is_around(self, app: object) -> bool:
-        """Whether this service runs an application, perhaps inside of middleware. Requests to that alone have no keys."""
+        """Whether this service wraps `app`, possibly through middleware. Requests sent directly to `app` have no keys."""
         return any(layer is app for layer in layers(self._app))
 
-    # -- start and end --------------------------------------------------------------------------------
+    # -- startup and shutdown --------------------------------------------------------------------------
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -232,13 +233,13 @@ class Service:
         await self._lifecycle.start(state)
 
     async def run_lifespan(self, app: App, scope: Scope, receive: Receive, send: Send) -> None:
-        """Run the lifespan of an application, and belong to the other instances during it.
+        """Run an application's lifespan, and keep this instance in the service for its duration.
 
         Args:
-            app: that of this service, or one that has mounted this service and does not pass the lifespan on.
-            scope: of the lifespan.
-            receive: gives the server's messages.
-            send: gets the answers.
+            app: this service's application, or an outer one that mounts the service and does not pass the lifespan on.
+            scope: the lifespan's scope.
+            receive: yields the server's lifespan events.
+            send: receives the replies.
         """
         lifecycle = self._lifecycle
         if app is not self._app:
@@ -255,34 +256,34 @@ class Service:
             startup.end()
 
     def enter_through(self, app: App, state: dict[str, Any] | None = None) -> None:
-        """Let requests that other instances pass on go through the application that is around this service.
+        """Route forwarded requests through the outer application that wraps or mounts this service.
 
-        They have done so where they came from outside. But the handler may need what its middleware puts into the scope, such as
-        the user's session.
+        A forwarded request has already passed through that application in the instance that received it. But the
+        handler may need what the middleware puts into the scope, such as the user's session.
 
         Args:
-            app: the application.
-            state: of its lifespan, for a service that joins with its first request.
+            app: the outer application.
+            state: the state of its lifespan, for a service that joins on its first request.
         """
         self._outer_app = app
         self._lifecycle.state = state
 
     async def begin_to_leave(self) -> None:
-        """Hand the keys over while requests still come: callers are told to use another connection for their next one."""
+        """Start handing the keys off while still serving. Responses then tell callers to close their connections."""
         await self._lifecycle.begin_to_leave()
 
     async def close(self) -> None:
-        """Hand the keys over, let the runs under way end, and leave."""
+        """Hand the keys off, wait for the requests in flight, and leave the service."""
         await self._lifecycle.close()
 
     @property
     def is_unattended(self) -> bool:
-        """Whether a request has made this process an instance of the service, so that no lifespan ends it."""
+        """Whether a request started this instance, so that no lifespan will stop it."""
         return self._instance is not None and self._lifecycle.is_unattended
 
     @property
     def has_runs(self) -> bool:
-        """Whether any run is under way in this instance."""
+        """Whether any keyed request is running in this instance."""
         return self._instance is not None and self._instance.ownership.has_runs
 
     @property
@@ -327,7 +328,7 @@ class Service:
     # -- requests -------------------------------------------------------------------------------------
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Serve a request from outside, or the lifespan."""
+        """The ASGI entry point: serve an external request, or the lifespan."""
         if scope["type"] == "lifespan":
             await self.run_lifespan(self._app, scope, receive, send)
             return
@@ -338,37 +339,35 @@ class Service:
             await Problem(404, "functions are called from inside the cluster").respond(send)
             return
         deadline = scope.get(DEADLINE_IN_SCOPE)
-        if deadline is not None:
+        if deadline is not None:  # a forwarded request, which `_serve_internal` sent through the outer application
             if deadline.service is self:
                 del scope[DEADLINE_IN_SCOPE]
                 if deadline.arrive():
                     await self._serve(scope, receive, send, is_internal=True)
-            else:  # this service has a run for the request, in the instance that has passed it on
+            else:  # it is for an inner service; this service holds its key in the forwarding instance
                 await self._app(scope, receive, send)
             return
-        for name, _ in scope["headers"]:
+        for name, _ in scope["headers"]:  # only the internal port may trust `synod-*` headers
             if name.startswith(b"synod-"):
                 scope["headers"] = [pair for pair in scope["headers"] if not pair[0].startswith(b"synod-")]
                 break
-        if self._outer_app is not None and (
-            path := ResponseFinalizer.of(scope).path
-        ):  # else code of this process has sent it
+        if self._outer_app is not None and (path := ResponseFinalizer.of(scope).path):  # no path: sent in-process
             scope[ORIGINAL_PATH] = path.decode("latin-1")
         await self._serve(
             scope, receive, with_connection_close(send) if self._lifecycle.is_leaving else send, is_internal=False
         )
 
     async def _serve_internal(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Serve a request at the internal port. One from outside has come through the applications around this service there."""
+        """Serve a request at the internal port. If it passed through an outer application before, it does so again."""
         if self._outer_app is None or not scope.get(ORIGINAL_PATH):
             await self._serve(scope, receive, send, is_internal=True)
             return
         scope["path"], scope["raw_path"] = unquote(scope[ORIGINAL_PATH]), scope[ORIGINAL_PATH].encode("latin-1")
-        scope["root_path"] = ""  # that of the service; `synod run` has none
+        scope["root_path"] = ""  # it held the service's mount point; `synod run` has no root path
         await MiddlewareDeadline(self).run(self._outer_app, scope, receive, send)
 
     async def request(self, scope: Scope, body: bytes, send: Send) -> None:
-        """Serve a request of this process itself: a call of a function, from any event loop."""
+        """Serve a call of a keyed function from this process, on any event loop."""
         if self._instance is None and self._startup is not None:
             await self._startup.wait()
         instance = self._instance
@@ -377,14 +376,16 @@ class Service:
         await call_in(instance, partial(self._serve, scope, send=send, is_internal=False), body)
 
     async def _serve(self, scope: Scope, receive: Receive, send: Send, *, is_internal: bool) -> None:
+        """Find the key of a request. Run a request without a key directly, and any other as a `KeyedWrite`."""
         path = scope["path"]
         mount = scope.get("root_path", "")  # where a server or an outer application has mounted this one
         try:
             if path.endswith(READY_PATH) and self._keys.table.local_path(path, mount) == READY_PATH:
                 await respond_to_health_check(self._lifecycle, send)
                 return
-            if not self._keys.table.rules:
+            if not self._keys.table.rules:  # no lifespan has run; joining decides the keys
                 await self._lifecycle.joined()
+            # `is_published`: callers can compute the same key from the templates in the cell.
             rule, key, is_published = self._keys.table.find(scope["method"], path, mount) or (None, "", True)
             mark = None if rule is None else rule.mark
             if not isinstance(mark, _WITH_KEY):
@@ -424,8 +425,8 @@ class Service:
             await Problem(414, str(error)).respond(send)
         except Problem as problem:
             await problem.respond(send)
-        except CancelledError:  # the server ends, and waits no longer for this request
-            with suppress(Exception):  # its answer has begun
+        except CancelledError:  # the server is shutting down, and no longer waits for this request
+            with suppress(Exception):  # the response may have started
                 what = "this instance has ended while it processed the request, which may have been applied"
                 await Problem(503, what, applied=True).respond(send)
             raise

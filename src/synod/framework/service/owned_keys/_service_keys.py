@@ -1,4 +1,4 @@
-"""The keys of one service: collects what declares them, decides them at startup, and lists them for `synod routes`."""
+"""The keys of one service: collects their declarations, decides them at startup, and lists them for `synod routes`."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ class RouteKey(NamedTuple):
 
 
 class ServiceKeys:
-    """Everything that says which request writes to which key. Routes and functions may be added until `decide` is called.
+    """The declarations that map a service's requests to keys. Routes and functions may be added until `decide` is called.
 
     Args:
         service: the name of the service.

@@ -1,11 +1,11 @@
-"""What an instance and the supervisor that has started it, `synod run`, tell each other.
+"""The channel between an instance and the supervisor that started it, `synod run`.
 
-The supervisor sees the process end, which is certain, and ends its sessions at the cell. Other instances then get its keys at
-once, and not only after the sessions' timeout. For that it needs the sessions' ids and passwords. They go through a pair of
-sockets that only the two processes have.
+The supervisor knows for certain when the process exits, and then closes its sessions in the cell. Other instances take
+over its keys immediately, instead of after the session timeout. For that, the supervisor needs the ids and passwords of
+the sessions. They are sent through a socket pair that only these two processes share.
 
-The supervisor says one thing only: it closes its direction when all instances of the machine leave. If it dies, the kernel
-does.
+The supervisor sends only one signal: it closes its end for writing when all instances on the machine are leaving. If
+the supervisor dies, the kernel closes it.
 """
 
 from __future__ import annotations

@@ -1,4 +1,11 @@
-"""The peers of services."""
+"""HTTP/1.1 to the internal ports of a service's instances.
+
+This package has its own client because a forwarded write must be cheap, and because every failure must tell whether the
+request may have been processed. `python -m bench.forwarding` compares its cost with that of httpx2.
+
+`_client.PeerClient` pools the connections (`_connection`, `_parser`). `_forward` proxies an ASGI request through it,
+`_monitor` stops waiting for an instance that is gone, and `_call_chain` carries the keys that a request's callers hold.
+"""
 
 from __future__ import annotations
 

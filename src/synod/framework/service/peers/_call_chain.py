@@ -1,4 +1,8 @@
-"""The call chain of a request."""
+"""Tracks the keys that the callers of a request hold, so that a request that would deadlock is rejected immediately.
+
+A handler that holds a key may call a service, directly or through other requests. If that call needs the same key, it
+would wait for its own caller. So internal requests carry the *chain* of held keys in the header `synod-chain`.
+"""
 
 from __future__ import annotations
 
@@ -12,14 +16,14 @@ from synod.framework.service.asgi import Scope
 from synod.framework.shards import run_if_any
 
 CHAIN_HEADER: Final = b"synod-chain"
-"""The keys of the runs that wait for a request, so that one which would wait for itself is refused at once."""
+"""Lists the keys of the runs that are waiting for this request."""
 
 _passed_on: Final[ContextVar[Sequence[str]]] = ContextVar("synod_chain", default=())
-"""The keys of the runs that wait for the present request, if it has no run itself: such as a read."""
+"""The chain of the current request if that request has no run itself, such as a read."""
 
 
 def chain_of(scope: Scope) -> tuple[str, ...]:
-    """Return the keys of the runs that wait for a request; requests from outside have lost the header."""
+    """Return the chain of an incoming request. The header has already been stripped from external requests."""
     if "synod.chain" in scope:
         return tuple(scope["synod.chain"])
     for name, value in scope["headers"]:
@@ -30,18 +34,18 @@ def chain_of(scope: Scope) -> tuple[str, ...]:
 
 @contextlib.contextmanager
 def propagating_chain(chain: Iterable[str]) -> Iterator[None]:
-    """Let requests that the body sends name the runs that wait for it, until it ends."""
+    """Attach a chain to the requests that are sent inside this block."""
     waiting = list(chain)
     before = _passed_on.set(waiting)
     try:
         yield
     finally:
-        waiting.clear()  # a task may go on
+        waiting.clear()  # a task may outlive the block
         _passed_on.reset(before)
 
 
 def own_chain() -> tuple[str, ...]:
-    """Return the keys of the runs that wait for what this code sends: none if its request has ended, as for a task that goes on."""
+    """Return the chain for an outgoing request. It is empty in a task that has outlived its request."""
     run = run_if_any()
     if run is None:
         return tuple(_passed_on.get())

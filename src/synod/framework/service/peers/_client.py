@@ -1,13 +1,14 @@
-"""Sends HTTP/1.1 requests to other instances: a small client with kept connections.
+"""A small HTTP/1.1 client with keep-alive connections, for requests to the internal port of an instance.
 
-It is made for one purpose: a forwarded write must cost little, and its outcome must be known. So each failure says whether
-the peer can have processed the request:
+A forwarded write must be cheap, and its outcome must be known. So every failure tells whether the peer may have
+processed the request:
 
-    NotSent     no: it may go to another instance
-    Broken      perhaps: only a request that may be applied twice can be repeated
+    NotSent     no: the request can go to another instance
+    Broken      perhaps: only an idempotent request can be retried
 
-One failure is no failure: a peer may close a kept connection just when a request is sent on it. The request goes out again
-on a new connection if the peer said that it did not process it (see `_response.FAREWELL`), or if it only reads.
+The client hides one race: a peer may close an idle connection just as a request is sent on it. The request is then
+resent on a new connection if the peer announced that it did not process it (`_parser.FAREWELL`), or if the request only
+reads.
 
 Start with `PeerClient.request`.
 """
@@ -32,7 +33,7 @@ LOCAL_RESOURCE_ERRORS: Final = frozenset({errno.EMFILE, errno.ENFILE, errno.ENOB
 CONNECT_S: Final = 1.0
 """Default of the maximum time for a new connection, TLS included: instances are near each other."""
 KEPT_S: Final = 15.0
-"""Time after which an unused connection is closed, less than the internal port waits (`_internal_port.KEPT_S`)."""
+"""Time after which an unused connection is closed, less than the internal port waits (`owned_keys._internal_port.KEPT_S`)."""
 
 SECRET_HEADER: Final = b"synod-secret"
 WRONG_SECRET: Final = (SECRET_HEADER, b"wrong")
@@ -42,7 +43,7 @@ _READING: Final = frozenset({"GET", "HEAD", "OPTIONS"})
 
 @dataclass(frozen=True, slots=True)
 class Peer:
-    """How to reach another instance's internal port.
+    """The address and credentials of another instance's internal port.
 
     Args:
         address: `host:port`, or `[host]:port` with an IPv6 address.
@@ -56,9 +57,9 @@ class Peer:
 
 
 class PeerClient:
-    """Connections to the internal ports of other instances. It belongs to the event loop that uses it first.
+    """A pool of connections to the internal ports of instances. It belongs to the event loop that first uses it.
 
-    There is no maximum number of connections: each request under way has one.
+    The number of connections is not limited: every request in flight has its own.
     """
 
     def __init__(self) -> None:
@@ -81,7 +82,7 @@ class PeerClient:
         continue_s: float | None = None,
         on_sent: Callable[[PeerResponse], object] | None = None,
     ) -> PeerResponse:
-        """Send a request, and return its answer when status and headers have arrived.
+        """Send a request, and return its response when status and headers have arrived.
 
         Cancelling this closes the connection, so that the peer notices.
 
@@ -90,13 +91,13 @@ class PeerClient:
             method: in capital letters.
             target: the path and the query, encoded as they were received.
             headers: names in lower case, without those that describe the connection or the body's length.
-            body: all of it, or its parts, which are sent while the answer may already arrive.
+            body: all of it, or its parts, which are sent while the response may already be arriving.
             length: the total size of a body in parts; None sends it in chunks.
             is_write: the request writes, whatever its method. So it is not sent again if it may have arrived.
             connect_s: maximum time for a new connection.
-            answer_s: maximum time for which the peer neither begins to answer nor takes a part of the body; None is no limit.
+            answer_s: how long the peer may neither start its response nor accept more of the body; None is no limit.
             continue_s: for a body in parts: ask the peer for "100 Continue", and wait for it at most this long.
-            on_sent: called each time when the request goes out, with the answer, which has not begun.
+            on_sent: called each time the request is sent, with the handle of the pending response.
 
         Raises:
             BadArguments: a header or the target cannot be sent; nothing was.
@@ -127,7 +128,7 @@ class PeerClient:
                 return response
 
     async def aclose(self) -> None:
-        """Close all connections. Requests under way end with `Broken`."""
+        """Close all connections. Requests in flight fail with `Broken`."""
         self._is_closed = True
         if self._sweep is not None:
             self._sweep.cancel()
@@ -219,7 +220,7 @@ def _only(certificate: str) -> ssl.SSLContext:
 
 
 def _can_repeat(failure: BaseException, *, is_read: bool) -> bool:
-    """Whether a request may go out again whose kept connection has ended."""
+    """Whether a request can be resent after the idle connection that it reused was closed."""
     if isinstance(failure, Broken):
         return is_read and not failure.is_begun and not isinstance(failure.__cause__, TimeoutError)
     return isinstance(failure, NotSent)

@@ -1,13 +1,13 @@
-"""One connection to another instance, and the handle for the answer that arrives on it.
+"""One connection to another instance, and the handle for the response that arrives on it.
 
-A connection carries one request at a time: HTTP pipelining is not used. Both directions have back-pressure: reading stops
-while the caller has not taken `BUFFER_BYTES` of the answer, and an upload waits while the transport's buffer is full. The
-answer may begin, and even end, before the upload has ended.
+A connection carries one request at a time, without pipelining. Both directions have backpressure: reading pauses while
+`BUFFER_BYTES` of the response are unread, and an upload waits while the transport's buffer is full. The response may
+start, and even finish, before the upload has finished.
 
-After a complete exchange the connection keeps itself for the next request. After anything else it closes itself: a
-cancelled or abandoned request, an upload that was not needed, or more bytes than were asked for.
+After a complete request and response, the connection returns to its pool. In every other case it closes: after a
+cancelled or abandoned request, an unfinished upload, or unexpected extra bytes.
 
-The errors here are for other modules of this room, which turn them into an HTTP status or an error that users know.
+The exceptions of this module are internal. Their users translate them into an HTTP status or a public exception.
 
 Start with `Connection.data_received`.
 """
@@ -25,11 +25,11 @@ BUFFER_BYTES: Final = 1 << 16  # as in uvicorn; the last read of the event loop 
 
 
 class NotSent(Exception):
-    """The peer has not processed the request: it may go to another one. `__cause__` is the reason, if there is one."""
+    """The peer did not process the request, so it can go to another peer. `__cause__` has the reason, if any."""
 
 
 class Broken(Exception):
-    """The peer may have processed the request, and gave no complete answer.
+    """The peer may have processed the request, but sent no complete response.
 
     Attributes:
         is_begun: whether status and headers had arrived.
@@ -41,9 +41,9 @@ class Broken(Exception):
 
 
 class PeerResponse:
-    """The answer to one request. Use it with `async with`, or call `aclose` in the end.
+    """The response to one request. Use it with `async with`, or call `aclose` when done.
 
-    Iterating gives the body's parts as they arrive.
+    Iterating over it yields the parts of the body as they arrive.
     """
 
     __slots__ = (
@@ -88,7 +88,7 @@ class PeerResponse:
         """Wait for status and headers.
 
         Args:
-            seconds: maximum time for which the peer neither answers nor takes a part of the body; None is no limit.
+            seconds: how long the peer may neither respond nor accept more of the body; None is no limit.
 
         Raises:
             NotSent: the peer did not process the request.
@@ -128,11 +128,11 @@ class PeerResponse:
         return b"".join([part async for part in self])
 
     def give_up(self, why: str) -> None:
-        """End the request with `Broken`, unless the answer is complete."""
+        """End the request with `Broken`, unless the response is complete."""
         self._connection.give_up(self, why)
 
     async def aclose(self) -> None:
-        """End the request. If the answer is not complete, this closes the connection, so that the peer notices.
+        """End the request. If the response is incomplete, this closes the connection, so that the peer notices.
 
         Afterwards no part of a streamed request body is taken any more.
         """
@@ -141,7 +141,7 @@ class PeerResponse:
             await asyncio.wait((self.upload,))
 
     async def __aenter__(self) -> Self:
-        """Return the answer."""
+        """Return the response."""
         return self
 
     async def __aexit__(
@@ -171,9 +171,9 @@ class Connection(asyncio.Protocol):
     """A connection to a peer.
 
     Args:
-        peer: its address, for messages.
-        kept: where the connection puts itself, with the time, while it has no request.
-        opened: where it is while it is open.
+        peer: the peer's address, for error messages.
+        kept: the pool's idle connections, each with the time when it became idle. The connection adds and removes itself.
+        opened: all open connections of the pool, which the connection maintains in the same way.
     """
 
     def __init__(self, peer: str, kept: dict[Connection, float], opened: set[Connection]) -> None:
@@ -205,11 +205,11 @@ class Connection(asyncio.Protocol):
         continue_s: float | None,
         is_head: bool,
     ) -> PeerResponse:
-        """Send a request, and return its answer, which has not begun.
+        """Send a request, and return its response, which has not arrived yet.
 
         Args:
             head: the request line and the headers.
-            body: all of it, or its parts. An error that these raise ends the request, and is raised where the answer is
+            body: all of it, or its parts. An error that these raise ends the request, and is raised where the response is
                 read.
             length: the total size of a body in parts; None sends it in chunks.
             continue_s: for a body in parts: maximum time to wait for "100 Continue"; None does not wait.
@@ -260,7 +260,7 @@ class Connection(asyncio.Protocol):
                 self._transport.write(b"0\r\n\r\n")
             elif sent != length:
                 raise ValueError(f"the request's body does not have the {length} bytes that its headers promise")
-        except Exception as failure:  # noqa: BLE001 - raised again where the answer is read
+        except Exception as failure:  # noqa: BLE001 - raised again where the response is read
             self._upload = None
             self._end(failure)
         self._upload = None
@@ -274,12 +274,12 @@ class Connection(asyncio.Protocol):
             pass  # the peer does not have to send it [RFC 9110 10.1.1]
 
     def give_up(self, response: PeerResponse, why: str) -> None:
-        """Close the connection if this answer is not complete."""
+        """Close the connection if this response is not complete."""
         if self._response is response:
             self._end(self._broken(why))
 
     def limit(self, response: PeerResponse, seconds: float) -> None:
-        """End the request if its answer has not begun after `seconds` of waiting for the peer."""
+        """Fail the request if its response has not started after `seconds` of waiting for the peer."""
         if self._response is not response or response.status:
             return
         left = seconds if response.waits_since is None else response.waits_since + seconds - self._loop.time()
@@ -303,11 +303,11 @@ class Connection(asyncio.Protocol):
         self._transport.close()
 
     def abort(self) -> None:
-        """Close the connection at once; its request fails."""
+        """Close the connection immediately; its request fails."""
         self._end(self._broken("is no longer asked, since this side is closing"))
 
     def _finish(self, response: PeerResponse) -> None:
-        """Keep the connection after a complete answer, unless something is left over."""
+        """Keep the connection after a complete response, unless something is left over."""
         if self._upload is None and self._parser.is_reusable and not self._transport.get_write_buffer_size():
             self.resume_reading(response)
             self._response = None
@@ -338,7 +338,7 @@ class Connection(asyncio.Protocol):
         self._opened.add(self)
 
     def data_received(self, data: bytes) -> None:
-        """Take a part of the answer."""
+        """Parse a part of the response."""
         response, parser = self._response, self._parser
         if response is None:  # the peer is closing a kept connection, or sends what it was not asked for
             self.close()
@@ -379,7 +379,7 @@ class Connection(asyncio.Protocol):
         self._writable = self._loop.create_future()
 
     def resume_writing(self) -> None:
-        """Let the upload go on."""
+        """Resume the upload."""
         writable, self._writable = self._writable, None
         if writable is not None and not writable.done():
             writable.set_result(None)

@@ -1,11 +1,11 @@
-"""Passes an ASGI request on to another instance, and its answer back to the caller.
+"""Forwards an ASGI request to another instance, and streams the response back to the caller.
 
-The application there sees the request as if the caller had come to it directly: the raw path and the query are untouched,
-and the caller's address, the scheme and the root path travel in a header of their own (`synod-caller`). Headers that
-describe one connection are removed in both directions [RFC 9110 7.6.1], and so are the caller's headers that begin with
-`synod-`: at the internal port, these are believed.
+The application at the peer sees the request as if the caller had sent it there directly. The raw path and the query are
+unchanged, and the caller's address, the scheme and the root path travel in the header `synod-caller`. Hop-by-hop
+headers are removed in both directions [RFC 9110 7.6.1]. The caller's `synod-*` headers are removed too, because the
+internal port trusts them.
 
-Nothing is buffered beyond a part or two: a slow caller holds back the peer, and a slow peer the caller.
+At most a part or two is buffered, so a slow caller slows the peer down, and vice versa.
 
 Start with `forward`.
 """
@@ -27,7 +27,7 @@ from ._parser import Headers
 CALLER_HEADER: Final = b"synod-caller"
 MISDIRECTED: Final = 421
 LOOK_S: Final = 0.05
-"""Time after which it is watched whether the caller disconnects: most answers come sooner, and watching costs a task."""
+"""Delay before watching for the caller's disconnect: most responses arrive sooner, and watching costs a task."""
 CONTINUE_S: Final = 1.0
 """Maximum time to wait for a peer's "100 Continue"; then the body is sent without it."""
 
@@ -46,17 +46,17 @@ _OF_CONNECTION: Final = frozenset(
 )
 _DROPPED: Final = _OF_CONNECTION | {LOAD_HEADER.encode()}
 ORIGINAL_PATH: Final = "synod.outside"
-"""In the scope of a request that has come through the applications around the service: the path with which it came there."""
+"""The scope entry with the path that a request had before it passed through the applications around the service."""
 _RESTORED: Final = ("scheme", "client", "server", "root_path", ORIGINAL_PATH)
 INTERNAL_HEADER_PREFIX: Final = b"synod-"
-"""How the headers begin that are believed at the internal port, and removed from all other requests."""
+"""The prefix of the headers that the internal port trusts. They are stripped from all other requests."""
 
 FORWARD_HEADER: Final = b"synod-forward"
-"""Allows the instance that gets a request to pass it on once more: its caller cannot send the body again."""
+"""Allows the receiving instance to forward the request once, for example because the caller cannot resend the body."""
 
 
 class Misdirected(Exception):
-    """The peer does not own the key (421), and has not applied the request: it may go to another instance."""
+    """The peer does not own the key (421) and did not apply the request, so the request can go to another instance."""
 
 
 async def forward(
@@ -72,27 +72,27 @@ async def forward(
     answer_s: float | None = None,
     watch_from_start: bool = False,
 ) -> None:
-    """Send a write to a peer, and its answer to the caller.
+    """Send a write to a peer, and the peer's response to the caller.
 
-    If the caller disconnects, the connection to the peer is closed, and this returns.
+    If the caller disconnects, this closes the connection to the peer and returns.
 
     Args:
-        peer_client: the connections.
-        peer: the instance.
-        scope: of the request.
-        receive: gives the request's body.
-        send: gets the answer.
-        more_headers: for the peer; names in lower case.
-        size: of the body, if it is known: middleware may have changed the body, and not the header with its length.
-        connect_s: maximum time for a new connection.
-        answer_s: maximum time for which the peer neither begins to answer nor takes a part of the body; None is no limit.
-        watch_from_start: watch whether the caller disconnects from the start, and not only after `LOOK_S`.
+        peer_client: the connection pool.
+        peer: the target instance.
+        scope: the request's ASGI scope.
+        receive: yields the request's body.
+        send: receives the response.
+        more_headers: additional headers for the peer, with lowercase names.
+        size: the body's size, if known. Middleware may have changed the body without updating `Content-Length`.
+        connect_s: the timeout for opening a connection.
+        answer_s: how long the peer may neither start its response nor accept more of the body; None is no limit.
+        watch_from_start: watch for the caller's disconnect immediately, instead of after `LOOK_S`.
 
     Raises:
         Misdirected: the peer does not own the key. Nothing was sent to the caller.
-        NotSent: the peer has not processed the request. Nothing was sent to the caller.
-        Broken: the peer may have processed the request. If `is_begun`, a part of the answer was sent to the caller: let
-            the server close that connection, by raising this from the application.
+        NotSent: the peer did not process the request. Nothing was sent to the caller.
+        Broken: the peer may have processed the request. If `is_begun`, the caller has received part of the response:
+            raise this from the application, so that the server closes the caller's connection.
     """
     headers, length, is_asking = _for_peer(scope["headers"])
     if length is not None and size is not None:
@@ -122,7 +122,9 @@ async def forward(
                 continue_s=CONTINUE_S if is_asking else None,
             )
             async with response:
-                if response.status == MISDIRECTED and UNAPPLIED in response.headers:  # else the application says so
+                if (
+                    response.status == MISDIRECTED and UNAPPLIED in response.headers
+                ):  # otherwise the 421 is the application's
                     raise Misdirected(f"{peer.address} does not own the key of this request: it was not applied")
                 await _pass_back(response, send)
     except TimeoutError:
@@ -148,7 +150,7 @@ class _CallerLeft(Exception):
 
 
 class _Caller:
-    """The caller's side of the request: the parts of the body, then whether it is still connected."""
+    """The caller's side of a forwarded request: reads the body, and then watches for a disconnect."""
 
     def __init__(self, receive: Receive) -> None:
         self.is_over = False
@@ -182,7 +184,7 @@ class _Caller:
         if self.is_over:
             self._rest = asyncio.ensure_future(self._receive())
             self._rest.add_done_callback(self._came)
-        else:  # `part` hears of it
+        else:  # `part` notices a disconnect during the upload
             self.watch(self._left)
 
     def _came(self, rest: asyncio.Future[Message]) -> None:
@@ -199,7 +201,7 @@ class _Caller:
 
 
 def _for_peer(headers: Iterable[tuple[bytes, bytes]]) -> tuple[Headers, int | None, bool]:
-    """The headers to pass on, the body's length if there is one, and whether the caller waits for "100 Continue"."""
+    """The headers to forward, the body's length if there is one, and whether the caller waits for "100 Continue"."""
     kept: Headers = []
     length, is_asking, options = None, False, b""
     for pair in headers:
@@ -217,7 +219,7 @@ def _for_peer(headers: Iterable[tuple[bytes, bytes]]) -> tuple[Headers, int | No
 
 
 def _for_caller(response: PeerResponse) -> Headers:
-    """The answer's headers to pass back. The load is left out: it is the peer's, and the caller did not ask the peer."""
+    """The response headers for the caller. The load report is dropped, because it describes the peer."""
     kept: Headers = []
     options = b""
     has_length = response.status not in (204, 304)  # some servers wait for the body that it promises

@@ -1,7 +1,7 @@
-"""Ends the wait for an instance that is gone.
+"""Stops waiting for a response from an instance that is gone.
 
-Its machine may stand still, or be cut off from the network, and then closes no connection. The cell removes its entry when
-its session ends.
+A frozen or partitioned machine closes no connections, so a request to it would hang. But the cell removes the
+instance's entry when its session expires, and this module polls for that.
 """
 
 from __future__ import annotations
@@ -13,17 +13,11 @@ from typing import Final
 from synod.framework.shards import Directory
 
 GONE_S: Final = 1.0
-"""Time between two looks whether the instance that processes a request is still there."""
+"""Interval between checks that the instance which handles a request is still listed."""
 
 
 class InstanceMonitor:
-    """Calls a function once an instance is gone. Belongs to the running event loop, and begins at once.
-
-    Args:
-        directory: of the service.
-        name: of the instance.
-        gone: called at most once.
-    """
+    """Calls `gone` at most once, when the instance `name` has left the directory. It starts on creation."""
 
     __slots__ = ("_directory", "_gone", "_name", "_timer")
 

@@ -1,8 +1,7 @@
-"""Parses one HTTP/1.1 answer: bytes in, status, headers and body out. Pure: no socket, no clock.
+"""Parses one HTTP/1.1 response: bytes in; status, headers and body out. It uses no socket and no clock.
 
-`httptools` does the parsing. This adds what a client must know beyond it: interim answers are skipped, the answer to a
-HEAD has no body whatever its headers say, trailers are dropped, headers have a maximum size, and whether the connection
-can carry another request.
+`httptools` does the parsing. This module adds the rules of a client: it skips interim responses, ignores the body of a
+response to HEAD, drops trailers, limits the size of the headers, and determines whether the connection can be reused.
 """
 
 from __future__ import annotations
@@ -35,7 +34,7 @@ class Malformed(Exception):
 
 
 class ResponseParser:
-    """The answer to one request, as far as it has arrived.
+    """The response to one request, as far as it has arrived.
 
     Args:
         is_head: whether the request's method is HEAD.
@@ -46,7 +45,7 @@ class ResponseParser:
         parts: the body as it arrived, until the caller takes it.
         may_continue: whether the peer said "100 Continue".
         is_complete: whether the end has arrived.
-        is_reusable: whether the connection can carry another request after this answer.
+        is_reusable: whether the connection can carry another request after this response.
         is_until_closed: whether the end of the connection is the end of the body.
         is_farewell: whether the peer did not process the request, because it was closing the connection.
     """
@@ -92,7 +91,7 @@ class ResponseParser:
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as failure:
             if not self.is_complete:
                 raise Malformed(f"an answer that is not HTTP/1.1 ({failure})") from failure
-            self.is_reusable = False  # the bytes after the answer are junk
+            self.is_reusable = False  # the bytes after the response are junk
         if self.is_complete:
             self._parser = None  # which refers to this object
         elif not self.status:
@@ -146,5 +145,5 @@ class ResponseParser:
             self.size += len(part)
 
     def on_message_complete(self) -> None:
-        if self.status:  # otherwise it was an interim answer or a farewell
+        if self.status:  # otherwise it was an interim response or a farewell
             self.is_complete = True

@@ -1,7 +1,7 @@
-"""Keeps the beginning of a request's body, so that the request can be forwarded again.
+"""Records a streamed request body, so that the request can be forwarded again.
 
-An instance that forwards may be wrong about the owner. The body is a stream that can be read once, so it is kept up to a
-size while it is passed on:
+A forwarding instance may be wrong about the owner. The body can be read only once, so it is recorded, up to a size
+limit, while it is forwarded:
 
     body = Replay(receive)
     while True:
@@ -19,11 +19,11 @@ from typing import Final
 from synod.framework.service.asgi import Message, Receive
 
 REPLAY_BYTES_MAX: Final = 1 << 20
-"""Maximum size of a body that can be sent again. A larger one is passed on as well, but only once."""
+"""Maximum size of a body that can be sent again. A larger one is forwarded as well, but only once."""
 
 
 class Replay:
-    """The body of one request.
+    """A request body that can be read again after `rewind`.
 
     Args:
         receive: the server's `receive` function.

@@ -1,4 +1,14 @@
-"""The request locks of services."""
+"""A lock for each request: every write acquires its key's lock in the cell, and releases the lock afterwards.
+
+Either side of a request can take the lock:
+
+    the caller   `DistributedSystem` (`_system`) locks the key, picks a node (`_nodes`), and calls a function or sends an
+                 HTTP request (`_sender`). `_dispatch` decides whether to retry, and `_loop_thread` serves the blocking API.
+    the server   `KeyedRequests` (`_keyed_requests`) is ASGI middleware that locks the key around the application.
+
+`_locks` and `_lock_paths` implement the locks for both. A server lists itself with a `Registration` (`_registration`),
+so that callers can discover it.
+"""
 
 from __future__ import annotations
 

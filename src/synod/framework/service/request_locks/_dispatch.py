@@ -1,4 +1,7 @@
-"""The dispatch of a request."""
+"""The requests of a `DistributedSystem`, their outcomes, and the rules for retrying a request at another node.
+
+The asyncio and the blocking system run the same loop around `Dispatcher.one`. Start there.
+"""
 
 from __future__ import annotations
 
@@ -142,10 +145,11 @@ def _give_up(error: Exception) -> Exception:
 
 
 class Dispatcher:
-    """The attempts of one request: picks the node, judges a failure, and decides whether to try again.
+    """Dispatches one request: picks a node, classifies a failure, and decides whether to retry.
 
-    If a node was not reached, it has not seen the request, and the next one is tried. If the connection to a node was lost,
-    it may have applied the request: a read is tried elsewhere, a write is not. Errors of the node's own code go to the caller.
+    A node that was not reached has not seen the request, so the next node is tried. A node whose connection was lost
+    may have applied the request, so a read is retried elsewhere but a write is not. Exceptions from the node's own code
+    go to the caller.
     """
 
     def __init__(
@@ -161,7 +165,7 @@ class Dispatcher:
 
     @contextlib.contextmanager
     def one(self) -> Iterator[Attempt]:
-        """Pick a node, let the `with` body run the request there, and judge the result. Afterwards read `outcome`.
+        """Pick a node, let the `with` body run the request there, and classify the result. Afterwards read `outcome`.
 
         Raises:
             NodeLost: a node was lost during a write, or too many were lost during a read.
@@ -199,8 +203,8 @@ class Dispatcher:
             if self._is_write or self._attempts.is_exhausted:
                 raise
             self._attempts.failure = lost
-        except NodeError as answer:
-            health = outcome_of_status(answer.status)
+        except NodeError as error:
+            health = outcome_of_status(error.status)
             raise
         except Exception:
             health = Outcome.ERROR if self._nodes.handler(lease) is not None else Outcome.UNRELATED
@@ -210,7 +214,7 @@ class Dispatcher:
 
     @contextlib.contextmanager
     def _own_errors(self) -> Iterator[None]:
-        """Keep the end of a function's own request from passing for the end of this write: the function has run."""
+        """Report a handler's failed nested request as a lost write, not as an unreachable node: the handler has run."""
         began = time.monotonic_ns()
         try:
             yield

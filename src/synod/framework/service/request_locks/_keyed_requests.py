@@ -1,4 +1,4 @@
-"""ASGI middleware: run each write under the fenced lock on its key, and add the load report to every response.
+"""`KeyedRequests`: ASGI middleware that runs each write under the fenced lock on its key.
 
 Start with `KeyedRequests.__call__`.
 """
@@ -56,7 +56,7 @@ class KeyedRequests:
     The body of a write is read before the lock is requested, so that a slow upload does not keep the key locked. If the
     client disconnects while it waits for the lock, the request is dropped.
 
-    The application was not called, and nothing was applied, when a write is answered with 423 (the lock was not acquired
+    The application was not called, and nothing was applied, when a write gets 423 (the lock was not acquired
     in time; with Retry-After), 503 (the cell could not be reached), 408 (the upload stopped), 413 (it is too large), or 409 (the sender itself
     holds this lock, see `namespace`). Responses to writes carry `synod-fencing-token`.
 

@@ -1,9 +1,8 @@
-"""The path of the lock on a key.
+"""Maps a key to the path of its lock: `/locks/NAMESPACE/KEY`.
 
-    /locks/NAMESPACE/KEY
-
-Any key has a path of valid length, and different keys have different paths. A str stands for its UTF-8 bytes, so `"a"` and
-`b"a"` are the same key. This is on purpose: two programs that use different types for one key must still exclude each other.
+Every key has a path of valid length, and different keys have different paths. A str is treated as its UTF-8 bytes, so
+`"a"` and `b"a"` are the same key. This is deliberate: two applications that use different types for one key must still
+exclude each other.
 """
 
 from __future__ import annotations

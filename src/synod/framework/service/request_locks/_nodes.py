@@ -1,6 +1,6 @@
-"""The nodes of a DistributedSystem: functions of this process, URLs, or the instances of a service.
+"""The nodes of a `DistributedSystem`: local functions, URLs, or the registered instances of a service.
 
-One policy picks among them. Thread-safe, because a DistributedSystem is.
+A balancing policy picks among them. This module is thread-safe, because a `DistributedSystem` is.
 """
 
 from __future__ import annotations
@@ -24,12 +24,12 @@ URL_SCHEMES = ("http://", "https://")
 
 
 class SignalSafeMutex:
-    """A mutex that also refuses nested calls of one thread.
+    """A mutex that rejects nested calls from one thread.
 
-    A signal handler can interrupt the main thread while it is in here. With a plain mutex the handler would then deadlock,
-    and with a re-entrant one it would see half-changed data.
+    A signal handler can interrupt the main thread while it holds the mutex. The handler would deadlock on a plain
+    mutex, and would see half-updated data with a reentrant one.
 
-    A handler may also raise, at any step: `call_locked` releases the mutex nevertheless.
+    A signal handler may also raise at any point; `call_locked` still releases the mutex.
     """
 
     def __init__(self) -> None:

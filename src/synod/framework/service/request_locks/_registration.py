@@ -1,28 +1,28 @@
-"""Keeps one instance registered: creates its ephemeral znode, watches it, and creates it again for every new session.
+"""Keeps one instance registered: creates its ephemeral znode, watches it, and recreates it for every new session.
 
-One task, the `_EntryWriter`, is the only writer of the entry. It compares the entry with the wanted state, and changes it with one
-request at a time and the version that it has read. It ends when the entry is deleted. So no entry is left behind, even if a
-caller of `Registration` is cancelled or does not call `close`.
+One task, the `_EntryWriter`, is the only writer of the entry. It compares the entry with the desired state, and
+corrects it with one versioned request at a time. The task ends only when the entry is deleted. So no entry is left
+behind, even if a caller of `Registration` is cancelled or never calls `close`.
 
-    the entry            an instance is wanted                   no entry is wanted
-    -------------------  --------------------------------------  --------------------------
-    is missing           create it, unless another process has   done
-                         taken it over and this one drains
-    is ours              write what is wanted, if it differs     delete it
-    is ours, but of an   replace it in one step                  delete it
+    the entry               while registered                              after `close`
+    ----------------------  --------------------------------------------  -------------
+    is missing              create it, unless another process has taken   done
+                            it over and this one is draining
+    is ours                 update it if it differs                       delete it
+    is ours, but from an    replace it atomically                         delete it
     earlier session
-    is another process's replace it in one step, if it was never  done
-                         ours; else that process is newer:
-                         yield until its entry is gone or drains
+    is another process's    replace it atomically if it was never ours;   done
+                            otherwise that process is newer, so yield
+                            until its entry is gone or draining
 
-Several processes may serve one address, as the workers of uvicorn do. The last one that registered has the entry, and the
-others take it over when that one drains or is gone. An entry that may be shared drains for a moment before it is deleted, so
-that clients see the instance all the time.
+Several processes may serve one address, as uvicorn's workers do. The last one to register holds the entry, and another
+one takes it over when that process drains or exits. An entry that may be shared drains briefly before it is deleted, so
+that clients never see the instance disappear.
 
-While an operator wants the instance to drain, its entry has the weight 0, whatever the program has set: see `Drain`. No other
+While an operator drains the instance (`Drain`), its entry has weight 0, whatever the application has set. No other
 worker of the same address takes such an entry over.
 
-Start with `_EntryWriter._look`.
+Start with `_EntryWriter._update`.
 """
 
 from __future__ import annotations
@@ -65,7 +65,7 @@ _log = logging.getLogger("synod.service._registration")
 RETRY_S: Final = 0.2  # after an error of the cell, which elects a new leader within about a second
 
 CLOSE_S: Final = 2.0
-"""Maximum wait of `close` for a cell that does not answer. After that the entry is deleted in the background, or by the end
+"""Maximum wait of `close` for an unresponsive cell. After that the entry is deleted in the background, or by the end
 of the session."""
 
 HAND_OVER_S: Final = 0.25
@@ -79,7 +79,7 @@ class Registration:
     the entry at the end. Before the instance stops listening, call `drain` and give the clients a moment.
 
     The entry is named after the address. So an instance that restarts after a crash replaces the entry of its old session
-    at once, and is not listed twice until that session ends. If a *newer* process registers the same name, this one
+    immediately, and is not listed twice until that session ends. If a *newer* process registers the same name, this one
     yields: it changes nothing until that one drains or is gone, and then takes the entry over, unless it drains itself.
     So each of several workers that serve one address can register it.
 
@@ -145,7 +145,7 @@ class Registration:
 
         Raises:
             UserError: another address is registered under this instance's name; nothing was changed.
-            SynodError: the cell refused the request, or did not answer.
+            SynodError: the cell refused the request, or did not respond.
         """
         writer = self._writer
         if writer is not None:
@@ -223,7 +223,7 @@ class _EntryWriter(EphemeralNode):
         self._name = wanted.name
         self._mark = cell.draw_name()  # distinguishes this registration's entry from those of other processes
         self._has_written = False
-        self._is_unsure = False  # whether a write without an answer may still take effect
+        self._is_unsure = False  # whether a write without a response may still take effect
         self._logged = ""
         self._serving: list[asyncio.Future[None]] = []  # the callers that the current round wakes
         self._waiting: list[asyncio.Future[None]] = []

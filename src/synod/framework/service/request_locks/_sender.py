@@ -1,12 +1,13 @@
-"""Sends the requests of a DistributedSystem to instances over HTTP.
+"""Sends the requests of a `DistributedSystem` to instances over HTTP.
 
-`_http` defines what a response or an exception means. Redirects are followed if they stay within the instance:
+`transport._outcomes` defines what a response or an exception means. Redirects are followed if they stay within the
+instance:
 
-    301 307 308      nothing was applied: a read or a write is sent again to the new location
-    302              the same for a read, and for a write if the locations differ only in the last slash
-    another 302      a write may have been applied: many applications redirect after their work, others before it
-    301 to a POST    the same; also a 301 back to a location that has had the write
-    303              a write was applied: its result is read from the new location
+    301 307 308      nothing was applied: a read or a write is resent to the new location
+    302              the same for a read, and for a write if the locations differ only in a trailing slash
+    any other 302    a write may have been applied: some applications redirect after their work, others before it
+    301 to a POST    may have been applied too, as may a 301 back to a location that already received the write
+    303              a write was applied, and its result is read from the new location
 
 Start with `HttpSender.send`, then `_HttpCall.follow`.
 """
@@ -43,7 +44,7 @@ _JSON: Final = re.compile(r"[/+.-]json\s*(;|$)", re.IGNORECASE)  # but no sequen
 
 
 class NodeError(SynodError):
-    """An instance answered with an HTTP error: see `NodeRefused` and `NodeFailed`.
+    """An instance responded with an HTTP error: see `NodeRefused` and `NodeFailed`.
 
     Attributes:
         status: the HTTP status.
@@ -87,7 +88,7 @@ class NodeLost(OutcomeUnknown):
 
 
 class HttpSender:
-    """Sends requests with an HTTP client, which is made for the first URL. Systems that have only handlers need none.
+    """Sends requests over HTTP. The client is created on first use, so a system with only handlers needs no HTTP library.
 
     These attributes of a request are used, if it has them:
 

@@ -1,7 +1,8 @@
-"""DistributedSystem and its asyncio twin: locks on keys, and requests that are balanced over nodes.
+"""`DistributedSystem` and `AsyncDistributedSystem`: locks on keys, and requests that are balanced over nodes.
 
-Both use the same nodes, sender and locks. Start with `AsyncDistributedSystem.process_request`. The blocking class does the
-same: it runs handlers in the calling thread, and everything else on an event loop in the background.
+`process_request` acquires the key's lock for a write (`_locks`), tries nodes until one handles the request
+(`_dispatch`), and releases the lock. Start with `AsyncDistributedSystem.process_request`. The blocking class wraps an
+asyncio system, its *twin*: it runs handlers in the calling thread, and everything else on a background event loop.
 """
 
 from __future__ import annotations
@@ -58,9 +59,9 @@ def _warn_unshared() -> None:
 
 
 class AsyncDistributedSystem:
-    """The asyncio twin of `DistributedSystem`, with the same arguments and awaitable methods.
+    """The asyncio version of `DistributedSystem`, with the same arguments and awaitable methods.
 
-    Handlers may be coroutine functions. A plain function runs on the event loop and must not block. `cell` may also be a
+    Handlers may be coroutine functions. A sync function runs on the event loop and must not block. `cell` may also be a
     started `synod.Cell`, which this system then uses but does not close.
     """
 
@@ -90,8 +91,8 @@ class AsyncDistributedSystem:
         self._locks: Locks | None = None
         self._discovery: Discovery | None = None
         self._fork_guard: ForkGuard | None = None
-        self._started: asyncio.Event | None = None  # while `start` is under way
-        self._closed: asyncio.Event | None = None  # while `close` is under way
+        self._started: asyncio.Event | None = None  # while `start` is in progress
+        self._closed: asyncio.Event | None = None  # while `close` is in progress
 
     async def __aenter__(self) -> Self:
         await self.start()
@@ -285,7 +286,7 @@ class AsyncDistributedSystem:
 
 
 class DistributedSystem:
-    """Locks on keys across machines, and requests that are balanced over nodes, with writes under these locks. Blocking.
+    """A blocking API that locks keys across machines, and balances requests over nodes. Writes run under their key's lock.
 
     Thread-safe: any number of threads may share one system. The constructor starts it; `close` or the end of a `with` block
     ends it. All locks are kept in the cell.
@@ -298,7 +299,7 @@ class DistributedSystem:
         policy: the policy that picks a node: a name of `synod.balance.POLICY_NAMES`, or a function that makes a rule.
         lock_timeout: seconds that `get_lock` and a write wait for a lock.
         namespace: equal keys of different namespaces have different locks.
-        request_timeout: seconds that a URL may take to answer. A read without a response is tried at up to two more nodes,
+        request_timeout: seconds that a URL may take to respond. A read without a response is tried at up to two more nodes,
             each with this timeout.
         http: `httpx2` or `httpx`; None takes the one that is installed. Only URLs and services need it.
         seed: the seed of the policy's random choices.
@@ -591,7 +592,7 @@ def _shut_down(
     """Close a system. Also called by garbage collection, in any thread, and at the end of the process."""
     if loop.home.is_forked_child:  # the system and its threads belong to the parent process
         return
-    # Garbage collection may run in the thread that must end, or in that of the cell, whose answers `stop` needs.
+    # Garbage collection may run in the thread that must end, or in the cell's thread, whose responses `stop` needs.
     if loop.is_current or (owner() is None and threads.runs_event_loop()):
         ending = partial(_shut_down, loop, twin, owner=owner)
         threading.Thread(target=ending, name="synod-system-end").start()

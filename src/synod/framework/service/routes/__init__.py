@@ -1,4 +1,12 @@
-"""The routes of services."""
+"""Derives the key of a request from the routes of an application, for `synod.Service`.
+
+    1. `_decorators`                      the application declares keys with `synod.writes`, `creates` and `unkeyed`
+    2. `_asgi_routes`, `_django_routes`   at startup, the framework's routes are read into `_route.Route` objects
+    3. `_key_plan`, `_key_aliases`        each route gets a `RouteRule`, so that one resource has exactly one key
+    4. `_key_table`                       for each request, `KeyTable.find` applies the rules
+
+`_paths` manipulates path templates, `_canonical` normalizes typed parameters, and `_openapi` documents keyed routes.
+"""
 
 from __future__ import annotations
 

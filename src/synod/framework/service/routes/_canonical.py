@@ -1,4 +1,4 @@
-"""One spelling for each value of a typed path parameter, so that `/orders/5` and `/orders/05` have the same key.
+"""Gives each value of a typed path parameter one canonical spelling, so that `/orders/5` and `/orders/05` have the same key.
 
 The framework's own parser decides which spellings mean the same value. The canonical spelling is the usual one (`5`, a
 lowercase UUID with hyphens, an ISO date), so the keys of requests that use it are the plain text of their path.

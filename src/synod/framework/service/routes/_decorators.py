@@ -1,6 +1,6 @@
 """The decorators with which a route declares its key: `synod.writes`, `synod.creates` and `synod.unkeyed`.
 
-Each one leaves a *mark* on the handler. `_routes` finds the marks when the service starts.
+Each one leaves a *mark* on the handler. `_asgi_routes` finds the marks when the service starts.
 """
 
 from __future__ import annotations

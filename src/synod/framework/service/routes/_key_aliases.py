@@ -11,7 +11,7 @@
     `/shop/orders/{order_id}` and `/admin/orders/{order_id}`                    a warning
     `/api/{version}/orders/{id}` with two versions                              a warning
 
-The last four are correct in some applications, so their keys stay. A key that the application names is never changed or doubted.
+The last four are correct in some applications, so their keys stay. A key that the application names is never changed or reported.
 The lowest version wins so that adding `/v2` keeps the keys of `/v1`, and the release that adds it can be rolled out.
 """
 

@@ -1,4 +1,4 @@
-"""What synod knows about one route, whatever the framework is, and the rule that gives the route its key."""
+"""`Route`, a framework-independent description of one route, and `RouteRule`, which gives a route its key."""
 
 from __future__ import annotations
 

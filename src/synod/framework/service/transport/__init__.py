@@ -1,4 +1,15 @@
-"""The transport of services."""
+"""The caller's side of both request models: finds the instances of a service, picks one, and retries where that is safe.
+
+`_transport.Transport` plugs into httpx2 or httpx, and takes one of two paths:
+
+    the service consists of        instances are found by      requests are sent by
+    -----------------------------  --------------------------  -----------------------------------------------------
+    `synod.Service` instances      `shards.Directory`          `_owned_service`: a write goes to the owner of its key
+    `Registration` entries         `_discovery`, `_registry`   `_balancers` picks an instance, and `_pools` connects
+
+`_outcomes` classifies responses and errors, and `_attempts` limits retries; `DistributedSystem` uses both as well.
+`_tracing` and `_caller_reports` feed telemetry and the dashboard.
+"""
 
 from __future__ import annotations
 

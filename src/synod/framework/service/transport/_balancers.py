@@ -1,4 +1,4 @@
-"""The balancers of the services that a client talks to. Discovery keeps them up to date."""
+"""Creates a balancer for each registered service that a client calls, and keeps it up to date through `Discovery`."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ async def result_of_lookup(lookup: asyncio.Task[T]) -> T:
 
 
 class ServiceBalancers:
-    """One balancer per service, made for the first request to it."""
+    """One balancer for each registered service, created on the first request to that service."""
 
     def __init__(self, cell: Cell, policy: PolicyChoice, *, seed: int | None = None) -> None:
         make_balancer(policy)  # raises for a wrong name here, and not at the first request

@@ -1,7 +1,8 @@
-"""Reports of callers for the live page: which instances they avoid, and how many requests they have in flight there.
+"""Callers' reports for the dashboard: which instances they have ejected, and how many requests they have in flight.
 
-Only callers know that. They write nothing until a user looks: the page then writes `/callers/SERVICE`, which all callers of
-the service watch. For a minute, a random share of them keeps an ephemeral there. Read `CallerReports._follow`.
+Only callers have this information. They write nothing until a user opens the dashboard, which then writes
+`/callers/SERVICE`. All callers of the service watch that znode, and for one minute a random sample of them keeps an
+ephemeral report below it. Start with `CallerReports._follow`.
 """
 
 from __future__ import annotations

@@ -1,12 +1,13 @@
-"""Discovery: turns the entries of a service into a balancer's view, and keeps the view up to date.
+"""Service discovery: turns the registry entries of a service into a balancer's view, and keeps the view up to date.
 
-If several instances disappear together and none is left, they have probably not crashed but lost the cell, and still work.
-So the last view is kept for a while, as in Eureka (self-preservation) and Envoy (panic mode). If the instances are gone after
-all, their machines refuse the connections, and nothing is applied either. The view is kept for a limited time, because
-another program may listen at these addresses later. It is not kept after a single instance, which has probably crashed.
+If several instances disappear together and none is left, they have probably lost their connection to the cell and still
+work. So the last view is kept for a while, as in Eureka (self-preservation) and Envoy (panic mode). If the instances
+really are gone, their machines refuse the connections, and nothing is applied. The view is kept only for a limited
+time, because another process may later listen at those addresses. It is not kept when a single instance disappears,
+which has probably crashed.
 
-An instance that leaves on purpose changes the service's znode, and with it `mzxid`, in the same transaction that deletes
-its entry. The end of a session does not.
+An instance that leaves deliberately updates the service's znode, and with it `mzxid`, in the transaction that deletes
+its entry. An expired session does not.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ class Discovery:
         service: the name that instances registered under.
         on_view: called with every new view, the first included. A coroutine function runs as a task for each view, and
             these may overlap: read `view` after an await.
-        statistics: returns what the caller knows of the instances, such as `Balancer.statistics`, for the live page.
+        statistics: returns what the caller knows of the instances, such as `Balancer.statistics`, for the dashboard.
     """
 
     def __init__(

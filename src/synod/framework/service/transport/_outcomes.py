@@ -1,21 +1,20 @@
-"""What the result of an HTTP request means: whether a write was applied, and what it tells about the instance.
+"""Classifies the result of an HTTP request: whether a write was applied, and what it shows about the instance's health.
 
-    answer or exception                           a write was     the instance
-    --------------------------------------------  --------------  ---------------------------------------
-    2xx                                           applied         works
-    3xx, 4xx                                      not applied     works   (redirects: `_sender`)
-    1xx, 5xx                                      may be applied  has failed
-    ConnectError, ConnectTimeout                  not applied     refuses
-    ReadTimeout, WriteTimeout, ...                may be applied  gives no answer in time
-    ReadError, WriteError, RemoteProtocolError    may be applied  breaks the connection; of an old one: fails
-    InvalidURL, UnsupportedProtocol               not applied     has an address that cannot be used: refuses
-    PoolTimeout, ProxyError                       not applied     has not seen it
-    anything before a connection is free          not applied     has not seen it
-    anything before the request's first byte      not applied     as above
+    response or exception                         a write was     the instance
+    --------------------------------------------  --------------  -------------------------------------------------
+    2xx                                           applied         is healthy
+    3xx, 4xx                                      not applied     is healthy (redirects: `request_locks._sender`)
+    1xx, 5xx                                      maybe applied   failed
+    ConnectError, ConnectTimeout                  not applied     refused
+    ReadTimeout, WriteTimeout, ...                maybe applied   timed out
+    ReadError, WriteError, RemoteProtocolError    maybe applied   broke the connection; if it was reused: failed
+    InvalidURL, UnsupportedProtocol               not applied     has an unusable address, which counts as refused
+    PoolTimeout, ProxyError                       not applied     never saw the request
+    anything before a connection is free          not applied     never saw the request
+    anything before the request's first byte      not applied     as for that exception above
 
-`MEANINGS` lists every exception of the libraries by name, so that one table serves httpx2 and httpx.
-
-Start with `classify_failure`. The connections are in `_pools`.
+`MEANINGS` lists the libraries' exceptions by name, so that one table serves both httpx2 and httpx. Start with
+`classify_failure`.
 """
 
 from __future__ import annotations

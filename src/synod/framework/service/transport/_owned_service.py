@@ -1,12 +1,12 @@
-"""How `Transport` reaches a `Service`: each write goes to the owner of its key, and reads go where the policy says.
+"""How `Transport` calls a `synod.Service`: a write goes to the owner of its key, and a read to the policy's pick.
 
-The caller follows the same table as the instances, so a write needs no forwarding. If the table has just changed, the
-instance that gets the request says that it did nothing, and the request goes to the next one.
+The caller watches the same shard table as the instances, so a write needs no forwarding. If the table has just changed,
+the receiving instance responds that it applied nothing, and the request is retried at the new owner.
 
-A *fenced* service applies a write to a key once, however often it is sent with the same `Idempotency-Key`. So such writes get
-one, and are repeated when their connection breaks.
+A *fenced* service applies a write only once, however often it is sent with the same `Idempotency-Key`. So writes to
+such a service get that header, and are retried if their connection breaks.
 
-Read `OwnedService.send`.
+Start with `OwnedService.send`.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ PATIENCE_S: Final = 4.0
 an instance has had the request does not count: a run, and the wait behind one, may take minutes."""
 
 AVOIDED_S: Final = 10.0
-"""Time for which the other instances pass on the writes to one that accepted no connection in time. Each further attempt to
+"""How long writes take a detour through other instances after a connection to their owner timed out. Each further attempt to
 connect would delay a write by up to `CONNECT_S`."""
 
 RETRY_S: Final = 0.05
@@ -64,7 +64,7 @@ _OF_LIBRARY: Final = frozenset({b"connection", b"transfer-encoding", b"keep-aliv
 
 
 class OwnedService:
-    """A service whose instances own keys, as a caller sees it.
+    """A caller's client for one service whose instances own keys.
 
     Args:
         cell: a started client.
@@ -195,7 +195,7 @@ class OwnedService:
                 await self._directory.changed()
 
     def _is_checked(self, key: str | None) -> bool:
-        """Whether the store recognises the repeat of a write. One without a key has no run, and runs again."""
+        """Whether the store recognizes a retried write. One without a key has no run, and runs again."""
         return key is not None and self._directory.settings is not None and self._directory.settings.fenced
 
     def _pick(self, key: str | None, tried: set[str], affinity: bytes | None) -> Lease:
@@ -214,7 +214,7 @@ class OwnedService:
 
 
 class _OutgoingRequest:
-    """A request in the form in which it is sent, perhaps several times."""
+    """A request in its wire form, which may be sent several times."""
 
     def __init__(self, request: Any, headers: list[tuple[bytes, bytes]], body: Any, length: int | None) -> None:  # noqa: ANN401 -- of either library
         self._request = request
@@ -267,7 +267,7 @@ class _OutgoingRequest:
     async def send(
         self, peer_client: PeerClient, directory: Directory, name: str, key: str | None, *, is_read: bool
     ) -> PeerResponse:
-        """Send the request to an instance, once. Call `end` with the answer afterwards.
+        """Send the request to an instance, once. Call `end` with the response afterwards.
 
         Args:
             peer_client: the connections.
@@ -312,7 +312,7 @@ class _OutgoingRequest:
             raise
 
     async def part(self, response: PeerResponse) -> bytes:
-        """Return the next part of the answer's body; nothing at its end.
+        """Return the next part of the response's body; nothing at its end.
 
         Raises:
             Broken: the connection was lost.
@@ -322,7 +322,7 @@ class _OutgoingRequest:
         return await (response.part() if read_s is None else lazy_timeout(read_s, response.part()))
 
     async def end(self, response: PeerResponse) -> None:
-        """End the request; whatever is left of its answer is not read."""
+        """End the request; whatever is left of its response is not read."""
         self._stop_monitor()
         await response.aclose()
 
@@ -355,8 +355,8 @@ def _response_of(http: Any, response: PeerResponse, outgoing: _OutgoingRequest) 
 def _stream_class(http: ModuleType) -> Any:  # noqa: ANN401 -- a class made for either library
     base: Any = http.AsyncByteStream
 
-    class AnswerStream(base):  # type: ignore[misc]  # the base is a value
-        """The body of an answer. Closing it ends the request."""
+    class ResponseStream(base):  # type: ignore[misc]  # the base is a value
+        """A response's body. Closing it ends the request."""
 
         def __init__(self, response: PeerResponse, outgoing: _OutgoingRequest) -> None:
             self._response = response
@@ -377,11 +377,11 @@ def _stream_class(http: ModuleType) -> Any:  # noqa: ANN401 -- a class made for 
         async def aclose(self) -> None:
             await self._outgoing.end(self._response)
 
-    return AnswerStream
+    return ResponseStream
 
 
 class OwnedServices:
-    """The services whose instances own keys, found by name. Others are left to the router.
+    """Looks up which names belong to a `synod.Service`, and keeps an `OwnedService` for each of them.
 
     Args:
         cell: a started client.

@@ -1,6 +1,6 @@
-"""Connections to instances. Each instance has its own pool, so that one that hangs cannot use up those of the others.
+"""Connection pools for httpx2 and httpx: one for each instance, so that a hung instance cannot starve the others.
 
-`make_transport` makes a transport for httpx2 or for httpx. A pool is opened for the first request to an instance, and closed
+`make_transport` creates the transport for either library. A pool is opened for the first request to an instance, and closed
 when it is idle. If the instance has a host name instead of an IP address, the pool is also replaced after some time, so that
 the name is resolved again.
 

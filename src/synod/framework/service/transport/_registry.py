@@ -1,8 +1,8 @@
-"""The entry of an instance in the cell: an ephemeral znode below `/services/NAME/` with a JSON object.
+"""The registry entry of an instance: an ephemeral znode below `/services/NAME/` with a JSON object.
 
     {"address": "http://10.0.0.7:8000", "weight": 100, "zone": "a", "registration": "5f0c..."}
 
-Weight 0 means that the instance drains. `registration` is a random id of the process that registered. Unknown members are
+Weight 0 means that the instance is draining. `registration` is a random id of the process that registered. Unknown members are
 ignored, so that a later version can add some.
 """
 

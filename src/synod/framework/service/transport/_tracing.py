@@ -1,4 +1,4 @@
-"""Tells the telemetry about each request to a service: one span, with an event for each attempt that failed."""
+"""Reports each request to a service to telemetry: one span, with an event for each failed attempt."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from typing import Any, Final
 from synod.base import Span, hook, measure
 
 EXTENSION: Final = "synod"
-"""On a request: `extensions={"synod": {"key": b"...", "read": True}}`. On a response: the instance that answered."""
+"""On a request: `extensions={"synod": {"key": b"...", "read": True}}`. On a response: the instance that responded."""
 
 _span: ContextVar[Span | None] = ContextVar("synod_request_span", default=None)
 

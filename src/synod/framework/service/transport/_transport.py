@@ -2,7 +2,7 @@
 
     transport = synod.Transport(cell)
     async with httpx2.AsyncClient(mounts={"synod://": transport}) as client:
-        answer = await client.get("synod://orders/42")
+        response = await client.get("synod://orders/42")
 
 The two libraries have the same interface but different types, so the transport must know which one it serves.
 Start with `Transport.handle_async_request`.
@@ -154,7 +154,7 @@ class Transport(_Base):
         return self._router.known(service) or await self._router.balancer(service)
 
     async def handle_async_request(self, request: Any) -> Any:  # noqa: ANN401 - of either library
-        """Pick an instance and send the request; if that fails and a repeat is safe, pick another one."""
+        """Pick an instance and send the request; if that fails and a retry is safe, pick another one."""
         self._check_caller()
         self._check_library(request)
         service = self._service or request.url.host
