@@ -33,8 +33,8 @@ def http(request):
 @pytest.fixture
 def few(monkeypatch):
     """Allow four connections to each instance."""
-    for module in ("_pools", "_router"):
-        monkeypatch.setattr(f"synod.service.{module}.CONNECTIONS_MAX", 4)
+    for module in ("_pools", "_balancers"):
+        monkeypatch.setattr(f"synod.framework.service.transport.{module}.CONNECTIONS_MAX", 4)
 
 
 @pytest.fixture
