@@ -36,7 +36,7 @@ help:
 	@echo 'make check    the same without the slow tests (about 1 minute)'
 	@echo 'make platforms       type-check the source for macOS and Windows'
 	@echo 'make thorough        tests that compute for long: searches, many seeds (needs a C compiler; about 5 minutes)'
-	@echo 'make test-compiled   the tests of the hot rooms on a core compiled by mypyc (needs a C compiler)'
+	@echo 'make test-compiled   the tests of the hot packages on a core compiled by mypyc (needs a C compiler)'
 	@echo 'make test-lowest     a quick test with the lowest versions of the dependencies that pyproject.toml allows'
 	@echo 'make test-newest     a quick test with the newest Python (PYTHON_NEWEST=python3.x)'
 	@echo 'make machines        a Debian and wheels for the tests of containers and systemd (as root)'
@@ -126,7 +126,7 @@ test-compiled: .venv-compiled/.made
 .test-compiled-server:
 	.venv-compiled/bin/python -m pytest --quiet --numprocesses 2 -m 'not slow and not thorough' tests/core/paxos tests/server
 
-# Tests of the command line and the HTTP rooms with the oldest dependencies that a user may have.
+# Tests of the command line and the HTTP packages with the oldest dependencies that a user may have.
 # Deprecation warnings are ignored, here and in the programs that a test starts, as an old library may cause them in a newer one.
 test-lowest: .venv-lowest/.made
 	$(in_memory) PYTHONWARNINGS=ignore::DeprecationWarning .venv-lowest/bin/python -m pytest --quiet --numprocesses 2 -m 'not slow' \

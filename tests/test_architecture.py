@@ -145,3 +145,12 @@ def test_the_core_reads_no_set_in_its_own_order() -> None:
                 assert node.func.id not in {"hash", "id"}, f"{path.relative_to(ROOT)}:{node.lineno}"
             if isinstance(node, ast.Import):
                 assert not {alias.name for alias in node.names} & {"locale", "random", "time"}
+
+
+def test_the_modules_that_the_docs_name_exist() -> None:
+    """A path such as `client/_lease` in a document follows its module when that is renamed."""
+    present = [str(path.with_suffix("")) for top in ("src", "tests", "bench") for path in (ROOT / top).rglob("*.py")]
+    text = "".join(page.read_text() for page in (*ROOT.glob("*.md"), *ROOT.glob("docs/**/*.md")))
+    named = set(re.findall(r"`((?:[a-z_]+/)+_[a-z_]+)(?:\.py)?`", text))
+    assert len(named) > 40
+    assert [name for name in named if not any(path.endswith(f"/{name}") for path in present)] == []

@@ -24,7 +24,7 @@ from _cases import in_one_test
 from _cells import wait_for
 from synod.balance import POLICY_NAMES
 from synod.server import config_keys, load_config
-from synod.server._words import STATUS
+from synod.server._status import STATUS
 from synod.testing import CellFixture
 from synod.tools.cli import _reference
 from synod.tools.cli._app import app

@@ -14,7 +14,7 @@ order: a literal, a typed parameter, an untyped parameter, the rest of the path.
 order in which templates are declared does not matter.
 
 A key is text here: `/items/5` and `/items/05` are two keys. Instances give typed parameters one spelling afterwards
-(`synod.framework.service._key_table`). Callers of every version parse these templates, so their syntax must not grow.
+(`synod.framework.service.routes._key_table`). Callers of every version parse these templates, so their syntax must not grow.
 """
 
 from __future__ import annotations
