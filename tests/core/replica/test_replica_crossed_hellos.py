@@ -36,7 +36,6 @@ def host_of(driven: Driven) -> Any:
         peer_lost=peer_lost,
         peer_refused=lambda connection, reason: None,
         disk_rolled_back=lambda peer, reason: replica.disk_rolled_back(peer, reason, driven.now),
-        forgotten=lambda peer, reason: replica.disk_rolled_back(peer, reason, driven.now),  # TEMPORARY
     )
 
 

@@ -1,7 +1,8 @@
-"""Paxos and the tree, joined to one deterministic replica of a cell.
+"""One replica of a cell: Paxos and the znode tree, joined into a deterministic state machine.
 
-May import paxos, tree, wire and base. It has no sockets, disks or clocks. Read `_replica.Replica.ready` first, with the
-table of parts in `_parts`; then `_frontend` (clients), `_leadership` (the leader) and `_liveness` (sessions).
+This package has no sockets, disks, or clocks, and imports only `paxos`, `tree`, `wire`, and `base`. Start with
+`_replica`, which traces a write and lists the parts. Then read `_frontend` (clients), `_leadership` (the leader), and
+`_liveness` (session expiry).
 """
 
 from __future__ import annotations

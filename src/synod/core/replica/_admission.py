@@ -1,30 +1,30 @@
-"""When a replica may vote after its start: once its peers have looked at its disk.
+"""The rule for when a replica may vote after it starts: once its peers have checked its disk.
 
-A disk that was emptied or rolled back has lost votes. Its replica cannot know that, but a peer that has seen more of
-the disk can, and refuses the hello (`_peer_history`). So a replica first shows its disk to its peers:
+A wiped or rolled-back disk has lost votes. Its replica cannot detect that, but a peer that has seen more of the disk
+can, and rejects the hello (`_peer_history`). So a replica first presents its disk to its peers:
 
-    the disk          the replica votes once
-    ----------------  ------------------------------------------------------------------------------------------------
-    holds nothing     all voters of the first configuration have accepted the hellos of all others, however long that
-                      takes, and no later member has called for a moment. If the cell has grown, later members do call
-    ... and is known  all first voters have met, or an election timeout has passed. Known means: a founder has accepted
-                      its hello, and its log is whole and has no vote. A founder refuses any disk that it does not know
-    holds something   every other voter has accepted its hello, or an election timeout has passed
-    ... and is alone  a moment has passed without a call of a later member
-    ... and may miss  it has learned that change and its voters have accepted its hello, or later members have had time
-    a member change   to call
-    of a non-voter    (it does not vote)
+    the disk            the replica votes once
+    ------------------  ----------------------------------------------------------------------------------------------
+    is empty            all initial voters have accepted each other's hellos, however long that takes, and no later
+                        member has connected for a moment. If the cell has grown, later members do connect
+    ... and is known    all initial voters have met, or an election timeout has passed. Known means that a founder has
+                        accepted its hello, and that its log is intact and has no vote. A founder rejects unknown disks
+    has data            every other voter has accepted its hello, or an election timeout has passed
+    ... and is alone    a moment has passed without a connection from a later member
+    ... and may lack a  it has learned that change and the new voters have accepted its hello, or later members have
+    membership change   had time to connect
+    of a non-voter      (it does not vote)
 
-A refusal of an empty disk is written down, and stands after a restart until that same peer accepts the disk. So does the
-news that the members have changed. Otherwise the only first voter of a cell that has grown, emptied and started again
-while all others are down, would lead an empty cell of its own.
+The rejection of an empty disk is persisted, and holds across restarts until the same peer accepts the disk. The fact
+that the members have changed is persisted too. Otherwise the only initial voter of a cell that has grown could be wiped
+and restarted while all others are down, and would lead an empty cell of its own.
 
-The first two rows make an emptied disk safe in any case: every founder knows a vote that the disk has lost, and one of
-the others is a founder (`_founding`). They also mean that a new cell begins when all its first voters have met. The
-waits of a disk that holds something have a limit, because a cell must keep working while one of its voters is down.
+The first two rows make a wiped disk safe in every case: every founder knows a vote that the disk has lost, and one of
+the other replicas is a founder (`_founding`). They also mean that a new cell starts only when all its initial voters
+have met. A disk with data waits for a limited time, because a cell must keep working while one of its voters is down.
 
-Rejected: a new cell that begins with a quorum of empty disks. Two emptied disks of three would begin an empty cell
-beside the one that has everything.
+Rejected: bootstrapping with a quorum of empty disks. Two wiped disks out of three would start an empty cell next to the
+replica that has all the data.
 """
 
 from __future__ import annotations
@@ -35,8 +35,8 @@ from typing import Final
 from synod.base import MILLISECOND, Micros, ReplicaId
 
 TICK_INTERVAL: Final = 100 * MILLISECOND
-"""How often a replica that waits looks at the time. Of a longer gap only twice this time counts, since the process was
-paused and could hear no peer. Otherwise the wait would end on a slow machine before a peer could answer."""
+"""How often a waiting replica checks the time. A longer gap counts as at most two intervals, because the process was
+paused and could not hear its peers. Otherwise, on a slow machine, the wait would end before a peer could respond."""
 
 
 REFUSED_BEFORE: Final = "it knows votes that this disk has lost, so that it must be replaced"
@@ -44,7 +44,7 @@ REFUSED_BEFORE: Final = "it knows votes that this disk has lost, so that it must
 
 
 class Countdown:
-    """A wait that begins with the first look, when the peers are called, and leaves out pauses of the process."""
+    """A timer that starts at its first tick, when the peers are dialed, and excludes pauses of the process."""
 
     __slots__ = ("checked_at", "left")
 
@@ -60,17 +60,17 @@ class Countdown:
 
 
 class Admission:
-    """Which peers a replica waits for before it votes.
+    """Tracks which peers must still accept this replica's disk before the replica votes.
 
     Args:
-        peers: the voters that must accept this disk; none if the replica does not vote, or is the only voter.
-        fresh: whether the disk holds nothing, so that there is no time limit.
-        patience: the maximum wait of a disk that holds something, and the minimum wait of one that holds nothing.
-        patience_known: the maximum wait of a disk that holds nothing and is known.
-        may_be_called: wait out the patience although no peer is known: the disk may be of a time before its cell has
-            grown, and later members call.
-        refused_by: the peers that have refused this disk, which holds nothing, before this start.
-        members_changed: whether it was known before this start that the members have changed.
+        peers: the voters that must accept the disk. Empty if the replica does not vote or is the only voter.
+        fresh: whether the disk is empty, in which case there is no time limit.
+        timeout: the maximum wait for a disk with data, and the minimum wait for an empty disk.
+        timeout_if_known: the maximum wait for an empty disk that a founder knows.
+        may_be_called: wait for the whole timeout even though no peer is known. The disk may predate the cell's growth,
+            in which case later members will connect.
+        refused_by: the peers that rejected this empty disk before this start.
+        members_changed: whether the members were known to have changed before this start.
     """
 
     __slots__ = (
@@ -104,7 +104,7 @@ class Admission:
         self._refusals = dict.fromkeys(refused_by, REFUSED_BEFORE)
         self._members_changed = members_changed
         self.all_have_met = not fresh
-        """Whether all first voters have met all others, as far as is known here."""
+        """Whether all initial voters have met all others, as far as is known here."""
         self.fresh = fresh
         self._may_be_called = may_be_called
         self.pending = fresh or may_be_called or bool(self._waits_for)
@@ -146,7 +146,7 @@ class Admission:
         self._wait.tick(now)
 
     def ended(self) -> bool:
-        """Whether the replica may vote from now on, as of the last look."""
+        """Whether the replica may vote from now on, as of the last tick."""
         if self.fresh and self._refusals:
             return False  # although a founder accepts the disk, another peer may know a vote that it has lost
         if self._may_be_called and self._wait.left > 0:
@@ -157,7 +157,7 @@ class Admission:
         if unknown and (self._members_changed or self._wait.left > 0 or not self.all_have_met):
             return False
         if self.fresh and not self.all_have_met and self._wait.left > 0:
-            return False  # one welcome may be that of an emptied disk, which has forgotten a change of the members
+            return False  # a single acceptance may come from a wiped disk, which has forgotten a membership change
         self._waits_for.clear()
         self.fresh = self.pending = False
         return True

@@ -1,15 +1,14 @@
-"""How old the state of this replica is at most.
+"""An upper bound on the staleness of this replica's state, called its *age*.
 
-A replica asks the leader which slot was chosen last, as it does for reads (`paxos/_reads`). Once that slot is applied
-here, the state holds every write that was acknowledged before the question. So its age is at most the time since the
-question, and no clock of another machine counts.
+The replica requests a read index, as it does for reads (`paxos/_read_index`). Once that slot is applied, the state
+contains every write that was acknowledged before the request. The age is then at most the time since the request, and
+no other machine's clock is involved.
 
-The time in which this machine was suspended counts, although its monotonic clock stands still then: the wall clock
-shows it, by a jump forward. After a restart the age rests on the wall clock alone, since only that goes on. If it is
-behind the last known moment, the age is unknown until the clock is set.
+Time during which the machine was suspended counts too. The monotonic clock stops then, but the wall clock reveals the
+gap by jumping forward. After a restart, the age depends on the wall clock alone, using a record on the disk.
 
-    knows the age     since a question was answered, and its slot applied
-    unknown           before that, if the disk has no record, or the wall clock was behind it at the start
+The age is known once a read index has been received and applied. Before that, it is unknown if the disk has no record,
+or until the wall clock is corrected if it was behind the record at startup.
 """
 
 from __future__ import annotations
@@ -37,13 +36,11 @@ NOT_SET_MS: Final = 1_577_836_800_000
 
 
 class StateAge:
-    """What one replica knows about the age of its state.
+    """Tracks the maximum staleness of one replica's state.
 
     Args:
-        recorded: from the disk: a moment of the wall clock in milliseconds, and a slot. The state at that slot holds all
-            writes before that moment. None without a record.
-        now: the time.
-        wall_ms: milliseconds since 1970.
+        recorded: from the disk, a wall-clock time in milliseconds and a slot whose state contains all writes before
+            that time. None if there is no record.
     """
 
     __slots__ = (

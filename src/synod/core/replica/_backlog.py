@@ -1,14 +1,17 @@
-"""The chosen slots that wait to be applied at this replica.
+"""Chosen slots that wait to be applied at this replica.
 
-Applying may take longer here than at the peers: this replica has more watches to tell, or less processor time. The values of
-the slots stay in memory until then. So
+A replica may apply more slowly than its peers, because it has more watches to notify or less CPU time. Unapplied slots
+stay in memory, so the backlog has limits:
 
-- a follower accepts and fetches no more than it applies, once it is full, and its clients move elsewhere: `is_full`, `is_late`;
-- a leader proposes no more while it lags: `lags`. Before it may log that a client is silent it must have applied everything, and
-  the cell takes no writes in that time. If the leader lags for long, another replica takes over (`Leadership.is_slow`);
-- a replica that lags lets others stand for election first, as it could serve only when it has applied everything.
+- A follower with a full backlog accepts and fetches only as much as it applies, and its clients move to other replicas
+  (`is_full`, `is_late`).
+- A leader proposes nothing while it lags (`lags`). It must apply everything before it can log that a client is silent,
+  and the cell accepts no writes during that time. If the leader lags for long, another replica takes over
+  (`Leadership.is_slow`).
+- A lagging replica lets others run for election first, because it could not serve until it had applied everything.
 
-The peers choose without a full follower. If they need it, the cell writes as fast as it applies.
+The peers choose slots without a full follower. If they need it for a quorum, the cell writes only as fast as that
+follower applies.
 """
 
 from __future__ import annotations
@@ -30,15 +33,15 @@ REMEMBERED: Final = 600 * SECOND
 
 
 class Backlog:
-    """Chosen slots in their order, and their size.
+    """The queue of chosen, unapplied slots, and its size.
 
     Args:
-        bytes_max: the size from which on this replica takes no more.
-        patience: the time after which a slot should be applied.
-        began_with: the last slot that the log held as chosen at the start. Slots up to here do not count: they are in memory in
-            any case, and a cell that starts needs all its replicas.
+        bytes_max: the size above which this replica accepts no more slots.
+        lag_threshold: the time within which a slot should be applied.
+        began_with: the last chosen slot in the log at startup. Slots up to it do not count, because they are in memory
+            anyway and a starting cell needs all its replicas.
 
-    Invariant: `_bytes` is the size of the slots past `began_with`.
+    Invariant: `_bytes` is the size of the slots after `began_with`.
     """
 
     __slots__ = ("_began_with", "_bytes", "_bytes_max", "_lag_threshold", "_slots", "has_slots", "is_late")
@@ -50,7 +53,7 @@ class Backlog:
         self._slots: deque[tuple[Entry, Micros]] = deque()  # with the time at which each was known to be chosen
         self._bytes = 0
         self.has_slots = False
-        """Whether any slot waits. Each turn of the replica asks, and mostly none does."""
+        """Whether any slot waits. A field, because the replica checks it in every turn."""
         self.is_late = False
         """Whether clients should move elsewhere, as of the last `update_lateness`."""
 
@@ -102,10 +105,10 @@ class Backlog:
 
 
 class LagTolerance:
-    """How long this replica may lag while it leads. It outlives its ballots.
+    """How long this replica may lag as the leader before it asks another replica to lead. It outlives ballots.
 
-    If it has to ask again, the others are as slow, whether one of them took over meanwhile or not. Nothing is proposed while a
-    replica is asked, so it asks less and less often.
+    If the replica has to ask again, the other replicas are just as slow, whether or not one of them led in between.
+    Nothing is proposed during a leadership transfer, so the tolerance doubles each time.
     """
 
     __slots__ = ("_asked_at", "_lags_max")

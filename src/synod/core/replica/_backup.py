@@ -1,17 +1,18 @@
-"""One backup under way: which slot it is of, and what is still missing of it.
+"""The progress of an online backup.
 
-A backup is a snapshot of this replica, of a slot for which the replicas compared digests. It goes like this:
+A backup is a snapshot of this replica at a slot whose digest a quorum has confirmed. It takes three steps:
 
-1. The leader is asked up to where everything is chosen, as for a linearizable read. Every write that was acknowledged
-   before the backup began lies at or below that mark.
-2. A logged command makes all replicas take their digest at one slot. This replica asks for such commands until one is
-   applied at or above the mark, at a moment when it can begin a snapshot at that very slot.
-3. The snapshot is written as any other, the digest is computed, and a quorum reports the same one.
+1. The replica requests a read index, as for a linearizable read. Every write that was acknowledged before the backup
+   started is at or below that slot.
+2. A logged command makes all replicas compute their digest at one slot. The replica requests such commands until one is
+   applied at or above the read index, at a moment when a snapshot can start at exactly that slot.
+3. The snapshot is written as usual, the digest is computed, and a quorum reports the same digest.
 
-A peer skips a digest while it has much of an earlier one to hash, and a report is lost with its connection. So this
-replica asks for further digests while it waits. If a quorum agrees on a later one first, it goes back to step 2.
+A peer skips a digest while it is still hashing much of an earlier one, and a report is lost if its connection breaks.
+So the replica requests further digests while it waits. If a quorum agrees on a later digest first, the backup returns
+to step 2.
 
-Nothing here blocks: reads and writes go on.
+Reads and writes continue throughout.
 """
 
 from __future__ import annotations
@@ -30,9 +31,9 @@ TRIES_MAX: Final = 5
 
 
 class Backup:
-    """The progress of the backup. `error` says why there will be none.
+    """The state of one backup in progress. `error` is set if it has failed.
 
-    Invariant: `slot` is 0 until the walk begins, and everything about the state is of that slot.
+    Invariant: `slot` is 0 until the snapshot starts, and all fields that describe the state refer to that slot.
     """
 
     __slots__ = (

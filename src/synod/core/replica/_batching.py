@@ -1,16 +1,16 @@
-"""Group commit: while one batch is synced and replicated, the leader collects the requests for the next one.
+"""Group commit: while one batch is synced and replicated, the leader collects the requests for the next batch.
 
-Adaptive batching: whether a leader delays the next slot to collect more requests, which it finds out by trying.
+`Batcher` is the queue. `BatchDelay` decides whether to delay a slot briefly to collect more requests.
 
-With a steady number of clients, some wait for a slot while the others are answered for the one before. This goes on:
-two bursts in turn, with two slots where one would do. A slot costs the three replicas as much for ten requests as for
-twenty. If the leader waits a moment, until as many requests are there as were on their way in all, the two bursts
-become one. That works for clients that send as soon as they are answered. Clients that send at their own rate are only
-delayed.
+With a fixed number of clients, some wait for a slot while the others get their responses from the previous slot. The
+pattern sustains itself: two alternating bursts use two slots where one would do, and a slot costs the replicas as much
+for ten requests as for twenty. If the leader waits until the requests of both bursts have arrived, the bursts merge.
+That helps closed-loop clients, which send as soon as they get a response. It only delays open-loop clients, which send
+at their own rate.
 
-A leader cannot tell the two kinds of clients by their requests. And on a machine that is idle while the disk syncs, two
-bursts are better even for the first kind. So the leader tries: for a seventh of a second, first without a delay, then
-with it, then without, and it keeps the better one until the next trial.
+A leader cannot tell the two kinds of clients apart by their requests. On a machine that is idle while the disk syncs,
+two bursts are better even for closed-loop clients. So the leader experiments. A trial lasts a seventh of a second and
+runs without the delay, with it, and without it again. The better setting stays until the next trial.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ TRIAL: Final = (
     *((False, 0), (False, 1)),
 )
 """For each part: whether slots are delayed, and whether it counts. In this order a load that grows or falls during the
-trial favours neither side. The part after a change does not count, since some requests are late only then."""
+trial favors neither side. The part after a change does not count, since some requests are late only then."""
 
 TRIAL_AGAIN_MIN: Final = 500 * MILLISECOND
 TRIAL_AGAIN_MAX: Final = 16 * SECOND
 TRIAL_AGAIN_PAYS: Final = 1 * SECOND
 """Minimum and maximum time between trials while the delay does not pay, and the time while it does. From the minimum it
-grows by half each time: one trial tells little, and a new load must be judged within a few seconds. In the end one
+grows by half each time: one trial tells little, and a new load must be evaluated within a few seconds. In the end one
 request in 250 is delayed by a trial; if bursts come and go, one in 10."""
 
 PAYS: Final = 1.03
@@ -63,11 +63,11 @@ CALM: Final = 250 * MILLISECOND
 
 
 class Batcher:
-    """Commands that wait for a slot, in the order in which they came.
+    """The queue of commands that wait for a slot, in arrival order.
 
-    `items` counts the requests of clients among them, `items_taken` those of the last batch.
+    `items` counts the queued client requests, and `items_taken` counts the client requests in the last batch.
 
-    The check for duplicates only saves slots: the state machine has the one that is relied on.
+    Dropping duplicates here only saves slots. Correctness relies on the check in the tree.
     """
 
     __slots__ = ("_bytes_max", "_queued", "_urgent", "_waiting", "added", "bytes", "items", "items_taken", "taken")
@@ -111,14 +111,14 @@ class Batcher:
         self.bytes = 0
 
     def add_group(self, group: bytes, applied: dict[ReplicaId, tuple[int, int]]) -> bool:
-        """Take a group unless it waits here already or has been applied.
+        """Queue a group unless it is already queued or applied.
 
         Args:
-            group: as its origin encoded it.
-            applied: the state machine's (boot, seq) per origin.
+            group: the group as its origin encoded it.
+            applied: the last applied (boot, seq) of each origin.
 
         Returns:
-            False when the group leaves a gap after those before it: its origin must send again.
+            False if an earlier group is missing, so that the origin must resend.
         """
         origin, boot, seq, items = group_header(group)
         known = max(self._queued.get(origin, (0, 0)), applied.get(origin, (0, 0)))
@@ -139,9 +139,9 @@ class Batcher:
         self.bytes += len(command)
 
     def take(self, *, feature_level: int, cell_time_ms: int, wall_ms: int, proposer: Ballot | None = None) -> bytes:
-        """Close the next batch: at least one command, and no more than the bound beyond that.
+        """Encode the next batch: at least one command, and further commands up to the size limit.
 
-        With a `proposer`, the batch is void if it is chosen after another leader has taken over.
+        With a `proposer`, the batch has no effect if it is chosen after another leader has taken over.
         """
         commands: list[bytes] = []
         size = 0
@@ -149,7 +149,7 @@ class Batcher:
         while urgent and (not commands or size + len(urgent[0]) <= self._bytes_max):
             commands.append(urgent[0])
             size += len(urgent.popleft())
-        # No group of a client goes before a command that has found no room here: see `Leadership._log_scan_results`.
+        # No group of a client goes before a command that did not fit: see `Leadership._log_scan_results`.
         while waiting and not urgent and (not commands or size + len(waiting[0][0]) <= self._bytes_max):
             group, items = waiting.popleft()
             self.taken += 1
@@ -164,11 +164,7 @@ class Batcher:
 
 
 class BatchDelay:
-    """Decides for one leader whether its slots are delayed.
-
-    Args:
-        now: when it began to lead.
-    """
+    """Decides by periodic trials whether a leader delays its slots."""
 
     __slots__ = (
         "_again",
@@ -250,7 +246,7 @@ class BatchDelay:
 
     def _end_part(self, now: Micros) -> None:
         took = now - self._part_began
-        if took > 4 * PART:  # a disk stood still, or the load went away: there is nothing to judge
+        if took > 4 * PART:  # a disk stood still, or the load went away: there is nothing to evaluate
             self._end_trial(False, now)
             return
         active, weight = TRIAL[self._part]

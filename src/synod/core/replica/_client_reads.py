@@ -1,7 +1,10 @@
-"""Reads and pings of clients, which are answered without the log.
+"""Client reads, which are served from the local tree without going through the log.
 
-A read waits for its *round*: the leader confirms that everything chosen when the read arrived is applied here. A ping is
-answered when the leader has heard of it. Read `_queue_read`, `confirm`, then `_answer`.
+A linearizable read must see every write that completed before it arrived. Reads that arrive together join one *round*,
+and the forwarder requests one read index for the round. Once that slot is applied here, the round is confirmed and its
+reads are served. A sequential read needs no round while its session's lease is valid (`Connection.serves_until`).
+
+Read `read`, `confirm`, then `answer`.
 """
 
 from __future__ import annotations
@@ -42,13 +45,7 @@ LIGHT_READS_MAX: Final = 256
 
 
 class ClientReads:
-    """Answers reads from the state, and pings.
-
-    Args:
-        tree: the state.
-        boot: the boot count of this replica.
-        age: of the state.
-    """
+    """Queues reads by round, and answers them from the tree in request order."""
 
     __slots__ = ("_round_waits", "_table", "age", "confirmed", "now", "reading", "reads_gathered", "tree")
 
@@ -63,7 +60,7 @@ class ClientReads:
         self.confirmed = 0
         self._round_waits: deque[tuple[int, Connection]] = deque()
         self.now: Micros = 0
-        """The time of the last input, set by whoever hands it in."""
+        """The time of the latest input. It is assigned directly, because every request needs it."""
 
     def serve_from(self, tree: Tree, now: Micros) -> None:
         """Answer reads from this state from now on."""
@@ -72,7 +69,7 @@ class ClientReads:
         tree.shares = True
 
     def read(self, c: Connection, op: int, frame: bytes) -> None:
-        """Answer a read at once if it need not wait for anything, else queue it."""
+        """Answer a read immediately if it has nothing to wait for. Otherwise queue it."""
         if self.now < c.serves_until and not c.queue and op != OP_SYNC and self._can_answer(c):
             tree = self.tree
             answer = tree.read(frame, c.session, c.id, self._table)
@@ -97,7 +94,7 @@ class ClientReads:
         self.read_after_asking(c, frame)
 
     def read_after_asking(self, c: Connection, frame: bytes) -> None:
-        """Queue a read until a leader has confirmed that everything chosen by now is applied here."""
+        """Queue a read until every slot chosen before now is known to be applied here."""
         self.reads_gathered = True
         c.add_read(frame, self.reading)
         self.await_round(c)
@@ -108,14 +105,14 @@ class ClientReads:
         return self.reading
 
     def await_round(self, c: Connection) -> None:
-        """Note that the reads at the head of the queue wait for their round, once per connection."""
+        """Register a connection to be served when the round at the head of its queue is confirmed."""
         head = c.queue[0] if c.queue else None
         if isinstance(head, Reads) and self.confirmed < head.round < PENDING and not c.awaits_round:
             c.awaits_round = True
             self._round_waits.append((head.round, c))
 
     def confirm(self, round_: int) -> None:
-        """Serve the reads up to this round: everything that was chosen when they arrived is applied here."""
+        """Serve the reads up to this round. Every slot that was chosen when they arrived has been applied."""
         if round_ <= self.confirmed:
             return
         self.confirmed = round_
@@ -128,7 +125,7 @@ class ClientReads:
                 self.await_round(c)
 
     def serve(self, c: Connection) -> None:
-        """Answer the confirmed reads at the head of the queue, as far as the connection has room for answers."""
+        """Answer the confirmed reads at the head of the queue, within the output limits."""
         queue = c.queue
         confirmed = self.confirmed
         while queue:
@@ -142,9 +139,10 @@ class ClientReads:
                 queue.popleft()
 
     def _can_answer(self, c: Connection) -> bool:
-        """Whether more reads may be answered.
+        """Whether the connection may get more read responses now.
 
-        The client takes its answers, this turn has not made too many, and no events wait that must come first.
+        The client must be reading its socket, this turn must be within its limits, and no earlier watch events may be
+        pending.
         """
         return (
             not c.full
@@ -164,7 +162,7 @@ class ClientReads:
         self._table.turn_bytes += size
 
     def answer(self, c: Connection, reads: Reads, bytes_max: int) -> bool:
-        """Answer reads in order until the answers of this turn reach a limit. True if none is left."""
+        """Answer reads in order until this turn's responses reach `bytes_max`. Returns True if all were answered."""
         out, tree, session, conn = c.out, self.tree, c.session, c.id
         if reads.round < CONFIRMED or reads.round == PENDING:  # the latter if an identity is logged behind it
             err = ERR_NOT_READ_ONLY
@@ -214,6 +212,7 @@ class ClientReads:
         self._table.mark(c)
 
     def answered(self, c: Connection, requests: int) -> None:
+        """Count requests of a connection as answered."""
         if requests:  # an identity that this replica has stated is no request, and no sign of life
             c.outstanding -= requests
             c.progress = True

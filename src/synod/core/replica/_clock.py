@@ -1,15 +1,16 @@
-"""Cell time: for how long the cell has been reachable for its clients, as one replica can measure it.
+"""Cell time: how long the cell has been reachable for its clients, as far as a replica can measure.
 
-Each batch in the log has the cell time at which it was proposed. A leader adds the time that its own clock has measured
-since it began to serve. A replica that begins to lead has measured the time since it applied the last batch: the end of
-the previous leadership, and the time without a leader. So no part of a client's silence is lost when leaders change,
-however often.
+Each batch in the log carries the cell time at which it was proposed. A leader adds the time that its own clock has
+measured since it started to serve. A new leader also adds the time since it applied the last batch, which covers the
+end of the previous leadership and the election. No part of a client's silence is lost, however often the leader
+changes.
 
-Cell time never runs ahead of real time, but for the drift of clocks. It stands still while no client could have been
-heard: while a leader is paused, and after a long time without a leader. Then the silence is not the clients' fault. The
-log of an idle cell does not grow either, so the next leader cannot tell idle time from an outage, and takes both for an
-outage. That keeps no lock of a dead client: while the cell was idle no session was marked silent, so that every timeout
-starts again in any case, and a timeout is longer than the time that is held back.
+Apart from clock drift, cell time never runs ahead of real time. It stops while no client could have been heard: while
+the leader is paused, and during a long time without a leader. Such silence is not the clients' fault.
+
+The log of an idle cell does not grow, so the next leader cannot tell idle time from an outage, and treats both as an
+outage. That does not prolong a dead client's locks. No session was marked silent while the cell was idle, so every
+timeout restarts anyway, and a timeout is longer than the time that is left out.
 """
 
 from __future__ import annotations
@@ -32,14 +33,14 @@ client. During a longer pause the others have elected; a cell of one could hear 
 
 
 class CellClock:
-    """Cell time in microseconds, at one replica.
+    """One replica's view of cell time, in microseconds.
 
     Args:
-        cell_ms: the cell time of the state that it starts with.
-        outage: maximum time since the last batch that counts: the interval of batches while a session is silent, and
-            one election.
+        cell_ms: the cell time of the initial state.
+        outage: the longest time since the last batch that still counts. It covers the interval between batches while a
+            session is silent, plus one election.
 
-    Invariant: a reading is at most a reading of an earlier moment plus the time between them, at whichever replicas.
+    Invariant: on any replicas, a reading is at most an earlier reading plus the real time between the two.
     """
 
     __slots__ = (

@@ -1,8 +1,8 @@
-"""One client connection: its bytes, its session, and the order in which its requests are answered.
+"""One client connection: its buffers, its session, and the order of its responses.
 
-Replies leave in the order of the requests, as ZooKeeper's do. Writes go to the log as they come. A read waits here
-until the writes before it are applied and its *round* is confirmed. If the next write of the same connection is applied
-before that, the read is served from the state just before that write.
+Responses are sent in request order, as in ZooKeeper. Writes go to the log as they arrive. A read waits in the
+connection's queue until the writes before it are applied and its *round* is confirmed (see `_client_reads`). If the
+connection's next write is applied first, the read is served from the state just before that write.
 """
 
 from __future__ import annotations
@@ -34,7 +34,7 @@ PENDING: Final = 1 << 62
 
 
 class Reads:
-    """A run of consecutive reads that wait for one round."""
+    """A run of consecutive reads that wait for the same round."""
 
     __slots__ = ("frames", "round")
 
@@ -46,9 +46,10 @@ class Reads:
 class Connection:
     """The state of one client connection.
 
-    Invariant: `queue` holds the number of requests of each slice of this connection that is not applied, and `Reads`.
+    Invariant: `queue` holds, in request order, a `Reads` for each run of reads and a request count for each unapplied
+        slice.
     Invariant: `slices` is the number of slices in `queue`.
-    Invariant: `slice_owner` says `session` and `attach_epoch`, as each slice of it does.
+    Invariant: `slice_owner` encodes `session` and `attach_epoch`, as each of the connection's slices does.
     """
 
     __slots__ = (
@@ -108,8 +109,8 @@ class Connection:
         self.changes_members = False  # a `reconfig` in `queue` has no answer yet
         self.ping_scanned = 0  # the first bytes of `buffer` that have no ping, while writes wait
         self.progress = False  # a request was answered since the client was last taken for heard
-        self.full = False  # the socket has no room for answers
-        self.held = False  # `out` is more than may be handed over at once
+        self.full = False  # the socket's send buffer is full
+        self.held = False  # `out` is more than may be handed over in one turn
         self.weight = 0  # estimated size of the answers to the reads in `queue` that are not small
         self.answer_bytes = 0  # answers to reads in this turn
         self.read_bytes = 0  # size of the reads that wait
@@ -124,13 +125,13 @@ class Connection:
         self.sealed_before = 0  # the last group that was made before that
         self.read_only_asked: int | None = None
         self.is_local = False  # its session is a read-only one of this replica: see `_read_only`
-        self.heard_at = now  # last, if it is
+        self.heard_at = now  # when a read-only client last sent data
         self.opened_at = now
         self.acked_at: Micros = 0  # the last sign of life that a leader has acknowledged
         self.serves_until: Micros = 0  # its reads are answered without asking the leader until then
         self.subject = b""  # of the certificate that it has shown
-        self.operator = False  # every access list lets it pass
-        self.may_ask = True  # it has logged in, or need not
+        self.operator = False  # it bypasses all ACLs
+        self.may_ask = True  # it has logged in, or needs no login
 
     @property
     def awaits_log(self) -> bool:
@@ -139,7 +140,7 @@ class Connection:
 
     @property
     def overdue_at(self) -> Micros:
-        """When half of its session timeout has passed without an acknowledgement. Clients ping after a third."""
+        """When half of its session timeout has passed without an acknowledgment. Clients ping after a third."""
         return self.acked_at + self.timeout_ms * MILLISECOND // 2
 
     @property

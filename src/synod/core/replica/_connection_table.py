@@ -1,8 +1,8 @@
-"""What leaves a replica for its clients: answers and events in portions, and connections to close.
+"""The client connections of a replica, and the output that waits to be sent to them.
 
-`ClientOutput` is the first of five classes that are cut by subject and make up `Frontend`, each based on the one before:
-output, reads (`_client_reads`), read-only sessions (`_read_only`), sessions (`_client_sessions`), requests (`_frontend`). They are base classes rather than
-objects of their own, because compiled code then reaches every field in one step.
+Responses and watch events are appended to `Connection.out`, and the connection is marked dirty. At the end of a turn,
+`drain` hands the output of all dirty connections to the host. Very large output leaves in portions over several turns,
+so that one client cannot keep the host from serving its peers.
 
 Read `drain`, then `_drain_portion`.
 """
@@ -26,18 +26,22 @@ REPLY_BYTES: Final = 16  # xid, zxid, err: a reply that is only a header
 NO_PASSWORD: Final = bytes(16)
 
 TURN_BYTES_MAX: Final = 16 * FRAME_BYTES_MAX
-"""Maximum size of the answers to reads of all connections in one turn: between two turns the host hears its peers."""
+"""Maximum size of the read responses of all connections in one turn. The host serves its peers between turns."""
 
 ANSWER_BYTES_MAX: Final = 4 * FRAME_BYTES_MAX
-"""Maximum size of the answers to reads of one connection in one turn; the other reads wait for the next turn, or until
-the socket has room."""
+"""Maximum size of the read responses of one connection in one turn. Further reads wait for the next turn, or until
+the send buffer has space."""
 
 HELD_PARTS_MAX: Final = 100_000
 """Maximum number of parts of answers, and watch events, that wait until one client has taken the earlier ones."""
 
 
 class ConnectionTable:
-    """The connections of one replica's clients, and what waits to be sent to them."""
+    """Indexes the connections, and tracks which of them have output, must be closed, or must be paused.
+
+    The other parts of the frontend update the indexes and `turn_bytes` directly, because they are on the path of each
+    request.
+    """
 
     __slots__ = (
         "_closing",
@@ -59,7 +63,7 @@ class ConnectionTable:
         self.by_session: dict[int, Connection] = {}
         self.ahead: dict[int, Connection] = {}  # these wait for this replica to catch up
         self.moved: dict[int, Connection] = {}  # by session
-        self.dirty: list[Connection] = []  # no numbers: to look one up costs as much as a reply
+        self.dirty: list[Connection] = []  # objects, not ids: a lookup costs as much as a response
         self._closing: list[tuple[int, str]] = []
         self._pauses: list[tuple[int, bool]] = []
         self.deferred: dict[int, Connection] = {}
@@ -70,13 +74,13 @@ class ConnectionTable:
         self.events = 0
 
     def mark(self, c: Connection) -> None:
-        """Note that a connection has output, or may have some."""
+        """Mark a connection as dirty, so that `drain` checks it for output."""
         if not c.dirty:
             c.dirty = True
             self.dirty.append(c)
 
     def reply(self, c: Connection, xid: int, err: int, zxid: int) -> None:
-        """Answer by a header. With zxid 0 a client that sets its watches again later misses no event."""
+        """Append a header-only response. With zxid 0, a client that later restores its watches misses no event."""
         c.out.append(REPLY.pack(REPLY_BYTES, xid, zxid, err))
         self.mark(c)
 
@@ -155,7 +159,7 @@ class ConnectionTable:
     # -- what the replica takes away --------------------------------------------------------------------
 
     def drain(self, ready: Ready) -> None:
-        """Hand over output bytes per connection, connections to close after that, and those to pause or resume."""
+        """Move each connection's output into `ready`, along with the connections to close, pause, or resume."""
         crowded = self.turn_bytes > 2 * TURN_BYTES_MAX
         self.turn_bytes = self._handed = 0
         if self.dirty:
@@ -166,7 +170,7 @@ class ConnectionTable:
                     self._drain_portion(c, ready)
                     continue
                 if not c.full:
-                    c.answer_bytes = 0  # otherwise these answers count until it has room again
+                    c.answer_bytes = 0  # otherwise these answers count until it has space again
                 if c.out:
                     ready.client_output.append((c.id, c.out[0] if len(c.out) == 1 else b"".join(c.out)))
                     c.out.clear()
@@ -187,7 +191,7 @@ class ConnectionTable:
         return True
 
     def _drain_portion(self, c: Connection, ready: Ready) -> None:
-        """Hand over a portion of many answers that a write has made at once; the rest when the client has taken it."""
+        """Send one portion of a large output. The next portion follows when the client has read this one."""
         c.held = bool(c.out)
         if c.full:
             if len(c.out) > HELD_PARTS_MAX:

@@ -1,7 +1,7 @@
-"""Comparing the digests that the replicas take of their states at equal slots.
+"""Detects diverged replicas by comparing digests of their states at the same slot.
 
-Equal logs give equal states, so a difference is a bug or a memory error. To go on would spread it: a replica that a
-quorum contradicts stops with a report, and if no digest has a quorum, all replicas stop.
+Equal logs produce equal states, so a mismatch means a bug or a memory error. Continuing would spread the damage. A
+replica that a quorum contradicts stops with a report. If no digest has a quorum, all replicas stop.
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ IDLE_STEP_GAP: Final = 10 * MILLISECOND
 
 
 class DigestBoard:
-    """The digests that were reported, by slot and replica."""
+    """Collects the reported digests by slot and replica, and compares them."""
 
     __slots__ = ("_by_slot", "_me", "voters")
 
@@ -85,11 +85,10 @@ class DigestBoard:
 
 
 class DigestSchedule:
-    """When this replica computes the next part of its own digest.
+    """Paces the incremental computation of this replica's digest.
 
     Args:
-        reported: the slot of the latest digest that was reported, or that the state began with.
-        now: the time.
+        reported: the slot of the latest digest that was reported, or that the initial state already had.
     """
 
     __slots__ = ("_next", "reported")
@@ -103,7 +102,7 @@ class DigestSchedule:
         self.reported = digest_slot
 
     def step(self, tree: Tree, now: Micros) -> bytes | None:
-        """Go on with a digest that was begun; returns it once it is complete."""
+        """Continue a digest that was begun; returns it once it is complete."""
         # A freeze completes the digest before it. Report that one first: a step could replace it, and a backup may need it.
         if tree.digest_slot == self.reported and tree.digest_pending and now >= self._next:
             self._next = now + STEP_GAP

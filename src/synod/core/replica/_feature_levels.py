@@ -1,11 +1,11 @@
-"""When the cell's feature level may rise: once every member is connected to the leader and knows the higher one.
+"""Feature levels: the cell's level rises once every member is connected to the leader and supports the higher level.
 
-An observer that was away for a day does not count.
+An observer that has been unreachable for a day is ignored.
 
-Every change of how the log is applied belongs to a level. While some replica does not know a level, no replica
-may apply by its rules, or their states would differ; so the level is part of the replicated state, it is raised
-by a command in the log, and it never falls. A replica that does not know the cell's level stops before it applies
-anything, and its peers refuse it.
+Every change to how the log is applied belongs to a level. No replica may apply a level's rules while another replica
+lacks them, or their states would diverge. The level is therefore part of the replicated state: a logged command raises
+it, and it never decreases. A replica that does not support the cell's level stops before it applies anything, and its
+peers reject it.
 
 Read docs/decisions/upgrades.md first.
 """
@@ -40,7 +40,7 @@ def level_refusal(hello: Hello, cell_level: int, supported_level: int) -> str | 
 
 
 class Levels:
-    """The level that this leader has proposed; 0 before it has proposed one."""
+    """Decides when a leader proposes a higher feature level. `proposed` is 0 until it has done so."""
 
     __slots__ = ("proposed",)
 
@@ -57,7 +57,7 @@ class Levels:
     ) -> int | None:
         """The highest level that all members know, if the leader should propose it now.
 
-        The hello of the present connection says which levels a member knows. A hello that came late does not: the peer
+        The hello of the current connection says which levels a member knows. A hello that came late does not: the peer
         may have been upgraded, or downgraded, since it sent that.
         """
         if supported_level <= max(cell_level, self.proposed):

@@ -1,9 +1,7 @@
-"""What this replica sends to the leader on behalf of its clients.
+"""Sends the leader what this replica's clients need from it.
 
-These are their writes, the touches of their sessions, and the question up to which slot everything is chosen: a
-linearizable read waits for the answer.
-
-The leader may be this replica itself: then the same things go to its `Leadership`.
+That is their writes, their session heartbeats, and the read index requests that linearizable reads wait for. If this
+replica is the leader, writes and heartbeats go directly to its `Leadership`.
 """
 
 from __future__ import annotations
@@ -28,7 +26,7 @@ FORWARD_BYTES_MAX: Final = 1 << 20
 """Maximum size of the groups in one Forward; a batch is as long."""
 
 FORWARD_WINDOW_BYTES: Final = 2 << 20
-"""Maximum size of the clients' writes on their way to the leader. Touches, reads and votes stand behind them: at 100
+"""Maximum size of the clients' writes on their way to the leader. Heartbeats, reads and votes stand behind them: at 100
 Mbit/s for 0.2 s."""
 
 
@@ -37,25 +35,20 @@ RESEND_BACKOFF_MAX: Final = 8
 last: on a narrow link they may only be on their way, and every copy would delay what follows."""
 
 ASK_EVERY: Final = 5 * MILLISECOND
-"""Minimum time between two questions while the answer to the first is under way, as between two slots of a distant leader.
-On one network the answer is there before."""
+"""Minimum time between two read index requests while the first is in flight, the same as between two slots of a
+high-latency leader. On a local network the response arrives sooner."""
 
 ASKS_MAX: Final = 8
-"""Maximum number of questions under way. They are spread over a round trip, so that a read waits for an eighth of one at most
-before its question leaves."""
+"""Maximum number of read index requests in flight. They are spread over a round trip, so a read waits at most an
+eighth of a round trip before its request is sent."""
 
 
 class Forwarder:
-    """The way from the clients of this replica to the leader.
+    """Forwards client traffic to the current leader, and resends it when it may have been lost.
 
     Args:
-        front: the clients.
-        peers: the connections.
-        paxos: knows the leader, and asks the quorum.
-        outage: after this time without a leader clients are disconnected, and the time is none of their silence.
-        options: of the replica.
-        age: told what the answers to reads say about the age of the state.
-        now: the time.
+        outage: after this long without a leader, clients are disconnected. The time does not count as their silence.
+        age: is updated with each read index, which bounds the staleness of the state.
     """
 
     def __init__(
@@ -79,8 +72,8 @@ class Forwarder:
         self.leader: ReplicaId | None = None
         self.ballot = BALLOT_ZERO
         self._age = age
-        # The asks that are under way: each with the round of reads that waits for it, and when it was made by the clock of
-        # this process and by that of the age.
+        # Read index requests in flight: each with its round of reads, and when it was sent by the clock of
+        # this process and by the clock of `StateAge`.
         self._read_asks: deque[tuple[int, int, Micros, Micros]] = deque()
         self._ask_took: Micros = 0  # the time of the latest answer to one
         # The slot that must be applied before a round of reads, the round, when it was asked for, and when answered.
@@ -109,7 +102,7 @@ class Forwarder:
     # -- writes ------------------------------------------------------------------------------------------
 
     def forward(self, leadership: Leadership | None, tree: Tree, promised: Ballot, out: Ready) -> None:
-        """Hand the groups that the leader has not been sent to it."""
+        """Send the leader the groups that it has not been sent yet."""
         outbox = self._frontend.outbox
         if leadership is not None:
             for group in outbox.unsent(FORWARD_WINDOW_BYTES):  # clients of other replicas want their turn
@@ -143,7 +136,7 @@ class Forwarder:
     # -- reads -------------------------------------------------------------------------------------------
 
     def request_read_index(self, now: Micros) -> None:
-        """Ask the quorum once on behalf of all reads that have come since the last ask, unless that has just left."""
+        """Request one read index for all reads since the last request, unless that request was sent too recently."""
         due = self.next_ask_at()
         if due is not None and now >= due:
             self._frontend.reads.reads_gathered = False
@@ -153,7 +146,7 @@ class Forwarder:
             self._frontend.reads.reading += 1
 
     def next_ask_at(self) -> Micros | None:
-        """When the next ask may leave. None while only an answer makes room for it."""
+        """When the next read index request may be sent. None while `ASKS_MAX` requests are in flight."""
         if not self._read_asks:
             return 0
         if len(self._read_asks) >= ASKS_MAX:
@@ -161,7 +154,7 @@ class Forwarder:
         return self._read_asks[-1][2] + max(ASK_EVERY, self._ask_took // ASKS_MAX)
 
     def read_index_received(self, ask: int, slot: Slot, now: Micros) -> None:
-        """A quorum has answered: everything that was chosen before the ask is at or below this slot."""
+        """Record a read index: everything that was chosen before the request is at or below `slot`."""
         if self._read_asks and ask == self._read_asks[0][0]:
             _, round_, left_at, asked_at = self._read_asks.popleft()
             self._awaiting_apply.append((slot, round_, asked_at, now))
@@ -183,10 +176,10 @@ class Forwarder:
             return True
         return bool(self._awaiting_apply) and now - self._awaiting_apply[0][3] >= self._outage
 
-    # -- touches -----------------------------------------------------------------------------------------
+    # -- heartbeats -----------------------------------------------------------------------------------------
 
     def send_heartbeats(self, leadership: Leadership | None, tree: Tree, now: Micros, out: Ready) -> None:
-        """Start a round of touches if a leader hears it; there is something to say."""
+        """Start a round of session heartbeats if a leader is reachable. Called only when there is something to report."""
         heartbeats = self._frontend.heartbeats
         heartbeats.note_wait(now)
         if not self._is_heard(leadership):
@@ -203,7 +196,7 @@ class Forwarder:
             out.send(self.leader, heartbeat)
 
     def heartbeat_acked(self, round_: int, refused: Iterable[int], tree: Tree, now: Micros) -> None:
-        """The leader has answered a round of touches."""
+        """The leader has answered a round of heartbeats."""
         heartbeats = self._frontend.heartbeats
         # The sessions of an earlier round went along with the latest one. A late refusal would report them once more.
         counts = heartbeats.awaits(round_)
@@ -215,7 +208,7 @@ class Forwarder:
             self._frontend.leases.close_timed_out(now)
 
     def next_heartbeat_at(self, leadership: Leadership | None) -> Micros | None:
-        """When the next round of touches starts. None while no leader hears it: no clock makes one come."""
+        """When the next round of heartbeats starts. None while no leader hears it: no clock makes one come."""
         due = self._frontend.heartbeats.next_deadline()
         return due if due is not None and self._is_heard(leadership) else None
 
@@ -240,7 +233,7 @@ class Forwarder:
             self._written_at = now
         if can_read:
             self._led_at = now
-        # To look through all sessions for the shortest costs more than the whole turn, so that is left for later.
+        # Finding the shortest session timeout costs more than a whole turn, so `close_waiting` does that.
         return now - (self._written_at if can_read else self._led_at) >= self._outage
 
     def is_isolated(self, now: Micros) -> bool:

@@ -1,24 +1,25 @@
-"""How a new cell begins: each of its first voters knows the disks of all others before any of them votes.
+"""Bootstrapping a cell: every initial voter learns the disks of all the others before any of them votes.
 
-    a first voter          when
-    ---------------------  -----------------------------------------------------------------------------------------
-    has met all others     each of them has accepted its hello, and so knows its disk
-    is a founder           it has met all others, all are connected and have said the same of themselves, and it knows the
-                           disks of which they said it
-    says that it is one    its disk has that, and a vote
-    is none any more       it meets another disk of a peer before its own first vote
+    an initial voter         when
+    -----------------------  -------------------------------------------------------------------------------------
+    has met all others       each of them has accepted its hello, and so knows its disk
+    is a *founder*           it has met all others, they are all connected and have reported the same, and it
+                             knows the disks with which they reported it
+    announces that it is     its disk records that it is a founder, and holds a vote
+    stops being a founder    it meets a different disk of a peer before its own first vote
 
-No replica votes before there is a founder, and a replica that has voted refuses any other disk in the place of one that
-it knows. So a replica that says that it is a founder knows every disk that has ever voted, even if links were down and
-replicas restarted in between. An empty disk may therefore vote when such a replica accepts it.
+No replica votes before there is a founder, and a replica that has voted rejects any other disk in place of a disk that
+it knows. An announced founder therefore knows every disk that has ever voted, even if links were down and replicas
+restarted in between. So an empty disk may vote once such a founder accepts it.
 
-A founder without a vote accepts another disk, because an operator may format a replica again before the cell begins.
-It writes the new disk down first: after a restart it would else refuse a disk that has voted with its consent. Then it
-waits like an empty disk, until all first voters have met the new one. A replica that has voted refuses it.
+A founder that has not voted accepts a different disk, because an operator may reformat a replica before the cell
+starts. The founder persists the new disk first. Otherwise, after a restart, it would reject a disk that had voted with
+its consent. It then waits like an empty disk until all initial voters have met the new disk. A replica that has voted
+rejects the new disk.
 
-It is not enough that a replica has met all others. Assume that 1 has met all and begins with 2, that 4 has never met 5
-and hears from 1 that the cell has begun, and that 5 votes and loses its disk. Then 4 would accept the emptied disk, as
-it knows no other.
+Having met all others is not enough. Suppose that 1 has met everyone and starts the cell with 2, that 4 has never met 5
+and learns from 1 that the cell has started, and that 5 votes and then loses its disk. Replica 4 would accept the wiped
+disk, because it knows no other.
 """
 
 from __future__ import annotations
@@ -34,7 +35,7 @@ MET_ALL: Final = 1
 FOUNDER: Final = 2
 UNKNOWN: Final = -1
 """Flags of a replica whose version does not know this rule: it counts as one that has met all others. A replica that
-has a vote believes that only of a disk with a promise, or it would become the founder that admits an emptied disk."""
+has a vote believes that only of a disk with a promise, or it would become the founder that admits a wiped disk."""
 
 
 def vouches(flags: int) -> bool:
@@ -43,10 +44,10 @@ def vouches(flags: int) -> bool:
 
 
 class Founding:
-    """Track which first voters have met each other, for a first voter that still has its first disk.
+    """Tracks which initial voters have met each other. Used by an initial voter that still has its first disk.
 
     Args:
-        others: the other first voters.
+        others: the other initial voters.
         disks: the known disks of the peers, and whether this replica is a founder.
         has_voted: whether this replica's disk holds a vote.
     """
@@ -57,7 +58,7 @@ class Founding:
         self.others = tuple(others)
         self._disks = disks
         self.accepters: dict[ReplicaId, None] = {}
-        """The first voters that have accepted the hello of this process."""
+        """The initial voters that have accepted the hello of this process."""
         self._met_all: dict[ReplicaId, int] = {}  # the disk of which a peer has said it
         self._says: dict[ReplicaId, int] = {}  # on the main connection
         self.told = 0
@@ -76,7 +77,7 @@ class Founding:
         return self._disks.is_founder or not self.lacks(connected)
 
     def lacks(self, connected: Container[ReplicaId]) -> tuple[ReplicaId, ...]:
-        """The first voters that this replica still has to meet, or that are not connected.
+        """The initial voters that this replica still has to meet, or that are not connected.
 
         All must be connected: one that has gone may be about to be formatted again, and would be refused permanently.
         """
@@ -85,7 +86,7 @@ class Founding:
 
     @property
     def missing(self) -> tuple[ReplicaId, ...]:
-        """The first voters that have not accepted this disk, or not met all others, as far as is known."""
+        """The initial voters that have not accepted this disk, or not met all others, as far as is known."""
         return tuple(
             other
             for other in self.others

@@ -1,11 +1,23 @@
-"""The clients' side of a replica: requests become groups for the log, and applied requests become replies.
+"""The client side of a replica: turns requests into groups for the log, and applied requests into responses.
 
-Sans-IO: bytes of a connection come in through `data`, and bytes for it leave through `drain`. While the state machine
-applies, it calls the `Sink` methods, which append replies, watch events and the reads between them to each connection's
-output in the one order in which they happened. This file cuts the bytes into requests, and takes the results of writes.
-Its base classes do the rest: `_client_sessions`, `_read_only`, `_client_reads`, `_client_output`.
+Bytes from a connection enter through `Frontend.data`, and bytes for it leave through `ConnectionTable.drain`. A run of
+consecutive writes from one connection is a *slice*, which goes to the log without being decoded. While the tree applies
+a batch, it calls the `Sink` methods here. They append responses, watch events, and the reads in between to each
+connection's output, in the order in which these happened.
 
-Read `data`, then `output` (where a read is served just before the next write), then `ClientReads.confirm`.
+`Frontend` parses requests, applies backpressure, and attaches connections to sessions. Its parts own the rest:
+
+    part                  responsibility
+    --------------------  ------------------------------------------------------------------
+    `table`               the connections, their pending output, and closing them
+    `reads`               reads, which wait for a read index instead of the log
+    `outbox`              writes that were forwarded and are not applied yet
+    `heartbeats`          telling the leader which sessions are alive
+    `leases`              disconnecting clients before the cell can expire their sessions
+    `read_only_sessions`  sessions that exist only on this replica
+
+Read `data`, then `output` (which serves a read just before the next write), then `ClientReads.confirm`. For sessions,
+read `_connect`, `opened`, and `session_moved`.
 """
 
 from __future__ import annotations
@@ -95,23 +107,20 @@ MOVED_STAYS: Final = SECOND
 session and to end it, and as long as ZooKeeper's Java client waits at most before it connects again."""
 
 ROUNDS_PER_TIMEOUT: Final = 10
-"""Minimum number of rounds of touches that fit into the shortest session timeout. A ping may wait for one interval."""
+"""Minimum number of rounds of heartbeats that fit into the shortest session timeout. A ping may wait for one interval."""
 
 UNWATCHED_PATHS_MAX: Final = 20_000
-"""Number of watched paths after which the watches of closed connections are removed in the next turn: about 20 ms. A
-hundred clients that each follow thousands of znodes may end at once, with their machine."""
+"""Number of watched paths of closed connections that one turn removes, which takes about 20 ms. When a machine
+fails, a hundred clients that each watch thousands of znodes may disconnect together."""
 
 
 class Frontend:
-    """All client connections of one replica, and the `Sink` of its state machine.
+    """Serves the client connections of one replica, and is the `Sink` of its tree.
 
     Args:
         origin: this replica's id.
-        boot: its boot count, which makes its stream of groups its own.
-        tree: the state machine; reads are served from it.
-        draw_secret: returns this many unpredictable bytes; for session passwords.
-        age: of the state.
-        now: the time.
+        boot: the boot count, which distinguishes this process's groups from those of earlier processes.
+        draw_secret: returns the given number of unpredictable bytes, for session passwords.
     """
 
     def __init__(
@@ -147,16 +156,16 @@ class Frontend:
         """The requests of this replica's clients that are not applied yet."""
         self.applying_at = now
         self.leadership: Leadership | None = None
-        """Told what happens to sessions, while this replica serves as the leader."""
+        """Receives session events while this replica serves as the leader."""
         self.origin = origin
         self.boot = boot
         self.overloaded = False
         self._writes = _LOGGED if options.reconfig else _WRITES
         self.reconfigs: list[tuple[Connection, bytes]] = []
-        """Requests to change the members that `Reconfigs` has not looked at."""
-        # Size of the writes that may be taken before `bound_writes` counts again.
+        """`reconfig` requests that `Reconfigs` has not taken yet."""
+        # Bytes of writes that may be accepted before `bound_writes` recomputes the budget.
         self.write_budget: i64 = options.outbox_bytes_max
-        self._share: i64 = 1 << 62  # the same for one connection, while several have waited for room
+        self._share: i64 = 1 << 62  # the budget of one connection during `resume_parsing`
         self.received = 0
         self.closed_watchers: deque[int] = deque()
         """Closed connections whose watches are still there. They get no events."""
@@ -192,7 +201,7 @@ class Frontend:
     # -- requests ---------------------------------------------------------------------------------------
 
     def data(self, conn: int, data: bytes, now: Micros) -> None:
-        """Bytes of a client, in the pieces in which the network delivered them."""
+        """Buffer and parse bytes from a client. They may end in the middle of a frame."""
         self.reads.now = now
         c = self.connections.get(conn)
         if c is None or c.state == CLOSED:
@@ -203,14 +212,14 @@ class Frontend:
         if c.is_local:
             c.heard_at = now
         elif c.state == OPEN and (c.buffer or self.overloaded or c.held):
-            self.heartbeats.heard[c.session] = now  # its writes wait, or a large one is on its way: its client lives
+            self.heartbeats.heard[c.session] = now  # alive, although its writes are blocked or incomplete
         c.buffer = c.buffer + data if c.buffer else data
         self._parse(c, now)
         if len(c.buffer) > BUFFER_BYTES_MAX:
             self.table.pause(c)
 
     def _parse(self, c: Connection, now: Micros) -> None:
-        """Cut the buffer into frames: runs of writes become slices, everything else is queued or answered."""
+        """Split the buffer into frames. Runs of writes become slices, and other requests are queued or answered."""
         if c.state == NEW and not self._connect(c, now):
             return
         if c.state != OPEN or c.held:
@@ -221,8 +230,8 @@ class Frontend:
         if not c.may_ask:
             self._parse_login(c, now)
             return
-        # Then writes wait, and reads and pings in front of them do not. A cell that is read-only refuses writes
-        # instead. They also wait behind a request to change the members, which they would overtake.
+        # Under backpressure writes wait, but reads and pings before them do not. A read-only cell rejects writes
+        # instead. Writes also wait behind a `reconfig`, which they would otherwise overtake.
         overloaded = (self.overloaded and not self.read_only) or c.changes_members
         data = c.buffer
         size: i64 = len(data)
@@ -244,7 +253,7 @@ class Frontend:
                 break  # the earlier requests are answered first
             if not requests and c.weight > ANSWER_BYTES_MAX and (op in writes or op == OP_AUTH):
                 if c.queue:
-                    break  # the reads before it are answered first, in portions, and not all at once when it is applied
+                    break  # the reads before it are answered first, in portions, not in one burst when it is applied
                 c.weight = 0
             budget -= 1
             if op in writes:
@@ -278,14 +287,12 @@ class Frontend:
         if c.outstanding >= self._options.outstanding_requests_max or c.read_bytes > BUFFER_BYTES_MAX:
             self.table.pause(c)
         elif budget <= 0:
-            self.table.deferred[c.id] = (
-                c  # requests that were answered at once have left room: parse on in the next turn
-            )
+            self.table.deferred[c.id] = c  # immediate responses have freed budget: parse more in the next turn
 
     def _take_pings(self, c: Connection, now: Micros) -> None:
-        """Take the pings from behind the writes that wait.
+        """Extract the pings that are buffered behind blocked writes.
 
-        A ping tells the cell that the client lives, and its answer tells the client that the cell does.
+        A ping shows the cell that the client is alive, and the response shows the client that the cell is alive.
         """
         data = c.buffer
         at: i64 = c.ping_scanned
@@ -310,7 +317,7 @@ class Frontend:
             c.buffer = b"".join(parts)
 
     def _parse_login(self, c: Connection, now: Micros) -> None:
-        """Take what a client may send before its login: credentials, pings, and the end of its session."""
+        """Parse the requests that are allowed before a login: credentials, pings, and closing the session."""
         while len(c.buffer) >= HEAD.size and c.state == OPEN and not c.may_ask:
             data = c.buffer
             at: i64 = 0
@@ -419,15 +426,15 @@ class Frontend:
             self.table.deferred[c.id] = c
 
     def seal(self, now: Micros) -> None:
-        """Make groups of the requests of this turn."""
+        """Move this turn's requests to the outbox as numbered groups."""
         items, self.items = self.items, []
         self.outbox.seal(items, now)
 
     def closed_connection(self, conn: int) -> None:
-        """The connection is gone: its watches go with it; its session goes on.
+        """Remove a closed connection and its watches. Its session stays alive.
 
-        An attachment that it waited for is withdrawn: the session may be attached elsewhere by now, and must not be
-        taken back when this replica finds a leader.
+        A pending attachment is withdrawn. The session may have moved to another replica by now, and must not be taken
+        back when this replica finds a leader.
         """
         c = self.connections.get(conn)
         if c is None:
@@ -447,22 +454,22 @@ class Frontend:
             self.outbox.withdraw(c.attachment, c.sealed_before)
 
     def _remove_closed_watches(self) -> None:
-        """Remove the watches of closed connections, as many as this turn has room for."""
+        """Remove the watches of closed connections, up to this turn's limit."""
         while self.closed_watchers and self.unwatched_paths < UNWATCHED_PATHS_MAX:
             self.unwatched_paths += self.tree.forget(self.closed_watchers.popleft())
 
     def remove_more_watches(self) -> None:
-        """Go on with the watches of closed connections, in a new turn."""
+        """Continue removing the watches of closed connections in a new turn."""
         self.unwatched_paths = 0
         self._remove_closed_watches()
 
-    # -- limits: which connections are read, and when they go on ----------------------------------------
+    # -- limits: which connections are read, and when they continue ----------------------------------------
 
     def _resume(self, c: Connection, now: Micros) -> None:
-        """Parse what waits in the buffer, and read on from the socket when enough of it is gone."""
+        """Parse the buffered requests, and resume reading from the socket once enough of them are done."""
         if c.state == OPEN and c.progress and not c.is_local:
             c.progress = False
-            self.heartbeats.heard[c.session] = now  # its pings may stand behind requests that are answered only now
+            self.heartbeats.heard[c.session] = now  # its pings may be queued behind these requests
         if c.state != OPEN or c.outstanding > self._options.outstanding_requests_max // 2:
             return
         if c.buffer and c.id not in self.table.deferred:
@@ -476,7 +483,7 @@ class Frontend:
             self.table.unpause(c, now)
 
     def flow(self, conn: int, full: bool, now: Micros) -> None:
-        """The socket of a connection has no room for answers, or has room again, or the client has taken some."""
+        """Record that a connection's send buffer is full, has space again, or was partly drained by the client."""
         c = self.connections.get(conn)
         if c is None or (c.state == CLOSED and not c.held):
             return
@@ -488,9 +495,9 @@ class Frontend:
             self.table.deferred[conn] = c
 
     def resume_deferred(self, now: Micros) -> None:
-        """Serve and parse the connections that had work left when a limit of the last turn was reached.
+        """Serve and parse the connections that had work left when the last turn reached a limit.
 
-        Those that get nothing, because others use up this turn, come first in the next one.
+        Connections that get no share of this turn come first in the next turn.
         """
         deferred = self.table.take_deferred()
         served: list[int] = []
@@ -511,7 +518,7 @@ class Frontend:
                 self.table.deferred[id_] = again
 
     def after_apply(self, now: Micros) -> None:
-        """Serve the reads that waited for what was applied, and parse on where a limit had been reached."""
+        """Serve the reads that waited for the applied writes, and resume parsing where a limit had stopped it."""
         if self.table.ahead:
             self.admit_ahead(now)
         if not self.table.dirty:
@@ -524,7 +531,7 @@ class Frontend:
                 self._resume(c, now)
 
     def resume_parsing(self, now: Micros) -> None:
-        """Parse the buffers that were left while too many writes were under way: a part of each, in turns."""
+        """Parse the buffers that backpressure had blocked, in round-robin order."""
         waiting = [c for c in self.connections.values() if c.buffer or c.paused]
         self._share = GROUP_BYTES_MAX
         while waiting and (self.read_only or not self.overloaded):
@@ -543,7 +550,7 @@ class Frontend:
         self._share = 1 << 62
 
     def bound_writes(self, now: Micros) -> None:
-        """Take no more writes while too many are on their way, and go on when half of them are applied."""
+        """Apply backpressure: stop accepting writes while the outbox is full, and resume when it is half empty."""
         budget = self._options.outbox_bytes_max - self.outbox.bytes
         if not self.overloaded:
             self.write_budget = budget
@@ -559,7 +566,7 @@ class Frontend:
         self.heartbeats.pings.setdefault(c.session, []).append(c)
 
     def pong(self, session: int) -> None:
-        """The leader has acknowledged the touch of a session: the pings that went with it may be answered."""
+        """Answer a session's pings after the leader has acknowledged the heartbeat that reported them."""
         if (client := self.table.by_session.get(session)) is not None:
             self.leases.renew(client, self.heartbeats.reported_at(session))
         waiting = self.heartbeats.take_pings(session)
@@ -596,7 +603,7 @@ class Frontend:
             c.subject, c.operator, c.may_ask = subject, operator, True
 
     def _connect(self, c: Connection, now: Micros) -> bool:
-        """Take the connect request when it is whole. True when frames behind it may be parsed already."""
+        """Handle the connect request once it is complete. Returns True if the following frames may be parsed."""
         data = c.buffer
         if len(data) < 4:
             return False
@@ -726,7 +733,7 @@ class Frontend:
         c.add_slice(1)
 
     def _skips_log(self, frame: bytes) -> bool:
-        """Whether these credentials are answered without the log; then they first wait for earlier requests."""
+        """Whether these credentials are answered without the log. If so, they must wait for earlier requests."""
         try:
             request = decode_auth_request(frame[12:])
         except RemoteProtocolError:
@@ -772,16 +779,16 @@ class Frontend:
             self.leadership.sessions_touched(sessions, self.applying_at)
 
     def session_awake(self, session: int) -> None:
-        """The session is marked silent no longer: the leader acknowledges its touches again."""
+        """The session is marked silent no longer: the leader acknowledges its heartbeats again."""
         if session in self.heartbeats.refused:
             self.heartbeats.ask_again(session)
 
     def session_moved(self, session: int, attach_epoch: int) -> None:
-        """The session is attached to another connection: close an older one here.
+        """Close the older local connection of a session that was attached to another connection.
 
-        If the older connection has no request under way, it first stays for a moment, and its client is not heard. A
-        client that is disconnected attaches again at once, and would take the session back from one that is about to
-        end it. As with ZooKeeper, it learns of the end instead.
+        An idle older connection stays open for a moment, and its client is ignored. A disconnected client would
+        reattach immediately, and take the session back from a client that is about to close it. This way it learns that
+        the session has ended, as it would with ZooKeeper.
         """
         c = self.table.by_session.get(session)
         if c is not None and c.attach_epoch != attach_epoch:
@@ -809,10 +816,10 @@ class Frontend:
     # -- results of writes: called by the state machine while it applies --------------------------------
 
     def output(self, session: int, attach_epoch: int) -> list[bytes] | None:
-        """The output of the local connection whose slice is about to be applied.
+        """Return the output buffer of the local connection whose slice is about to be applied, or None.
 
-        Reads that it sent before this slice are served first: the slice was first sent after they arrived,
-        so that its being chosen confirms them.
+        Reads that the client sent before this slice are served first. They need no read index: the slice was forwarded
+        after they arrived, so the fact that it was chosen confirms them.
         """
         c = self.table.by_session.get(session)
         if c is None or c.attach_epoch != attach_epoch:
@@ -829,7 +836,7 @@ class Frontend:
         return c.out
 
     def interrupted(self, session: int, attach_epoch: int) -> None:
-        """A part of a slice is applied: reads behind it in the queue wait for the rest."""
+        """Keep later reads waiting while a slice is only partly applied."""
         c = self.table.by_session.get(session)
         if c is not None and c.attach_epoch == attach_epoch:
             c.queue.appendleft(0)
@@ -837,11 +844,11 @@ class Frontend:
             c.progress = True  # its pings may be unread, and `output` counts only the first part as an answer
 
     def group_applied(self, origin: ReplicaId, boot: int, seq: int) -> None:
-        """A group of some origin took effect; the first one of this process must be what it has sent.
+        """Remove an applied group of this process from the outbox. The first such group must match what was sent.
 
-        A member whose disk was emptied and formatted again counts its starts from 1 again, so that the log may have
-        groups of its earlier life under the same number. To take them for its own would give clients the sessions of
-        others.
+        A member whose disk was wiped and reformatted counts its boots from 1 again, so the log may contain groups from
+        the earlier disk under the same numbers. Mistaking them for its own would give its clients the sessions of other
+        clients.
         """
         if origin != self.origin or boot != self.boot or self.boot_is_taken:
             return
@@ -853,10 +860,10 @@ class Frontend:
         self.outbox.applied(seq, self.applying_at)
 
     def group_begun(self, before: tuple[int, int] | None) -> None:
-        """A slot is applied in part: judge a group that has begun as `group_applied` will, before any answer to it leaves.
+        """Check a partly applied group as `group_applied` will, before any response to it is sent.
 
         Args:
-            before: the boot and number of this origin's last group before this part.
+            before: the boot count and number of this replica's last group before this part of the slot.
         """
         if self.batch is not None:
             boot, seq = self.tree.origins.get(self.origin, (0, 0))
@@ -864,7 +871,7 @@ class Frontend:
                 self.boot_is_taken = True
 
     def group_skipped(self, origin: ReplicaId, boot: int, seq: int) -> None:
-        """A group was a repeat, or came after a gap: then it must be sent again."""
+        """Handle a group that the tree skipped. A duplicate needs nothing; a group after a gap must be resent."""
         if origin == self.origin and boot == self.boot:
             known = self.tree.origins.get(origin, (0, 0))
             if seq > (known[1] if known[0] == boot else 0):

@@ -1,8 +1,10 @@
-"""What a replica does while it leads: it proposes batches, and keeps the deadlines of all sessions.
+"""The leader's work on top of Paxos: proposing batches and expiring sessions.
 
-A `Leadership` belongs to one ballot. It is made when phase 1 has succeeded, and dropped when the ballot is lost, with
-all that waited here: replicas send their groups and touches again to the next leader. It *serves* from when the opening
-batch of its ballot is applied, since only then it knows all that was chosen before.
+A `Leadership` belongs to one ballot. It is created when phase 1 succeeds, and dropped with all its pending work when
+the ballot is lost. The replicas then resend their groups and session heartbeats to the next leader.
+
+A leader *serves* once the opening batch of its ballot is applied, because only then has it seen everything that was
+chosen before. Read `take_groups`, `propose`, then `watch_sessions`.
 """
 
 from __future__ import annotations
@@ -45,24 +47,18 @@ its slower follower fills slots with half of what is on its way (measured: 38 in
 Where a round trip is longer than this, nothing waits."""
 
 TTL_LOG_EVERY: Final = 5 * SECOND
-"""Maximum time between two batches while there are znodes with a time to live. The next leader goes on from the cell time
+"""Maximum time between two batches while there are znodes with a time to live. The next leader continues from the cell time
 that was logged: so a change of the leader makes them live longer by at most this much, and the time without a leader."""
 
 HEARTBEATS_AWAY: Final = 4
-"""Number of heartbeats after which a peer that is heard again was away, with the touches of its clients."""
+"""Number of heartbeats after which a peer that is heard again was away, with the heartbeats of its clients."""
 
 
 class Leadership:
-    """The leader of one ballot.
+    """The state of this replica while it leads under one ballot.
 
     Args:
-        ballot: that phase 1 was won with.
-        paxos: takes the proposals.
-        peers: the members, and what they know.
-        clock: the cell time.
-        options: of the replica.
-        patience: how long this replica may lag in applying while it leads.
-        now: the time.
+        tolerance: how long this replica may lag in applying before it transfers the leadership.
     """
 
     def __init__(
@@ -90,10 +86,10 @@ class Leadership:
         self._early_groups: dict[tuple[ReplicaId, int, int], bytes] = {}
         self._early_heartbeats: dict[ReplicaId, SessionHeartbeat] = {}
         self.pending_acks: list[tuple[ReplicaId, SessionHeartbeatAck]] = []
-        """Answers that wait for the next ask."""
+        """Acknowledgments that wait for the next read index request."""
         self._acks_by_request: dict[
             int, list[tuple[ReplicaId, SessionHeartbeatAck]]
-        ] = {}  # and those that wait for its answer
+        ] = {}  # those that wait for a response
         self._check_at = now
         self._skipped_scan = False
         # Sessions that were found due, after this many groups of clients; and those found silent. See `_log_scan_results`.
@@ -104,7 +100,7 @@ class Leadership:
         self._lagged: Micros = 0  # how much longer it lagged than not, while it led
         self._tolerance = tolerance
         self._settling: deque[tuple[Slot, tuple[int, ...]]] = deque()  # sessions with records in a slot
-        self._reap_checked_ms = 0  # cell time of the last look for znodes that are due
+        self._reap_checked_ms = 0  # cell time of the last check for znodes that are due
         self._addresses: tuple[Addresses, Addresses] | None = (
             None  # those of the state, and those proposed in their place
         )
@@ -141,7 +137,7 @@ class Leadership:
         return due
 
     def record_mark(self, mark: Slot) -> None:
-        """Note the mark at each heartbeat."""
+        """Record the chosen mark at each Paxos heartbeat."""
         self._marks.append(mark)
 
     def is_slow(self, now: Micros, *, lags: bool) -> bool:
@@ -163,7 +159,7 @@ class Leadership:
     # -- proposing ---------------------------------------------------------------------------------------
 
     def take_groups(self, groups: Iterable[bytes], tree: Tree) -> None:
-        """Groups of another replica have come."""
+        """Queue the groups that another replica has forwarded."""
         if self.deadlines is None:
             for group in groups:  # those before them may not be applied here yet
                 origin, boot, seq, _ = group_header(group)
@@ -204,12 +200,11 @@ class Leadership:
         return True
 
     def _log_scan_results(self, deadlines: SessionDeadlines, tree: Tree, now: Micros) -> bool:
-        """Log the expiries and silences that were found, but for sessions of which a frame has been applied since.
+        """Log the expiries and silences that a scan found, except for sessions with a request applied since then.
 
-        A frame may have been on its way through the log when its session was judged, and is acknowledged when it is
-        applied. So the records wait until everything that was proposed is applied, and until then nothing else is
-        proposed. An expiry also waits for the groups of clients that had come and were not proposed yet. False while
-        that lasts.
+        A request may have been on its way through the log during the scan, and it is acknowledged when it is applied.
+        The records therefore wait until everything proposed is applied, and nothing else is proposed meanwhile. An
+        expiry also waits for the client groups that had arrived but were not yet proposed. Returns False while waiting.
         """
         if not self._paxos.is_idle or tree.slot < self._paxos.chosen_mark:
             return False
@@ -219,13 +214,13 @@ class Leadership:
             for session in deadlines.confirm_expired(found, self._clock.read(now)):
                 batcher.add_command(encode_expire(session, sessions[session].attach_epoch, self.ballot))
         for session, heard in deadlines.still_silent(self._silent):
-            since = -(-heard // MILLISECOND)  # no touch up to the end of that millisecond is missed
+            since = -(-heard // MILLISECOND)  # no heartbeat up to the end of that millisecond is missed
             batcher.add_command(encode_silent(session, sessions[session].attach_epoch, self.ballot, since))
         self._silent = []
         return True
 
     def propose(self, tree: Tree, now: Micros, wall_ms: int) -> None:
-        """Propose what waits, as long as slots are free."""
+        """Propose the pending commands as batches while Paxos has free slots."""
         paxos, batcher, delay, deadlines = self._paxos, self.batcher, self.batch_delay, self.deadlines
         if tree.feature_level < tree.supported_level:
             self._raise_level(tree, now)
@@ -247,10 +242,10 @@ class Leadership:
         return now - self._rested_at >= self._options.paxos.election_timeout
 
     def _next_batch(self, tree: Tree, now: Micros, wall_ms: int) -> bytes:
-        """Close the next batch. If it may be chosen after batches of a later leader, it must not move cell time there.
+        """Build the next batch, so that it cannot move cell time if it is chosen after a later leader's batches.
 
-        So it names this ballot. At a feature level without that, only the slot right after the chosen ones has a new cell
-        time: no later leader begins before that slot.
+        The batch names this ballot for that purpose. At feature levels without that field, only the slot directly after
+        the chosen slots carries a new cell time, since no later leader starts before that slot.
         """
         cell_time_ms = self._clock.read(now) // MILLISECOND
         proposer: Ballot | None = None
@@ -333,7 +328,7 @@ class Leadership:
         self._check_at = now + READ_EVERY
         if self._clock.stood:
             # This process was paused, and is now handed the messages that came during the pause. So a session that is
-            # about to expire gets one more look, but not after each pause of a process that is paused again and again.
+            # about to expire gets one more scan, but not after each pause of a process that is paused again and again.
             self._clock.clear_stall()
             if not self._skipped_scan:
                 self._skipped_scan = True
@@ -345,7 +340,7 @@ class Leadership:
         self._silent += result.silent
 
     def settle(self, tree: Tree, now: Micros) -> None:
-        """Sessions whose expiry or silence is applied may be touched again."""
+        """Sessions whose expiry or silence is applied may have heartbeats acknowledged again."""
         settling, deadlines = self._settling, self.deadlines
         while settling and settling[0][0] <= tree.slot:
             _, sessions = settling.popleft()
@@ -353,7 +348,7 @@ class Leadership:
                 deadlines.settled(sessions, self._clock.read(now))
 
     def take_heartbeat(self, peer: ReplicaId, heartbeat: SessionHeartbeat, tree: Tree, now: Micros) -> None:
-        """Note that sessions live; the answer waits until a quorum has shown that this replica still leads."""
+        """Record that sessions are alive. The acknowledgment waits until a quorum confirms that this replica still leads."""
         deadlines = self.deadlines
         if deadlines is None:
             self._early_heartbeats[peer] = heartbeat  # it is taken when this leader serves
@@ -363,21 +358,21 @@ class Leadership:
         self.pending_acks.append((peer, SessionHeartbeatAck(heartbeat.round, refused)))
 
     def request_read_index(self, now: Micros) -> None:
-        """Ask the quorum on behalf of all touches that have come."""
+        """Have a quorum confirm the leadership, once for all pending acknowledgments."""
         self._acks_by_request[self._paxos.request_read_index(now)] = self.pending_acks
         self.pending_acks = []
 
     def read_index_received(self, ask: int) -> Iterable[tuple[ReplicaId, SessionHeartbeatAck]]:
-        """A quorum has answered an ask: these touches may be acknowledged, each at its replica."""
+        """Return the acknowledgments that waited for this confirmation, each with its recipient."""
         return self._acks_by_request.pop(ask, ())
 
     def process_ended(self, peer: ReplicaId) -> None:
-        """Another process runs at a peer: no touch of the former one is on its way."""
+        """Another process runs at a peer: no heartbeat of the former one is on its way."""
         if self.deadlines is not None:
             self.deadlines.left(peer)
 
     def heard_again(self, peer: ReplicaId, gap: Micros, now: Micros) -> None:
-        """A peer was silent for this long. If it was away, the touches of its clients are still on their way."""
+        """A peer was silent for this long. If it was away, the heartbeats of its clients are still on their way."""
         if self.deadlines is not None and gap > HEARTBEATS_AWAY * self._options.paxos.heartbeat:
             self.deadlines.extend(gap, self._clock.read(now), via=peer)
 

@@ -1,4 +1,12 @@
-"""Leases."""
+"""Disconnects a client before the cell can expire its session and give its locks to another client.
+
+When the leader acknowledges a session heartbeat, the session is safe for one timeout from the moment at which the
+client was heard. That period is its *lease*. A replica that stops getting acknowledgments cannot tell whether the
+session is still alive. It closes the connection while the lease is still valid, so the client knows that its locks are
+in doubt and can try another replica.
+
+Read `renew`, then `close_untrusted`.
+"""
 
 from __future__ import annotations
 
@@ -12,20 +20,23 @@ from ._options import ReplicaOptions
 from ._session_heartbeats import SessionHeartbeats
 
 TRUST_SHARE: Final = 3
-"""A client that the leader has not acknowledged for two of so many shares of its session timeout gets no answer from the
-state here, and one that has waited for one share is disconnected. So it knows before its locks can pass to others."""
+"""The session timeout is divided into this many shares. After two shares without an acknowledgment, a client gets no
+reads from the local state. After waiting for one share, it is disconnected. It therefore finds out before its locks
+can pass to other clients."""
 
 CHECKS_PER_TIMEOUT: Final = 20
-"""Minimum number of looks for connections to close in the shortest session timeout, while no leader answers. A third of
-the timeout until the next ping, one interval, a wait of half the timeout and one look are less than the timeout."""
+"""Minimum number of checks for connections to close per shortest session timeout, while no leader responds. The time
+until the next ping (a third of the timeout), one heartbeat interval, a wait of half the timeout, and one check add
+up to less than the timeout."""
 
 OVERDUE_CHECKS_PER_TIMEOUT: Final = 8
-"""Minimum number of looks for overdue connections in the shortest session timeout. A look may come as late again. Half
-the timeout, two such times and one interval are less than the timeout, so an unread client is reported in time."""
+"""Minimum number of checks for overdue connections per shortest session timeout. A check may be late by one more
+period. Half the timeout, two periods, and one heartbeat interval add up to less than the timeout, so a client whose
+socket is paused is reported in time."""
 
 
 class LeaseMonitor:
-    """Disconnects clients before the cell can expire their sessions."""
+    """Tracks the lease of each connection, and closes connections whose lease is running out."""
 
     __slots__ = (
         "_check_at",
@@ -47,10 +58,10 @@ class LeaseMonitor:
         self._wait_min = min(self._election_timeout, timeout_min // 2)
         self._check_every = timeout_min // CHECKS_PER_TIMEOUT
         self._overdue_every = timeout_min // OVERDUE_CHECKS_PER_TIMEOUT
-        self._check_at: Micros = 0  # when to look for overdue connections again
+        self._check_at: Micros = 0  # when to check for overdue connections again
 
     def renew(self, c: Connection, heard_at: Micros) -> None:
-        """Note that a leader knows that the client lived at this time. Its session lasts for a timeout from then."""
+        """Record that the leader knows the client was alive at `heard_at`. The session lasts for a timeout from then."""
         c.acked_at = max(c.acked_at, heard_at)
         if self._sequential:
             timeout = c.timeout_ms * MILLISECOND

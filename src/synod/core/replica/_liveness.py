@@ -1,40 +1,40 @@
-"""Which sessions live: the deadlines that a leader keeps for them.
+"""Session expiry: the deadlines that the leader keeps for all sessions.
 
-Every frame of a client touches its session: a write by being logged, reads and pings by a `SessionHeartbeat` to the leader. A ping
-is answered only when the leader has acknowledged that touch. The leader does so only after a quorum has shown, later
-than the touch arrived, that it still leads. So a client whose pings are answered knows that no leader, old or new, ends
-its session before its lease is over.
+Every request shows that its session is alive. A write does so by being logged. Reads and pings do so through a
+`SessionHeartbeat` to the leader. A ping is answered only after the leader has acknowledged that heartbeat, and the
+leader acknowledges it only after a quorum has confirmed, later than its arrival, that the leader still leads. A client
+whose pings are answered therefore knows that no leader, old or new, will expire its session before its lease ends.
 
-Frequent changes of the leader must neither expire the session of a living client nor keep that of a dead one. So the
-log says since when a session has been *silent*: since then no touch of it was acknowledged, nor will be until a record
-that clears the silence is chosen. Only this time counts for the next leader. A new leader logs every silence at once,
-because the next leader may follow soon. Later it logs only those of half a timeout, which living clients do not reach,
-so that their pings cost the log nothing. See `docs/decisions/silence-is-logged.md`.
+Frequent leader changes must neither expire a live client nor keep a dead client's session. So the log records since
+when a session has been *silent*: no heartbeat has been acknowledged since then, and none will be until a record that
+clears the silence is chosen. Only logged silence counts for the next leader. A new leader logs every silence promptly,
+because another leader may follow soon. Later it logs only silences of half a timeout. Live clients never reach that, so
+their pings add nothing to the log. See `docs/decisions/silence-is-logged.md`.
 
-Three kinds of records about a session go through the log, each by itself: a session may be found due while the record of its
-silence is on its way. So each kind has its own state, and each state is also the queue of the work that it needs.
+Three kinds of session records go through the log independently: for example, a session may become due while the record
+of its silence is in flight. Each kind has its own states, and each state is also the queue for its next step.
 
-    record    event                                   from                  to
-    --------  --------------------------------------  --------------------  -------------------
-    silence   `scan`: silent for long                 -                     `_silence_due`
-              a frame, or `scan`: timeout is over     `_silence_due`        -
-              `scan`: the batch has room              `_silence_due`        `_silence_proposed`
-              `still_silent`: heard since             `_silence_proposed`   -
-              `settled`                               `_silence_proposed`   -
-    clear     `heartbeat` after a logged silence, or      -                     `clear_due`
-              `settled`: heard since the silence
-              a frame is applied                      `clear_due`           -
-              `take_clear_due`                        `clear_due`           `_clear_proposed`
-              `settled`                               `_clear_proposed`     -
-    expiry    `scan`: timeout is over                 -                     `_due`
-              `confirm_expired`: heard since                `_due`                -
-              `confirm_expired`: not heard                  `_due`                `_expiring`
-              `settled`: it was attached before       `_expiring`           -
+    record    event                                     from                  to
+    --------  ----------------------------------------  --------------------  -------------------
+    silence   `scan`: silent for long                   -                     `_silence_due`
+              a request, or `scan`: timed out           `_silence_due`        -
+              `scan`: the batch has space               `_silence_due`        `_silence_proposed`
+              `still_silent`: active since              `_silence_proposed`   -
+              `settled`                                 `_silence_proposed`   -
+    clear     `heartbeat` after a logged silence, or    -                     `clear_due`
+              `settled`: active since the silence
+              a request is applied                      `clear_due`           -
+              `take_clear_due`                          `clear_due`           `_clear_proposed`
+              `settled`                                 `_clear_proposed`     -
+    expiry    `scan`: timed out                         -                     `_due`
+              `confirm_expired`: active since           `_due`                -
+              `confirm_expired`: not active             `_due`                `_expiring`
+              `settled`: it was reattached first        `_expiring`           -
 
-A touch is not acknowledged in `_silence_proposed`, in `_expiring`, and while the log has a silence. Its origin repeats
-it, and the next silence waits for that: see `_awaits_repeat`.
+A heartbeat is refused in `_silence_proposed`, in `_expiring`, and while the log has a silence. The origin repeats the
+heartbeat, and the next silence waits for that repeat: see `_awaits_repeat`.
 
-All times here are cell time (`_clock`), in microseconds: it goes on from leader to leader.
+All times here are cell time (`_clock`) in microseconds, which continues from one leader to the next.
 """
 
 from __future__ import annotations
@@ -46,14 +46,14 @@ from typing import Final, Protocol
 from synod.base import MILLISECOND, Ballot, Micros, ReplicaId
 
 BUCKET: Final = 100 * MILLISECOND
-"""Width of the buckets in which sessions are looked at: the maximum delay of an expiry."""
+"""Width of the time buckets in which sessions are checked, and so the maximum delay of an expiry."""
 
 EXTENSION_TIMEOUTS_MAX: Final = 4
 """Maximum number of election timeouts that the pauses of a replica add, in all, to the deadline of a silent client that
 it serves: a replica that pauses or hangs again and again must not keep the locks of a dead client."""
 
 RECORDS_PER_SCAN_MAX: Final = 1_000
-"""Maximum number of records from one look. It bounds the batch of a mass expiry, or of the silences that a new leader
+"""Maximum number of records from one scan. It bounds the batch of a mass expiry, or of the silences that a new leader
 logs."""
 
 
@@ -67,7 +67,7 @@ class SessionView(Protocol):
 
 
 class ScanResult:
-    """The records that the leader must log after one look at the deadlines."""
+    """The expiries and silences that the leader must log after one scan of the deadlines."""
 
     __slots__ = ("expire", "silent")
 
@@ -77,18 +77,17 @@ class ScanResult:
 
 
 class SessionDeadlines:
-    """The deadlines of all sessions, which each leader keeps from its beginning.
+    """The deadlines of all sessions, which each leader rebuilds when it starts to serve.
 
     Args:
-        ballot: of this leader.
-        soon: an election timeout. Touches that wait at any replica for a new leader reach it within this time, so that
-            it expires no session earlier. It also logs silences of this length while it is new.
-        outage: how long the cell was without a leader before clients were disconnected; 0 if they were not. These
-            clients get the same time again to find their way back, or a third of their timeout.
-        began: when this leader began.
+        election_timeout: heartbeats that wait at any replica reach a new leader within this time, so the leader expires
+            no session earlier. A new leader also logs silences of this length.
+        outage: how long the cell had no leader before clients were disconnected, or 0 if they were not. Those clients
+            get the same time to reconnect, or a third of their timeout if that is longer.
+        began: when this leader started to serve.
 
     Invariant: every session of the state is in the bucket that `_bucket_of` names, unless it was found due.
-    Invariant: a session in `_silence_due` is in the state, was not touched since, and is not about to expire.
+    Invariant: a session in `_silence_due` is in the state, has not been active since, and is not about to expire.
     """
 
     __slots__ = (
@@ -126,19 +125,23 @@ class SessionDeadlines:
         # The timeout before that and when it changed, while the client may not know of a shorter one.
         self._longer: dict[int, tuple[int, Micros]] = {}
         self._via: dict[int, ReplicaId] = {}
-        self._extended: dict[int, Micros] = {}  # since the last touch, by the absences of the replica that serves it
-        self._refused_since: dict[int, Micros] = {}  # the first touch that was refused after the last acknowledged one
+        self._extended: dict[
+            int, Micros
+        ] = {}  # since the last heartbeat, by the absences of the replica that serves it
+        self._refused_since: dict[
+            int, Micros
+        ] = {}  # the first heartbeat that was refused after the last acknowledged one
         self._buckets: dict[int, list[int]] = {}
         self._bucket_of: dict[int, int] = {}  # a session that was put into an earlier one is still in the other, too
         self._next_bucket = began // BUCKET
         self._due: dict[int, Micros] = {}  # found due, and when each was heard last; it may still be heard
         self._expiring: dict[int, None] = {}  # with an expiry in the log or on its way there
-        # Between proposing that a session is silent and applying it, a touch may not be acknowledged either: the next
-        # leader would find the record and not the touch.
+        # Between proposing that a session is silent and applying it, a heartbeat may not be acknowledged either: the next
+        # leader would find the record and not the heartbeat.
         self._silence_proposed: dict[int, Micros] = {}
-        # Sessions whose silence is logged when there is room for the record: expiries go first.
+        # Sessions whose silence is logged when the record fits into a scan: expiries go first.
         self._silence_due: dict[int, None] = {}
-        # One record is enough. Origins repeat their touches until they are answered, which takes long without a quorum.
+        # One record is enough. Origins repeat their heartbeats until they are answered, which takes long without a quorum.
         self._clear_proposed: dict[int, None] = {}
         self.clear_due: dict[int, None] = {}
         self.silent: dict[int, None] = {}
@@ -146,7 +149,7 @@ class SessionDeadlines:
     def begin(self, sessions: Mapping[int, SessionView]) -> None:
         """Take the silences from the log as they are; every other session counts as heard now.
 
-        Sessions with ephemerals are looked at first. This leader may go before it has logged the silences of all idle
+        Sessions with ephemerals are checked first. This leader may go before it has logged the silences of all idle
         clients, and every next one would begin with the same clients again.
         """
         owners = [id_ for id_, session in sessions.items() if session.ephemerals]
@@ -203,7 +206,7 @@ class SessionDeadlines:
         """
         if session in self._heard:
             self._lives(session, now)
-        self._refused_since.pop(session, None)  # the new connection waits for no answer to an earlier touch
+        self._refused_since.pop(session, None)  # the new connection waits for no answer to an earlier heartbeat
         before = self._timeouts.get(session, timeout_ms)
         self._timeouts[session] = timeout_ms
         longer = max(before, self._longer.get(session, (0, 0))[0])
@@ -215,7 +218,7 @@ class SessionDeadlines:
     def _end_longer(self, session: int, now: Micros) -> None:
         """Let the shorter timeout of a session count from now on, if the longer one has passed.
 
-        No earlier sign of life shows that the client knows the shorter one. A touch may be of the connection before, and a
+        No earlier sign of life shows that the client knows the shorter one. A heartbeat may be of the connection before, and a
         client may send frames without waiting for the answer to its attachment.
         """
         longer = self._longer.get(session)
@@ -226,10 +229,10 @@ class SessionDeadlines:
             self._put(session, now)
 
     def heartbeat(self, session: int, via: ReplicaId, sessions: Mapping[int, SessionView], now: Micros) -> bool:
-        """Take a touch. False when it may not be acknowledged (yet).
+        """Record a heartbeat. Returns False if it must not be acknowledged yet.
 
-        While an expiry is under way it may not at all. After a logged silence it may not before the record that clears
-        it is chosen: `clear_due` has the sessions for which the leader must log one.
+        A heartbeat is refused while the session's expiry is in flight. After a logged silence, it is refused until the
+        record that clears the silence is chosen. `clear_due` lists the sessions that need such a record.
         """
         if session not in self._heard:
             # The session is over, and its pings need no answer; or it is not applied here yet.
@@ -271,7 +274,7 @@ class SessionDeadlines:
 
         A session that outlived its expiry was attached again before it. A session may have been heard after the record
         of its silence was made, for example by a write that stands before the record in the log. Then the record counts
-        too much silence, and is cleared without waiting for a touch.
+        too much silence, and is cleared without waiting for a heartbeat.
         """
         for session in sessions:
             self._clear_proposed.pop(session, None)
@@ -286,7 +289,7 @@ class SessionDeadlines:
     def confirm_expired(self, sessions: Iterable[int], now: Micros) -> list[int]:
         """Of sessions that were found due, those that expire: of the others a frame was applied since.
 
-        Asked when everything that was proposed before is applied, because a write that is acknowledged touches its
+        Asked when everything that was proposed before is applied, because an acknowledged write renews its
         session.
         """
         doomed: list[int] = []
@@ -314,7 +317,7 @@ class SessionDeadlines:
         return true
 
     def extend(self, gap: Micros, now: Micros, via: ReplicaId) -> None:
-        """The origin `via` was away for `gap`. That is no silence of its clients, whose touches are still on their way.
+        """The origin `via` was away for `gap`. That is no silence of its clients, whose heartbeats are still on their way.
 
         The sum of such gaps is limited: a client that is not heard after `EXTENSION_TIMEOUTS_MAX` is silent itself.
         """
@@ -328,15 +331,15 @@ class SessionDeadlines:
                     self._heard[session] += more
 
     def left(self, via: ReplicaId) -> None:
-        """The process that served these sessions has ended: none of their touches is on its way any more."""
+        """The process that served these sessions has ended: none of their heartbeats is on its way any more."""
         for session in [session for session, origin in self._via.items() if origin == via]:
             del self._via[session]
 
     def scan(self, sessions: Mapping[int, SessionView], now: Micros, *, read_only: bool = False) -> ScanResult:
-        """Find the sessions that are due, and as many silences as the expiries leave room for.
+        """Find the sessions that are due, and as many silences as fit beside the expiries.
 
         While the cell is read-only, nothing is due: nothing can be logged, and a client that lost its connection cannot
-        attach again. When there is room again, it has time to come back, as after an outage.
+        attach again. When the cell is writable again, it has time to come back, as after an outage.
         """
         result = ScanResult()
         if read_only:
@@ -387,14 +390,14 @@ class SessionDeadlines:
         self.silent[id_] = None
         if session.silent_since_ms is None and id_ not in self._silence_proposed:
             self._silence_due[id_] = None
-        # Look again soon: the session may be heard and fall silent again. Its record may also be dropped or cleared
-        # without a touch, by `extend` or by an identity that its origin states.
+        # Check again soon: the session may be heard and fall silent again. Its record may also be dropped or cleared
+        # without a heartbeat, by `extend` or by an identity that its origin states.
         self._put(id_, min(due, now + min(threshold, self._election_timeout)))
 
     def _awaits_repeat(self, session: int, timeout: Micros, now: Micros) -> bool:
-        """Whether a refused touch may still be on its way back, so that the silence since then is not logged yet.
+        """Whether a refused heartbeat may still be on its way back, so that the silence since then is not logged yet.
 
-        The origin repeats a touch until it is acknowledged. From a distant origin each repeat would meet a new silence:
+        The origin repeats a heartbeat until it is acknowledged. From a distant origin each repeat would meet a new silence:
         a living client would get no answer, and a dead one would be heard forever. So the leader waits for half the
         timeout. If the refusals have lasted longer, it waits twice as long as they have.
         """

@@ -1,8 +1,10 @@
-"""Users of a cell who log in with a name and a token, and what their tokens prove.
+"""Users who log in with a name and a token, and the identities that credentials prove.
 
-A user is a znode below `USERS`, where only operators may write and read: the identity that access lists hold, and the
-hashes of the tokens that are valid now, of which a removed user has none. So users are replicated, and part of every backup. A token is 256 random bits:
-its hash needs no salt and no slow function, and guesses need no delay.
+A user is a znode below `USERS`, which only operators may read and write. The znode holds the identity that ACLs refer
+to, and the hashes of the currently valid tokens. A removed user has no hashes. Users are therefore replicated and
+included in every backup.
+
+A token is 256 random bits, so its hash needs no salt or slow hash function, and failed attempts need no delay.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Changing the members: whether a change is safe now, its proposal by the leader, and what becomes of it."""
+"""Membership changes: checks that a change is safe, proposes it on the leader, and tracks its outcome."""
 
 from __future__ import annotations
 
@@ -15,25 +15,23 @@ from ._peers import Peers
 from ._ready import Ready
 
 CHANGES_REMEMBERED: Final = 16
-"""Number of latest changes whose slot is remembered: an operator looks at a change as soon as it was asked for."""
+"""Number of latest changes whose slot is remembered: an operator checks a change as soon as it was asked for."""
 
 ChangeStatus = Literal["pending", "applied", "rejected", "unknown"]
-"""Of a change of members: not decided yet, in effect, never to take effect, or passed while this replica was behind."""
+"""Of a membership change: not decided yet, in effect, never to take effect, or passed while this replica was behind."""
 
 
 class Lagging(ConfigError):
-    """The voters cannot be changed yet, since a replica lacks chosen slots, perhaps only briefly. Nothing was changed."""
+    """The voters cannot be changed yet, because a replica lacks chosen slots, perhaps only briefly. Nothing was changed."""
 
 
 class MemberChange:
-    """The change of members that this replica was asked to propose, one at a time.
+    """The membership change that this replica was asked to propose. Only one is in progress at a time.
 
     Args:
-        peers: the members, and the connections to them.
-        paxos: proposes the change.
-        configuration: the members in the state from which this replica starts.
-        disk: the number of this replica's disk.
-        patience: how long a change waits for a replica that has fallen behind since it was asked for.
+        configuration: the encoded members of this replica's initial state.
+        disk: the random number that identifies this replica's disk.
+        timeout: how long a change waits for a replica that has fallen behind since the change was requested.
     """
 
     def __init__(self, peers: Peers, paxos: Paxos, configuration: bytes, *, disk: int, timeout: Micros) -> None:
@@ -108,7 +106,7 @@ class MemberChange:
     def change_status(self, change: Change, applied: Slot) -> ChangeStatus:
         """Whether a change that this replica was asked to propose has been applied.
 
-        It counts as applied when a quorum of the members knows it. Until then the others could not go on without this
+        It counts as applied when a quorum of the members knows it. Until then the others could not continue without this
         replica, since the former voters would still count.
         """
         made = self._made.get(change.id)
@@ -123,7 +121,7 @@ class MemberChange:
         return "unknown" if self._proposed <= self._installed_upto else "rejected"
 
     def state_replaced(self, slot: Slot, configuration: bytes) -> None:
-        """Go on from a peer's snapshot, which has these members."""
+        """Continue from a peer's snapshot, which has these members."""
         self._installed_upto, self._configuration = slot, configuration
 
     def applied(self, change: Change, slot: Slot, configuration: bytes, of_clients: Iterable[Change]) -> None:
@@ -222,7 +220,7 @@ class MemberChange:
     def _too_early(self, new: Configuration, upto: Slot) -> str | None:
         """Why the voters may not be changed yet: the slots up to this one would be on too few of their disks.
 
-        A new voter must have all of it, since the cell may need its vote at once. Of the others a quorum must have it,
+        A new voter must have all of it, since the cell may need its vote immediately. Of the others a quorum must have it,
         since the disk of a replica that is removed is gone, or will be. However few slots are missing, they can hold
         anything.
         """
@@ -254,7 +252,7 @@ class MemberChange:
         )
 
     def _needs_damaged(self, new: Configuration) -> str | None:
-        """Why the election after a change would fail: its quorum has a voter whose record of an open slot is damaged.
+        """Why the election after a change would fail: its quorum has a voter whose record of an open slot is corrupted.
 
         Phase 1 could not decide that slot, and without a leader no write would repair the record.
         """

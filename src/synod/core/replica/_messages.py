@@ -1,19 +1,20 @@
-"""The messages between replicas that do not belong to Paxos.
+"""The peer messages that are not part of Paxos, and their encoding.
 
-| message        | from     | to          | when                                   | durable first                    |
-|----------------|----------|-------------|----------------------------------------|----------------------------------|
-| Hello          | both     | both        | first on every connection              | boot count, promise, last slot   |
-| Forward        | origin   | leader      | clients wrote, or the leader changed   | nothing: an origin forgets       |
-| Touch          | origin   | leader      | sessions were heard, pings wait        | nothing                          |
-| TouchAck       | leader   | origin      | a quorum showed that it still leads    | nothing                          |
-| DigestReport   | all      | all         | a digest was computed                  | nothing: it is a function of the log |
-| ChangeAsk      | any      | leader      | a client changes the members           | nothing                          |
-| DigestAsk      | any      | leader      | a backup needs a slot with a digest    | nothing                          |
-| SnapshotAsk    | behind   | holder      | the log no longer reaches back         | nothing                          |
-| SnapshotChunk  | holder   | behind      | answer to each ask, on the bulk connection | the snapshot                 |
+| message             | from   | to     | when                                    | must be durable first          |
+|---------------------|--------|--------|-----------------------------------------|--------------------------------|
+| Hello               | both   | both   | first on every connection               | boot count, promise, last slot |
+| Met                 | voter  | peers  | its `Hello.founding` flags changed      | see `_founding`                |
+| Forward             | origin | leader | clients wrote, or the leader changed    | nothing                        |
+| SessionHeartbeat    | origin | leader | sessions were active, or pings wait     | nothing                        |
+| SessionHeartbeatAck | leader | origin | a quorum confirmed the leadership       | nothing                        |
+| DigestReport        | all    | all    | a digest was computed                   | nothing: the log determines it |
+| ChangeAsk           | any    | leader | a client requests a membership change   | nothing                        |
+| DigestAsk           | any    | leader | a backup needs a slot with a digest     | nothing                        |
+| SnapshotAsk         | behind | holder | the log no longer reaches back          | nothing                        |
+| SnapshotChunk       | holder | behind | for each request, on the bulk connection | the snapshot                  |
 
-The first byte is the kind: Paxos owns 1 to 63, this room 64 to 127. A message of a lower kind is handed to
-Paxos unread.
+The first byte is the kind. Paxos uses 1 to 63, and this package uses 64 to 127. A message with a lower kind is passed
+to Paxos unread.
 """
 
 from __future__ import annotations
@@ -29,29 +30,30 @@ PEER_PROTOCOL_VERSION: Final = 1
 """The oldest and the newest peer protocol that this version speaks; two replicas speak the newest that both know."""
 
 KIND_FIRST: Final = 64
-"""Kinds from here on are this room's; lower ones are Paxos's."""
+"""Kinds from here on belong to this package; lower kinds belong to Paxos."""
 
 
 @dataclass(frozen=True, slots=True)
 class Hello:
-    """The sender, its cell and what its disk holds.
+    """The handshake: identifies the sender and its cell, and reports what its disk holds.
 
-    `promised` and `last_slot` let a peer notice a disk that was wiped or rolled back: it shows less than the peer has
-    seen.
+    `promised` and `last_slot` let a peer detect a wiped or rolled-back disk, which reports less than the peer has seen
+    before.
 
     Args:
-        oldest: the oldest peer protocol that the sender speaks.
-        newest: the newest one.
-        feature_level: the highest level whose rules the sender knows.
-        cell_level: the level that is in force, as far as the sender has applied the log.
-        disk: the number that was drawn for the sender's disk when it was formatted.
-        changes: how many changes of members the sender knows, chosen or at least accepted.
-        chosen: the last slot that the sender knows to be chosen somewhere; it may have less itself.
-        client: `host:port` where it serves clients; empty when it is not known.
-        http: `host:port` of its HTTP; the same.
-        founding: whether the sender has met the other first voters: see `_founding`; -1 from 0.1.0, which lacks it.
-        changes_chosen: how many changes of members the sender knows to be chosen, its own promotion perhaps.
-        to: the replica for which the hello is meant; 0 if the sender does not say.
+        oldest: the oldest peer protocol version that the sender speaks.
+        newest: the newest peer protocol version that the sender speaks.
+        feature_level: the highest feature level that the sender supports.
+        cell_level: the feature level in effect, as far as the sender has applied the log.
+        disk: the random number that the sender's disk got when it was formatted.
+        changes: the number of membership changes that the sender knows to be chosen or has accepted.
+        chosen: the last slot that the sender knows to be chosen. The sender may not have that slot itself.
+        client: the `host:port` on which the sender serves clients; empty if unknown.
+        http: the `host:port` of the sender's HTTP server; empty if unknown.
+        founding: the sender's bootstrap flags (see `_founding`); -1 from version 0.1.0, which lacks the field.
+        changes_chosen: the number of membership changes that the sender knows to be chosen, which may include its own
+            promotion.
+        to: the intended recipient; 0 if unspecified.
     """
 
     oldest: int
@@ -77,9 +79,9 @@ class Hello:
 
 @dataclass(init=False, slots=True)
 class Forward:
-    """Groups of client frames in the order of their origin's stream.
+    """Groups of client requests, in the order of their origin's stream.
 
-    Its `__init__` is written out as those of Paxos's messages are: it is compiled where a generated one is not.
+    As in the Paxos messages, `__init__` is written out because mypyc does not compile a generated one.
     """
 
     groups: Final[tuple[bytes, ...]]
@@ -90,7 +92,7 @@ class Forward:
 
 @dataclass(frozen=True, slots=True)
 class SessionHeartbeat:
-    """Sessions that this origin has heard since the last touch."""
+    """The sessions that have been active at the sender since its last heartbeat."""
 
     round: int
     sessions: tuple[int, ...]
@@ -98,9 +100,9 @@ class SessionHeartbeat:
 
 @dataclass(frozen=True, slots=True)
 class SessionHeartbeatAck:
-    """The leader has taken a round of touches, but for those refused.
+    """The leader's acknowledgment of a round of session heartbeats, except for the sessions in `refused`.
 
-    A session is refused while an expiry of it is under way, and while its long silence stands in the log.
+    A session is refused while its expiry is in flight, and while the log records it as silent.
     """
 
     round: int
@@ -117,19 +119,19 @@ class DigestReport:
 
 @dataclass(frozen=True, slots=True)
 class DigestAsk:
-    """Ask the leader to have all replicas take a digest of their state at one slot."""
+    """A request that the leader make all replicas compute a digest at one slot."""
 
 
 @dataclass(frozen=True, slots=True)
 class ChangeAsk:
-    """Ask the leader to propose a change of the members. Only versions that know feature level 2 know this message."""
+    """A request that the leader propose a membership change. Only versions with feature level 2 understand it."""
 
     change: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class SnapshotAsk:
-    """Send the bytes of your snapshot of `slot` from `offset`; slot 0 means your latest."""
+    """A request for the bytes from `offset` of the snapshot of `slot`. Slot 0 means the latest snapshot."""
 
     slot: Slot
     offset: int
@@ -137,7 +139,7 @@ class SnapshotAsk:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotChunk:
-    """A piece of a snapshot file of `total` bytes. No data and total 0: it is not here, ask for another slot."""
+    """A piece of a snapshot file of `total` bytes. Empty data with a total of 0 means that the snapshot is gone."""
 
     slot: Slot
     offset: int
@@ -147,7 +149,7 @@ class SnapshotChunk:
 
 @dataclass(frozen=True, slots=True)
 class Met:
-    """The sender's `Hello.founding` has changed. Sent only to peers whose own hello has that field."""
+    """An update of the sender's `Hello.founding` flags. Sent only to peers whose own hello has that field."""
 
     founding: int
 
@@ -249,7 +251,7 @@ def decode_message(data: bytes) -> ReplicaMessage:
     """The inverse of `encode_message`.
 
     Raises:
-        RemoteProtocolError: the bytes are it is no message of this room; close the connection.
+        RemoteProtocolError: the bytes are not a valid message. The host closes the connection.
     """
     try:
         return _decode(data)

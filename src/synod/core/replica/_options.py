@@ -1,4 +1,4 @@
-"""Every bound and period of one replica, each with its reason."""
+"""The limits and intervals of a replica, with the reason for each."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ class ReplicaOptions:
     Args:
         paxos: the settings of the consensus below.
         reads: the guarantee of a read; `sequential` is ZooKeeper's own.
-        session_timeout_ms_min: shortest session that a client may ask for; 4 s outlives a fail-over.
+        session_timeout_ms_min: shortest session that a client may ask for; 4 s outlives a failover.
         session_timeout_ms_max: longest one.
         batch_bytes_max: a batch closes here, but takes at least one group.
         outstanding_requests_max: per connection; further frames wait in the socket.
         outbox_bytes_max: forwarded and not yet applied; beyond it connections are paused.
-        touch_interval: shortest time between two messages that touch sessions; gathers the pings of many. A tenth of
+        touch_interval: shortest time between two messages that report active sessions; gathers the pings of many. A tenth of
             `session_timeout_ms_min` counts if that is shorter.
         resend_after: time after which a group that was not applied is forwarded again.
         client_ahead_wait: how long a client that has seen more than this replica may wait for it.
@@ -42,7 +42,7 @@ class ReplicaOptions:
         transfer_chunk_bytes: maximum bytes of a snapshot in one message to a peer. Work on larger ones delays other
             processes of the machine.
         stale_max: maximum age of a state that is read without a leader: permissions may have changed since.
-        first_wait: how long a first voter whose disk holds nothing waits for a call of later members, which its cell
+        first_wait: how long an initial voter whose disk holds nothing waits for a call of later members, which its cell
             may have. Unless it is 0, an only voter with data waits as long, and at least an election timeout.
         login_required: whether the requests of a client without a certificate or a user's token are refused.
         reconfig: whether clients may change the members, as ZooKeeper's do by `reconfig`.

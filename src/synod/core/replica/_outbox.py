@@ -1,8 +1,8 @@
-"""The writes of this replica's clients that were forwarded and are not applied yet.
+"""Client writes that this replica has forwarded and that are not applied yet.
 
-Everything that one origin forwards is *one* ordered stream of groups, numbered 1, 2, 3 ... under its boot count. The
-state machine applies a group only if it is exactly the next one of its origin. So a group can be sent again at any
-time: to a new leader, after a lost connection, after a timeout.
+The replica that receives a write is its *origin*. Everything that an origin forwards forms one ordered stream of
+groups, numbered 1, 2, 3, ... under its boot count. The tree applies a group only if it is exactly the next one from
+that origin. Resending is therefore always safe: to a new leader, after a lost connection, or after a timeout.
 """
 
 from __future__ import annotations
@@ -17,14 +17,9 @@ from ._options import GROUP_BYTES_MAX
 
 
 class Outbox:
-    """The unapplied tail of one origin's stream.
+    """The unapplied tail of this replica's stream of groups.
 
-    Args:
-        id_: of the origin.
-        boot: its boot count.
-        draw_secret: returns random bytes.
-
-    Invariant: the groups held are contiguous, and the first is the one after the last applied.
+    Invariant: the groups are contiguous, and the first one follows the last applied group.
     """
 
     __slots__ = (
@@ -50,7 +45,7 @@ class Outbox:
             dict[int, set[bytes]] | None
         ) = {}  # each group in each form in which it was sent, until one is applied
         self._next_unsent = 1
-        self._under_way = 0  # bytes of groups that the present leader was sent and that are not applied
+        self._under_way = 0  # bytes of groups that the current leader was sent and that are not applied
         self._moved_at: Micros = 0
         self.bytes = 0
 
@@ -58,7 +53,7 @@ class Outbox:
         return len(self._groups)
 
     def seal(self, items: list[bytes], now: Micros) -> None:
-        """Number the clients' requests of this turn, as groups of at most `GROUP_BYTES_MAX` where they can be split."""
+        """Pack this turn's requests into numbered groups of at most `GROUP_BYTES_MAX`. A larger item travels alone."""
         if not self._groups:
             self._moved_at = now
         part: list[bytes] = []
@@ -100,14 +95,14 @@ class Outbox:
 
     @property
     def has_unsent(self) -> bool:
-        """Whether there is a group that the present leader has not been sent."""
+        """Whether there is a group that the current leader has not been sent."""
         return self._next_unsent <= self._seq and bool(self._groups)
 
     def unsent(self, window: int) -> list[bytes]:
-        """The groups that the present leader has not been sent; they count as sent from now on.
+        """Return the groups that the current leader has not been sent, and count them as sent.
 
         Args:
-            window: maximum number of bytes under way; the rest waits until some of them are applied.
+            window: maximum number of bytes in flight. Further groups wait until some are applied.
         """
         found: list[bytes] = []
         if not self.has_unsent:
@@ -141,7 +136,7 @@ class Outbox:
         return any(group in batch for group in self._sent.get(seq, set()))
 
     def applied(self, seq: int, now: Micros) -> None:
-        """The group `seq` of this boot took effect."""
+        """Drop the group `seq`, which the tree has applied."""
         invariant(bool(self._groups) and self._groups[0][0] == seq, "groups of an origin are applied in order")
         self._sent = None
         self._forget_first()

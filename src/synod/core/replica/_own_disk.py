@@ -1,8 +1,8 @@
-"""What this replica's disk is known to hold, and what of it the peers were told.
+"""What is durable on this replica's disk, and what the peers have been told about it.
 
-Peers notice a wiped or rolled-back disk because it shows less than they have seen of it (`_peer_history`). So the hello
-of a new process says what the disk held at its start, and a leader, which answers no peer, reports its disk now and
-then.
+Peers detect a wiped or rolled-back disk because it reports less than they have seen before (`_peer_history`). The hello
+of a new process therefore reports what the disk held at startup. A leader sends no votes that would reveal its disk, so
+it reports its disk periodically.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from ._ready import Ready
 
 
 class Recovered(Protocol):
-    """What the log gave back at the start."""
+    """The contents of the log at startup. `storage.Recovered` implements this protocol."""
 
     @property
     def promised(self) -> Ballot: ...
@@ -47,13 +47,10 @@ class Recovered(Protocol):
 
 
 class OwnDisk:
-    """The durable marks of this replica.
+    """Tracks this replica's durable promise, last slot, and chosen mark, and the log writes in flight.
 
     Args:
-        me: this replica.
-        recovered: what the log holds.
-        write_every: see `may_write_more`.
-        now: the time.
+        write_every: the minimum interval for `may_write_more`.
     """
 
     def __init__(self, me: ReplicaId, recovered: Recovered, *, write_every: Micros, now: Micros) -> None:
@@ -113,7 +110,7 @@ class OwnDisk:
                     # peers take a replica that has sent requests and shows no promise for one with a wiped disk.
                     self._at_start = (self.promised, self._at_start[1])
                 if promised.replica == self._me:
-                    self._raised = max(self._raised, promised)  # one that had no room is written later
+                    self._raised = max(self._raised, promised)  # one that had no space is written later
             self.slot = max(self.slot, slot)
 
     def state_replaced(self, slot: Slot) -> None:

@@ -1,22 +1,23 @@
-"""Noticing a wiped or rolled-back disk: each replica remembers the most that its peers' disks have shown.
+"""Detects a wiped or rolled-back disk by remembering the most that each peer's disk has ever reported.
 
 Such a disk may have lost a promise or an accepted value. If its replica voted, a chosen value could be lost. But its
-hello shows less than some peer has already seen. So every replica remembers the most that each peer has shown, writes
-that down with the next sync group, and refuses a hello that shows less.
+hello reports less than some peer has already seen. So every replica keeps a high-water mark for each peer, persists the
+marks with its next log write, and rejects a hello below the mark.
 
-One incarnation of a replica has one disk, identified by the number that `format` drew for it. Peers remember that
-number, too, and refuse another disk. This is needed for leaders, which promise and accept without telling a peer.
-Before the first voters vote they have all met (`_admission`), so that any of them that has voted knows the disks of all
-others.
+Each incarnation of a replica has one disk, identified by a random number from `format`. Peers remember that number too,
+and reject a different disk. This is needed for leaders, which promise and accept without telling a peer. The initial
+voters all meet before they vote (`_admission`), so any of them that has voted knows the disks of all the others.
 
-The refused replica writes the refusal down as well. It may start again while the peers that know better are down, and
-an empty disk that was the only first voter would then begin a new cell by itself.
+The rejected replica also persists the rejection. It may restart while the peers that know better are down, and an empty
+disk that was the only initial voter would then bootstrap a new cell.
 
-A hello says what held when it was sent, and there are two connections to each peer. All messages that show anything
-come on the main one, behind its hello. So that hello shows no less than earlier messages, or the disk was rolled back.
-The hello of the bulk connection may come late, after messages that show more, and proves nothing. Differs: the hello
-has no number of the process, by which a late one could be recognized. A peer that was restarted would not know what
-that process had shown at first. And a virtual machine that is restored with its memory is the same process, although
+A hello describes the disk at the time it was sent, and there are two connections to each peer. Every message that
+reveals disk contents travels on the main connection, after that connection's hello. So the main hello reports at least
+as much as earlier messages, unless the disk was rolled back. The hello of the bulk connection may arrive after newer
+messages, and proves nothing.
+
+Differs: the hello has no process id by which a late hello could be recognized. A restarted peer would not know what
+that process had reported at first. And a virtual machine that is restored with its memory is the same process, although
 its disk was rolled back.
 
 Ref: Chandra et al. 2007 s5.1 (a replica with a lost disk must not take part as if nothing had happened).
@@ -55,23 +56,23 @@ _HAD_SHOWN: Final = re.compile(r"and had shown ([0-9]{1,20})\.([0-9]{1,3}) and (
 
 
 class RolledBackDisk(RemoteProtocolError):
-    """A peer's disk shows less than it has shown before: refuse the peer, and tell it why."""
+    """A peer's disk reports less than it did before. The host rejects the peer and tells it why."""
 
 
 class CallAgain(RemoteProtocolError):
-    """A hello cannot be judged now: close the connection without a word, and the peer calls again."""
+    """A hello cannot be evaluated yet. The host closes the connection silently, and the peer reconnects."""
 
 
 class Overtaken(CallAgain):
-    """A peer has said hello on two connections, and the earlier hello came last."""
+    """A peer sent hellos on two connections, and the earlier hello arrived last."""
 
 
 class Departed(RemoteProtocolError):
-    """A peer was removed or replaced, and may not know it: refuse the peer, and tell it why."""
+    """A peer was removed or replaced, and may not know it. The host rejects the peer and tells it why."""
 
 
 class HighWaterMark:
-    """The most that the present incarnation of a peer has shown."""
+    """The highest ballot and slot that the current incarnation of a peer has reported, and its disk."""
 
     __slots__ = ("ballot", "disk", "incarnation", "slot")
 
@@ -83,7 +84,7 @@ class HighWaterMark:
 
 
 class PeerHistory:
-    """The highest (promise, accepted slot) that each peer's present incarnation has shown."""
+    """The persistent high-water marks of all peers, and the peers' rejections of this replica's disk."""
 
     __slots__ = (
         "_encoded",
@@ -102,11 +103,11 @@ class PeerHistory:
         self._encoded: bytes | None = None
         self.changed = False
         self.has_news = False
-        """Whether the disk of a peer was seen for the first time, which must be written down soon."""
+        """Whether the disk of a peer was seen for the first time, which must be persisted soon."""
         self.refused_by: dict[ReplicaId, None] = {}
         """The peers that refuse this replica's own disk, which holds nothing."""
         self.replaced: dict[ReplicaId, int] = {}
-        """The peers that were formatted again before this replica's first vote, until their new disks are written down:
+        """The peers that were formatted again before this replica's first vote, until their new disks are persisted:
         the id of that write, or 0 before it is made."""
         self.members_changed = False
         """Whether this replica's own disk holds nothing, and the members have changed since it was formatted."""
@@ -225,10 +226,10 @@ class PeerHistory:
             self.observe(ballot.replica, ballot, 0)
 
     def is_outranked(self, hello: Hello) -> bool:
-        """Whether the remembered disk of a first voter may be an emptied one, and this hello shows the true one.
+        """Whether the remembered disk of an initial voter may be a wiped one, and this hello shows the true one.
 
         Only a founder is sure which disk is the true one. Another replica, such as one that has run the first release,
-        remembers the first that it meets. An emptied disk promises nothing, so a disk with a promise takes its place.
+        remembers the first that it meets. A wiped disk promises nothing, so a disk with a promise takes its place.
         """
         return not self.is_founder and self.shows_first_promise(hello)
 

@@ -1,4 +1,4 @@
-"""The members of the cell, the peers that are connected, and which hello is accepted."""
+"""The members of the cell, the connections to them, and the checks on a peer's hello."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ replica."""
 
 
 class Heard:
-    """When a peer was heard last: it is noted for each of its messages."""
+    """When a peer's last message arrived. The object is updated in place for every message."""
 
     __slots__ = ("at",)
 
@@ -29,15 +29,12 @@ class Heard:
 
 
 class Peers:
-    """The members, as this replica knows them, and the state of the connection to each.
+    """The members as this replica knows them, and the state of the connection to each member.
 
     Args:
-        me: this replica.
-        incarnation: which life of its id it is.
-        first: the first configuration of the cell.
-        configuration: the present one.
-        history: what the peers' disks have shown.
-        now: the time.
+        first: the cell's initial configuration.
+        configuration: the current configuration.
+        history: what the peers have reported about their disks.
     """
 
     def __init__(
@@ -64,7 +61,7 @@ class Peers:
         self._releases: dict[ReplicaId, None] = {}  # members that refuse this replica because it has left
         self.is_released = False
         """Whether enough members have refused this replica because it has left. It ends then."""
-        self._changed_at: Slot = 0  # the mark at which the present members were adopted
+        self._changed_at: Slot = 0  # the mark at which the current members were adopted
         self._began_at = now
         self._lost_at: dict[ReplicaId, Micros] = {}  # when the connection to a peer closed last
         self.has_strangers = False
@@ -168,7 +165,7 @@ class Peers:
             # yet: then a replica that was promoted with another disk does not vote.
             self.history.meets_anew(hello)
         known = hello.id in self.connected and met is not None and (met.boot, met.disk) == (hello.boot, hello.disk)
-        # A later version ignores the refusal of a late hello by itself, and is refused at once. An older copy can count
+        # A later version ignores the refusal of a late hello by itself, and is refused immediately. An older copy can count
         # as many starts as the process whose connection still seems to stand, and may vote before it has called again.
         known = known and hello.founding == UNKNOWN
         boot = tree.origins.get(hello.id, (0, 0))[0]
@@ -176,10 +173,10 @@ class Peers:
         if main and has_data and are_first and self.history.is_outranked(hello):
             self.history.meets_anew(hello)
         if main and hello.id not in self.configuration.voters and self.history.shows_first_promise(hello):
-            # The log does not name the disk of a learner or an observer, and the first one met may be an emptied one.
+            # The log does not name the disk of a learner or an observer, and the first one met may be a wiped one.
             self.history.meets_anew(hello)
-        # Only the first voters know each other's disks from the start. A later member that took an emptied disk for the
-        # true one would refuse the true one, and so stop a sound replica. The emptied disk does not vote: see `_admission`.
+        # Only the initial voters know each other's disks from the start. A later member that took a wiped disk for the
+        # true one would refuse the true one, and so stop a sound replica. The wiped disk does not vote: see `_admission`.
         is_later = not self.first.votes(self.me, self.incarnation, 0)
         may_be_emptied = is_later and self.first.votes(hello.id, hello.incarnation, 0) and hello.promised == BALLOT_ZERO
         try:
@@ -192,7 +189,7 @@ class Peers:
             raise Overtaken(f"a hello of replica {hello.id} was overtaken by another one") from proof
 
     def has_own_disk(self, hello: Hello) -> bool:
-        """Whether an accepted hello shows the disk of a present member, and not one that may have taken its place."""
+        """Whether an accepted hello shows the disk of a current member, and not one that may have taken its place."""
         member = self.configuration.member(hello.id)
         if member is None or member.incarnation != hello.incarnation:
             return False

@@ -1,18 +1,19 @@
-"""Read-only sessions: they live in the memory of one replica, read its state, and know how old that is.
+"""Read-only sessions, which exist only in one replica's memory and read that replica's state.
 
-The cell does not know them. They cost the log nothing, and go on while this replica hears no leader. Their clients can
-read and watch. A write gets the error NOTREADONLY, and so does a `sync` while no leader is heard. A client gets such a
-session
+The cell does not know about these sessions. They add nothing to the log, and keep working while this replica has no
+leader. Their clients can read, watch, and learn how stale the state is. A write fails with NOTREADONLY, and so does a
+`sync` while there is no leader. A client gets a read-only session in two cases:
 
-- when it asks for nothing else, as synod's client does with `read_only=True` (`ALWAYS`);
-- when it would take one, as ZooKeeper's clients say (`IF_NEEDED`), and this replica has heard no leader for an outage.
-  If it names a session of the cell, it is told that this one is over: it must not believe in a lock that the cell gives
-  away. When the replica has caught up with the cell, it closes these connections, and the clients come back.
+- It accepts nothing else (`ALWAYS`), as synod's client does with `read_only=True`.
+- It allows one (`IF_NEEDED`), as ZooKeeper's clients can, and this replica has had no leader for an outage
+  (`OUTAGE_TIMEOUTS`). If the client presents a regular session, it is told that the session has ended, because it must
+  not rely on a lock that the cell may give away. Once the replica has caught up, it closes these connections, and the
+  clients reconnect.
 
-A session ends with its connection. Its id is one that the state machine never gives out, so that every replica knows a
-client that returns, and tells it without a write that the session is over.
+A read-only session ends with its connection. Its id comes from a range that the tree never uses, so any replica can
+tell a returning client, without a write, that the session has ended.
 
-Read `_open_read_only`, then `_take_read_only`, then `look_after_read_only`.
+Read `open`, then `_handle`, then `tick`.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ SESSION_FIRST: Final = 1 << 62
 NEVER_CURRENT: Final = "this replica was never up to date with its cell"
 
 CHECK_EVERY: Final = SECOND
-"""Time between two looks for clients that have fallen silent."""
+"""Time between two checks for unresponsive clients."""
 
 BUFFER_BYTES_MAX: Final = 2 * FRAME_BYTES_MAX
 """Maximum size of the unparsed bytes of one connection: an incomplete frame and one more. Beyond it the socket is not
@@ -68,17 +69,11 @@ read."""
 _WRITES: Final = WRITE_OPS | {OP_RECONFIG}
 _NOT_BOUNDED: Final = _WRITES | {OP_AUTH, OP_PING, OP_EXTENSION}
 _NOT_QUEUED: Final = frozenset((OP_AUTH, OP_CLOSE_SESSION))
-"""Requests that take effect at once. They stay in the buffer until the requests before them are answered."""
+"""Requests that take effect immediately. They stay in the buffer until the requests before them are answered."""
 
 
 class ReadOnlySessions:
-    """Serves the clients that only read, and reads that demand a maximum age.
-
-    Args:
-        tree: the state.
-        boot: the boot count of this replica.
-        age: of the state.
-    """
+    """Serves read-only sessions, and the reads of any session that specify a maximum staleness."""
 
     def __init__(self, table: ConnectionTable, reads: ClientReads, options: ReplicaOptions) -> None:
         self._table = table
@@ -95,7 +90,7 @@ class ReadOnlySessions:
         """Why there can be no read-only sessions; empty if there can."""
         self._checked_at: Micros = 0
         self._super_users: frozenset[bytes] = frozenset()
-        """Identities of the scheme `digest` that every access list lets pass."""
+        """Identities of the scheme `digest` that every ACL lets pass."""
 
     def set_super_users(self, identities: frozenset[bytes]) -> None:
         """Replace the `digest` identities that pass every ACL."""
@@ -141,15 +136,15 @@ class ReadOnlySessions:
         self._reads.tree.visitors.pop(c.session, None)
 
     def tick(self, *, can_read: bool, isolated: bool, is_behind: bool, outage: Micros, now: Micros) -> None:
-        """Begin and end the isolation of this replica, and close what must not go on.
+        """Update whether this replica is isolated, and close the connections that can no longer be served.
 
         Args:
-            can_read: whether a leader with a quorum is heard.
-            isolated: whether none was heard for an outage.
-            is_behind: whether this replica has fetched what it misses for an outage. That may take minutes, and a read
-                that waits for it holds up those behind it.
-            outage: how long that is. The state of a replica that has caught up is younger.
-            now: the time.
+            can_read: whether this replica is in contact with a leader that has a quorum.
+            isolated: whether there has been no such leader for an outage.
+            is_behind: whether this replica has been catching up for an outage. That may take minutes, and a read that
+                waits for it blocks the reads behind it.
+            outage: the length of an outage. A replica has caught up once its state is fresher than this.
+            now: the current time.
         """
         applied = self._reads.tree.slot
         if isolated and not self.isolated:

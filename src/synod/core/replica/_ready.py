@@ -1,7 +1,7 @@
-"""What a replica asks of its host: one value object, taken after every batch of inputs.
+"""The output of a replica: the work that its host must do after a batch of inputs.
 
-The host writes, sends and reads as it is told, in any order between the kinds and in order within each. A message or an
-answer that depends on a write is not in here before `persisted` was called for that write, so that the host cannot send
+The host may handle different kinds of work in any order, but must keep the order within each kind. A message or
+response that depends on a log write appears only after `persisted` was called for that write, so the host cannot send
 it too early.
 """
 
@@ -16,7 +16,7 @@ from ._messages import ReplicaMessage, encode_message
 
 
 class DiskWrite:
-    """One write of the log. Several may share a sync: `persisted(id)` covers all earlier ones, too."""
+    """One append to the log. Several appends may share a sync: `persisted(id)` also covers all earlier ids."""
 
     __slots__ = ("chosen_mark", "entries", "id", "peers", "promised")
 
@@ -37,14 +37,14 @@ class DiskWrite:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotWrite:
-    """A chunk of this replica's own snapshot.
+    """A request to write one chunk of this replica's own snapshot.
 
-    Answered by `snapshot_written`, also when there was no room for it; the last one by `snapshot_saved`, once all is
-    durable.
+    The host responds with `snapshot_written`, even if the disk was full. For the last chunk it responds with
+    `snapshot_saved`, once the whole snapshot is durable.
 
     Args:
-        keep: with the last one, older snapshots that must stay, with the log behind them, because peers are fetching
-            them.
+        keep: in the last chunk, the older snapshots that peers are downloading. They and the log after them must not be
+            deleted.
     """
 
     slot: Slot
@@ -56,7 +56,7 @@ class SnapshotWrite:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotRead:
-    """Read bytes of a stored snapshot's file, for a peer; answered by `snapshot_read`."""
+    """A request to read part of a stored snapshot for a peer. The host responds with `snapshot_read`."""
 
     id: int
     slot: Slot
@@ -66,9 +66,9 @@ class SnapshotRead:
 
 @dataclass(frozen=True, slots=True)
 class TransferWrite:
-    """Keep bytes of a peer's snapshot file; those at offset 0 begin a new one, others continue what came before.
+    """A request to store part of a peer's snapshot. Offset 0 starts a new file, and other offsets append.
 
-    Answered by `transfer_written`, or by `snapshot_refused` when there is no room, or the bytes are damaged.
+    The host responds with `transfer_written`, or with `snapshot_refused` if the disk is full or the data is corrupted.
     """
 
     slot: Slot
@@ -78,9 +78,9 @@ class TransferWrite:
 
 @dataclass(frozen=True, slots=True)
 class TransferRead:
-    """Read the chunks of the peer's snapshot file that has come, so that its state can be loaded.
+    """A request to read the downloaded snapshot, so that its state can be loaded.
 
-    Answered by `transfer_read`, or by `snapshot_refused` when the file is not whole.
+    The host responds with `transfer_read`, or with `snapshot_refused` if the file is incomplete.
     """
 
     slot: Slot
@@ -88,9 +88,9 @@ class TransferRead:
 
 @dataclass(frozen=True, slots=True)
 class SnapshotInstall:
-    """Replace everything at or below `slot` by the peer's snapshot file that has come, and whose state is valid.
+    """A request to replace all stored data up to `slot` with the downloaded and validated snapshot.
 
-    Answered by `snapshot_installed`, or by `snapshot_refused`.
+    The host responds with `snapshot_installed` or `snapshot_refused`.
     """
 
     slot: Slot
@@ -98,20 +98,19 @@ class SnapshotInstall:
 
 
 class Ready:
-    """Everything that should happen now.
+    """All the work that the host must do now.
 
-    It is no dataclass, because one is made in every turn, and mypyc compiles no generated `__init__`. Kinds that are
-    rare are kept in tuples, since an empty tuple is no new object.
+    This is not a dataclass, because one is created in every turn and mypyc does not compile a generated `__init__`.
+    Rare kinds of work are tuples, since an empty tuple needs no allocation.
 
-    Args:
-        messages: (peer, bytes, whether it goes by the bulk connection).
-        client_closes: connections to close after their output is flushed, each with the reason.
-        client_pauses: connections to stop reading from (True), or to read from again (False).
-        peer_closes: peers that are no longer members: close their connections once the messages to them are on their
-            way.
-        forgetful: this disk may never be used again, and `stop` says why; mark it so before the process ends.
-        more: do all this, then call `ready` again: chosen batches wait to be applied.
-        stop: why this replica must stop at once.
+    Attributes:
+        messages: (peer, bytes, whether to use the bulk connection).
+        client_closes: connections to close after flushing their output, each with the reason.
+        client_pauses: connections to stop reading from (True) or to resume reading from (False).
+        peer_closes: peers to disconnect once the messages to them have been sent, such as former members.
+        disk_rolled_back: this disk must never be used again, and `stop` says why. Mark it before the process exits.
+        more: call `ready` again after this work, because chosen batches wait to be applied.
+        stop: why this replica must stop immediately.
     """
 
     __slots__ = (

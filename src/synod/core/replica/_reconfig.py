@@ -1,7 +1,7 @@
-"""`reconfig`, by which ZooKeeper's clients change the members: each request is one step of `synod member`.
+"""ZooKeeper's `reconfig` request, with which clients change the members. Each request is one step of `synod member`.
 
-The replica that holds the connection works out the new members, and has the leader propose them. It answers when the
-change is applied here, and a quorum of the new voters knows it. Read `wanted`, then `Reconfigs.step`.
+The replica that holds the connection computes the new members and asks the leader to propose them. It responds once the
+change is applied locally and a quorum of the new voters knows it. Read `wanted`, then `Reconfigs.step`.
 """
 
 from __future__ import annotations
@@ -108,7 +108,7 @@ def _id(text: str) -> int:
 
 
 class _Asked:
-    """A request whose change is under way."""
+    """A `reconfig` request whose change is in progress."""
 
     __slots__ = ("before", "c", "change", "frame", "may_be_proposed", "next_at", "until")
 
@@ -123,14 +123,13 @@ class _Asked:
 
 
 class Reconfigs:
-    """The requests of this replica's clients that change the members.
+    """Drives the `reconfig` requests of this replica's clients to completion.
 
     Args:
-        front: the clients.
-        disk_of: returns the number of a connected peer's disk, or of this replica's.
-        is_made: returns whether a change was applied here, and has taken effect.
+        disk_of: returns the disk number of a connected peer or of this replica.
+        is_made: returns whether a change was applied here and took effect.
         is_known: returns whether a quorum of the voters knows such a change.
-        note: tells the operator something.
+        note: logs a message for the operator.
     """
 
     def __init__(
@@ -201,7 +200,7 @@ class Reconfigs:
         """Answer a request if its change is applied, refused or too late. Else ask the leader again when it is time.
 
         A change that may have been proposed is refused only when another one was made in its place. Success waits
-        until a quorum knows the change: before that, the others would need a quorum of the former voters to go on.
+        until a quorum knows the change: before that, the others would need a quorum of the former voters to continue.
         """
         answer = self._frontend.answer_reconfig
         is_made = self._is_made(asked.change)

@@ -1,30 +1,42 @@
-"""One deterministic replica: Paxos and the tree, with everything between them, and no I/O.
+"""A replica: the deterministic state machine that connects clients, Paxos, and the tree.
 
-The host hands in whatever happens by method calls that carry the time, and then calls `ready()`, which returns what the
-host should write and send. The server, the simulator and the flight recorder host the same object.
+A replica does no I/O. Its *host* reports each event by calling a method with the current time. The host then calls
+`ready()`, which returns everything to write and send. The server, the simulator, and the flight recorder are all hosts
+of this same class.
 
-Read `ready` and `_turn` first: they are the whole cycle. They call these parts:
+A write takes this path:
 
-    part               it knows
+1. `client_data`: the frontend parses the request and adds it to this turn's items.
+2. `_turn`: the items are sealed into a numbered *group*, which the forwarder sends to the leader.
+3. `_lead`: the leader combines the groups of all replicas into a *batch*, and proposes the batch for the next slot.
+4. `step` and `persisted`: Paxos chooses the slot once a quorum has the batch on disk.
+5. `_apply_some`: every replica applies the batch to its tree. The replica that holds the connection responds.
+
+Read `ready` and `_turn` first, because they are the whole cycle. They call these parts:
+
+    part               responsibility
     -----------------  -------------------------------------------------------------------------
-    `paxos`, `tree`    what is chosen, and the state that follows from it
-    `_unapplied`       the chosen slots that wait to be applied
-    `frontend`            the clients: their requests, their answers, their pings
-    `peers`            the members, the connections to them, and what their disks have shown
-    `voting`           when this replica may vote after its start
-    `disk`             what this replica's disk holds
-    `forwarder`        what the leader was sent on behalf of the clients
-    `leadership`       what waits at this replica while it leads; else None
-    `member_change`    the change of members that it was asked for
-    `reconfigs`        the changes that its clients ask for, as ZooKeeper's do
-    `snapshots`        its own snapshots, and those that peers fetch from it
-    `transfer`         the snapshot that it fetches from a peer
-    `digests`          its digests; `digest_board` compares them with those of the peers
+    `paxos`, `tree`    the chosen log, and the state that results from applying it
+    `_unapplied`       chosen slots that wait to be applied
+    `frontend`         client connections: requests, responses, and pings
+    `forwarder`        writes, session heartbeats, and read index requests on their way to the leader
+    `leadership`       batching and session expiry while this replica leads; otherwise None
+    `peers`            the members, the connections to them, and what their disks have reported
+    `voting`           when this replica may vote after it starts
+    `disk`             what is durable on this replica's disk
+    `member_change`    the membership change that this replica was asked to propose
+    `reconfigs`        membership changes that clients request with ZooKeeper's `reconfig`
+    `snapshots`        this replica's snapshots, including those that peers download
+    `transfer`         the snapshot that this replica downloads from a peer
+    `digests`          digests of the state; `digest_board` compares them with the peers' digests
     `clock`            cell time
-    `age`              how old the state is at most
+    `age`              an upper bound on the staleness of the state
 
-Only `Replica` knows all parts. They do not know it, and take the state and the time as arguments; what should happen
-they write into a `Ready`. No part keeps the tree: it is another object once a peer's snapshot is taken over.
+Only `Replica` knows all the parts. A part takes the state and the time as arguments, and adds its output to a `Ready`.
+Only the frontend keeps a reference to the tree, because installing a peer's snapshot replaces that object.
+
+Parts change each other through methods. The exception is the path of every request (`ready`, `_turn`, `_write`,
+`_apply`, and the read rounds of the forwarder), which assigns a few fields directly to save a call.
 """
 
 from __future__ import annotations
@@ -109,13 +121,13 @@ their silence. While a session is silent, cell time reaches the log every electi
 election."""
 
 TURNS_MAX: Final = 64
-"""Maximum number of turns in one call of `ready`, which repeats its cycle while one part gives another something to do.
-The rest waits for the next call, so that the host hears its peers."""
+"""Maximum number of turns in one call of `ready`, which repeats its cycle while the parts create work for each
+other. Remaining work waits for the next call, so that the host can serve its peers."""
 
 APPLY_BYTES_PER_TURN: Final = 256 * 1024
-"""Maximum size of the batches that one call of `ready` applies. For small requests that takes a few milliseconds; then
-the host looks at its sockets. Requests that are more work than their size says count for more, so that a batch of them
-is applied in several turns."""
+"""Maximum size of the batches that one call of `ready` applies. With small requests that takes a few milliseconds,
+after which the host polls its sockets. Expensive requests count for more than their size, so a batch of them is
+applied over several turns."""
 
 CHANGE_ASK_LEVEL: Final = 2
 """Versions that know this feature level know the message ChangeAsk."""
@@ -126,19 +138,19 @@ Paxos would wake it."""
 
 
 class Replica:
-    """One replica of a cell.
+    """One replica of a cell, driven by its host.
 
     Args:
-        id: which replica of the cell this is.
-        configuration: the first one of the cell; the tree and the log have the later ones.
-        incarnation: which life of its id this is.
-        disk: the number of its disk; see `Member`.
-        recovered: what its log holds.
-        tree: the state at the slot of its latest snapshot, or a new one.
-        boot: its boot count, raised and made durable before.
-        rng: chance for the election timeouts.
-        draw_secret: returns this many unpredictable bytes; for session passwords.
-        now: microseconds of its monotonic clock.
+        id: this replica's id.
+        configuration: the cell's initial configuration. Later configurations are in the tree and the log.
+        incarnation: increases each time this id is replaced with a new disk.
+        disk: the random number that identifies the disk; see `Member`.
+        recovered: the contents of the log.
+        tree: the state at the latest snapshot, or an empty tree.
+        boot: the boot count, which the host has already incremented and persisted.
+        rng: randomizes election timeouts.
+        draw_secret: returns the given number of unpredictable bytes, for session passwords.
+        now: the monotonic clock, in microseconds.
         wall_ms: milliseconds since 1970.
     """
 
@@ -207,7 +219,7 @@ class Replica:
         """Why this observer applies nothing more: its version does not know the rules of the cell."""
         self._ticked_at = now
         self.observer: Callable[[Slot, bytes], None] | None = None
-        """Told every value just before it is applied: what the simulator compares between replicas."""
+        """Called with each value just before it is applied. The simulator uses it to compare replicas."""
         self._now = now
         self._wall_offset_ms = wall_ms - now // MILLISECOND
         self.paxos = Paxos(
@@ -229,7 +241,7 @@ class Replica:
             now=now,
             await_disk_check=True,
         )
-        # A disk of the first members that holds nothing, or only the backup that its cell began with, may be an emptied
+        # A disk of the first members that holds nothing, or only the backup that its cell began with, may be a wiped
         # one.
         has_begun = recovered.log_start > configuration.begins_at
         is_empty = not (recovered.promised > BALLOT_ZERO or recovered.entries or has_begun)
@@ -241,7 +253,7 @@ class Replica:
             self.paxos,
             disk=disk,
             is_empty=is_empty,
-            # A first voter writes down which peers it meets before it votes.
+            # An initial voter writes down which peers it meets before it votes.
             has_never_voted=is_empty and (boot == 1 or bool(recovered.peers)),
             options=options,
             now=now,
@@ -276,7 +288,7 @@ class Replica:
         )
         self.leadership: Leadership | None = None  # while this replica leads
         self.granted_ask = 0
-        """The latest ask of this replica that a quorum has answered."""
+        """The latest read index request of this replica that a quorum has confirmed."""
         self._served_at = now
         self.snapshots = Snapshots(options, recovered, now)
         self.transfer = StateTransfer(self.paxos, now)
@@ -287,18 +299,17 @@ class Replica:
     # -- the cycle ---------------------------------------------------------------------------------------
 
     def ready(self) -> Ready:
-        """Return what should happen because of the inputs, and forget it.
+        """Process the inputs since the last call, and return the work for the host.
 
-        While `more` is set, the host does what it was handed and calls again. So the next batch is on its way to the
-        disks and peers before the last one is applied, and between the pieces of a long backlog the host looks at its
-        sockets.
+        If `more` is set, the host does that work and calls again. The next batch is therefore on its way to disks and
+        peers before the previous batch is applied, and the host polls its sockets between the pieces of a long backlog.
         """
         now = self.frontend.reads.now = self._now
         transfer = self.transfer
         if transfer.loading is not None or transfer.dissolving is not None:
             self._load_some(now)
         if self.paxos.unreadable is not None and self.stopped is None and self.role != "observer":
-            self.stopped = self.paxos.unreadable  # an observer applies up to that slot, and stands still there
+            self.stopped = self.paxos.unreadable  # an observer instead applies up to that slot and stalls
         if self.stopped is None and self._unapplied.has_slots and transfer.loading is None:
             self._apply_some(now)
         if self._unapplied.has_slots:
@@ -324,7 +335,7 @@ class Replica:
         out, self._out = self._out, Ready()
         self.frontend.table.drain(out)
         if self.stopped is not None:
-            out.client_output.clear()  # answers of a replica that must stop may be wrong; its clients ask another one
+            out.client_output.clear()  # the responses may be wrong; the clients retry on another replica
         busy = restless or bool(
             self._unapplied.has_slots or self.frontend.table.deferred or self.frontend.closed_watchers
         )
@@ -334,12 +345,12 @@ class Replica:
         return out
 
     def _turn(self, now: Micros) -> bool:
-        """Send the clients' requests towards the log, and take what Paxos has done. True if another turn is needed."""
+        """Move client requests toward the log, and collect the output of Paxos. Returns True if another turn is needed."""
         frontend, paxos, forwarder = self.frontend, self.paxos, self.forwarder
-        # Members, leader and room on the disks may be others than in the last turn.
+        # The members, the leader, and the free disk space may have changed since the last turn.
         if self.peers.has_strangers or paxos.configuration is not self.peers.configuration:
             self._follow_members()
-        # As long as a ballot stands it is the same object: then there is nothing to compare.
+        # An unchanged ballot is the same object, so an identity check is enough.
         is_known = paxos.leader == forwarder.leader and paxos.ballot is forwarder.ballot
         if not is_known or (self.leadership is not None and frontend.leadership is None):
             self._follow_leader()
@@ -348,7 +359,7 @@ class Replica:
             frontend.set_read_only(read_only, now)
         if frontend.items:
             frontend.seal(now)
-        # Requests, touches and asks go to the leader. If this replica leads, it proposes what has come.
+        # Send writes, session heartbeats, and read index requests to the leader. The leader proposes what it has.
         leadership = self.leadership
         if frontend.outbox.bytes and frontend.outbox.has_unsent:
             forwarder.forward(leadership, self.tree, self.disk.promised, self._out)
@@ -362,7 +373,7 @@ class Replica:
             if leadership.pending_acks:
                 leadership.request_read_index(now)
             self._lead(leadership, now)
-        # Paxos hands out what to write and send, the slots that are chosen, and the answers to asks.
+        # Collect the output of Paxos: log writes, messages, chosen slots, and read indexes.
         made = paxos.ready()
         for write in made.writes:
             self._write(write.id, write.promised, write.chosen_mark, write.entries)
@@ -370,7 +381,7 @@ class Replica:
         for peer, message in made.messages:
             if message is not told:  # a message to all peers is encoded once
                 told, data = message, encode_paxos(message)
-                if isinstance(message, Slots) and message.entries:  # those from memory need the log behind them, too
+                if isinstance(message, Slots) and message.entries:  # pin the log for slots served from memory too
                     self.snapshots.sender.reads_log(peer, message.slot, now)
             self._out.messages.append((peer, data, False))
         if made.log_reads:
@@ -394,7 +405,7 @@ class Replica:
         return bool(made.grants or frontend.items or asked)
 
     def _apply_some(self, now: Micros) -> None:
-        """Apply chosen slots, up to a bound, and answer the clients that waited for them."""
+        """Apply chosen slots up to `APPLY_BYTES_PER_TURN`, and respond to the clients that waited for them."""
         size = 0
         self.frontend.applying_at = now
         # A slot that is finished here ends the turn: a snapshot can begin only between two slots.
@@ -413,7 +424,7 @@ class Replica:
         self.frontend.after_apply(now)
 
     def _write(self, id_: int, promised: Ballot, mark: Slot, entries: tuple[Entry, ...]) -> None:
-        """Have the host write to the log, and note what will be durable then."""
+        """Ask the host to append to the log, and record what that write will make durable."""
         last = 0
         size = self.options.log_block_bytes
         for slot, _, value in entries:
@@ -427,7 +438,7 @@ class Replica:
         self._out.writes += (DiskWrite(id_, promised, mark, entries, self.peers.history.encode()),)
 
     def _apply(self, entry: Entry) -> bool:
-        """Apply a slot, or as much of it as a turn has room for. False when there is more of it for the next turn."""
+        """Apply a slot, or as much of it as fits into one turn. Returns False if the slot is unfinished."""
         if self.observer is not None and not self.tree.is_applying:
             self.observer(entry.slot, entry.value)
         own_before = None
@@ -472,9 +483,10 @@ class Replica:
         return True
 
     def _stop_or_stand_still(self, reason: str) -> None:
-        """This version does not know the rules of the cell: stop. An observer stays, for clients that only read.
+        """Stop because the cell uses rules that this version does not know.
 
-        It applies nothing more, and leaves its peers, which would send it what it cannot use.
+        An observer keeps running for read-only clients. It applies nothing more and disconnects from its peers, whose
+        messages it could not use.
         """
         if self.role != "observer":
             self.stopped = reason
@@ -485,7 +497,7 @@ class Replica:
             self._out.note("level", f"{self.outdated}; until then it serves its last state to clients that only read")
 
     def _digest(self) -> None:
-        """Go on with this replica's digest; report it to the peers when it is complete."""
+        """Advance this replica's digest, and report the digest to the peers when it is complete."""
         digest = self.digests.step(self.tree, self._now)
         if digest is not None:
             slot = self.digests.reported
@@ -511,7 +523,7 @@ class Replica:
     # -- leading -----------------------------------------------------------------------------------------
 
     def _follow_leader(self) -> None:
-        """Begin or end this replica's leadership, and note which replica leads."""
+        """Start or end this replica's leadership, and tell the forwarder which replica leads."""
         paxos, forwarder, leadership = self.paxos, self.forwarder, self.leadership
         leader, ballot = paxos.leader, paxos.ballot
         leads = leader == self.id
@@ -535,7 +547,7 @@ class Replica:
         forwarder.follow(leader, ballot)
 
     def _lead(self, leadership: Leadership, now: Micros) -> None:
-        """Propose the opening batch of a new ballot, and then whatever waits."""
+        """Propose the opening batch of a new ballot, and after that the pending commands."""
         wall_ms = now // MILLISECOND + self._wall_offset_ms
         if self.paxos.needs_opening:
             leadership.open(self.tree, now, wall_ms)
@@ -555,7 +567,7 @@ class Replica:
         self._out.disk_rolled_back = True
 
     def _on_read_index(self, ask: int, slot: Slot) -> None:
-        """A quorum has answered an ask: it was for reads, for the backup, for an operator, or for touches."""
+        """Deliver a read index to the reads, backup, operator, or session heartbeats that requested it."""
         self.granted_ask = ask
         self.forwarder.read_index_received(ask, slot, self._now)
         if self.backup is not None and ask == self.backup.ask:
@@ -581,12 +593,12 @@ class Replica:
         self.member_change.ask(change, level=self.tree.feature_level, mark=mark, now=now)
 
     def ask_quorum(self, now: Micros) -> int:
-        """Ask a quorum whether this leader's view is current. It is once `granted_ask` reaches the returned number."""
+        """Request a read index. This leader's view is confirmed once `granted_ask` reaches the returned number."""
         self._now = now
         return self.paxos.request_read_index(now)
 
     def _ask_for_change(self, data: bytes) -> None:
-        """A client of a peer changes the members. If it cannot be done yet, that replica asks again."""
+        """Handle a membership change that a peer forwards for its client. The peer retries if it is too early."""
         try:
             change = Change.decode(data)
         except ConfigError as broken:
@@ -621,7 +633,7 @@ class Replica:
         return True
 
     def _follow_members(self) -> None:
-        """Other members are chosen: disconnect peers that are no longer members, once this disk knows it."""
+        """Adopt newly chosen members. Former members are disconnected once the change is on this replica's disk."""
         peers = self.peers
         if peers.has_strangers:
             self._out.peer_closes += peers.strangers(self.disk.mark)
@@ -659,14 +671,14 @@ class Replica:
         return hello
 
     def disk_rolled_back(self, peer: ReplicaId, reason: str, now: Micros) -> bool:
-        """A peer has seen more of this disk than there is: it was rolled back, and must not vote any more.
+        """Handle a peer's report that this disk was rolled back: the peer has seen more than the disk now holds.
 
-        Other peers may not have seen it, and would count its vote. A replica that starts from nothing does not vote
-        anyway until all others have accepted it.
+        The replica must stop voting, because other peers may not have noticed and would count its vote. A replica with
+        an empty disk keeps running, since it does not vote until all the others have accepted it.
 
         Returns:
-            Whether the refusal counts. It does not if the peer would accept a hello that is sent now: then it has judged
-            one that another connection had overtaken.
+            Whether the report is valid. It is invalid if the peer would accept a hello sent now, which means that the
+            peer rejected an old hello that newer messages had overtaken.
         """
         self._now = now
         if is_outdated(reason, *self.disk.shows(peer)):
@@ -695,13 +707,13 @@ class Replica:
             self.stopped = "it was removed from the cell, or another disk has taken its place; its data can be deleted"
 
     def disk_accepted(self, peer: ReplicaId, changes: int, now: Micros) -> None:
-        """A peer has accepted this disk on a connection that does not stay; it knows this many changes of members."""
+        """Record that a peer accepted this disk on a disk-check connection. `changes` counts the peer's membership changes."""
         self._now = now
         self.disk.accepted_by(peer)
         self.voting.disk_checked(peer, changes, now, self._out)
 
     def peer_connected(self, hello: Hello, now: Micros) -> None:
-        """The main connection to a peer stands, and this hello of it was accepted."""
+        """Record that the main connection to a peer is established, with this accepted hello."""
         self._now = now
         peer = hello.id
         if self.peers.connect(hello) and self.leadership is not None:
@@ -722,10 +734,10 @@ class Replica:
         self.paxos.disconnected(peer, now)
 
     def step(self, peer: ReplicaId, data: bytes, now: Micros) -> None:
-        """One message of a peer, from either connection.
+        """Handle one message from either connection to a peer.
 
         Raises:
-            RemoteProtocolError: it cannot be read; close the connection.
+            RemoteProtocolError: the message is malformed. The host closes the connection.
         """
         self._now = now
         if self.stopped is not None or not data:
@@ -747,7 +759,7 @@ class Replica:
             self._step_own(peer, decode_message(data), now)
 
     def _step_own(self, peer: ReplicaId, message: ReplicaMessage, now: Micros) -> None:
-        """Hand a message that does not belong to Paxos to its part."""
+        """Dispatch a message that is not part of Paxos."""
         match message:
             case Forward(groups):
                 if self.leadership is not None:
@@ -774,7 +786,7 @@ class Replica:
                 raise RemoteProtocolError("a peer sent a second hello")
 
     def _note_heard(self, peer: ReplicaId, now: Micros) -> None:
-        """Note when a peer was heard. If it was away, the touches of its clients are still on their way."""
+        """Record a message from a peer. If the peer was unreachable, its session heartbeats are still in flight."""
         gap = self.peers.note_heard(peer, now)
         if gap is None:
             self.disk.accepted_by(peer)
@@ -793,20 +805,20 @@ class Replica:
 
         Args:
             conn: its connection.
-            subject: of the certificate, as access lists of the scheme `x509` name it; empty without one.
-            operator: whether every access list lets it pass.
+            subject: of the certificate, as ACLs of the scheme `x509` name it; empty without one.
+            operator: whether every ACL lets it pass.
             now: the time.
         """
         self._now = now
         self.frontend.proved(conn, subject.encode(), operator)
 
     def take_super_users(self, identities: Sequence[str], now: Micros) -> None:
-        """Credentials of the scheme `digest` that prove one of these, `user:hash`, let their client pass every access list."""
+        """Credentials of the scheme `digest` that prove one of these, `user:hash`, let their client pass every ACL."""
         self._now = now
         self.frontend.set_super_users(frozenset(identity.encode() for identity in identities))
 
     def client_data(self, conn: int, data: bytes, now: Micros) -> None:
-        """Bytes from a client."""
+        """Handle bytes received from a client."""
         self._now = self._served_at = now
         self.frontend.data(conn, data, now)
 
@@ -816,14 +828,14 @@ class Replica:
         self.frontend.closed_connection(conn)
 
     def client_flow(self, conn: int, full: bool, now: Micros) -> None:
-        """A client's connection has no more room for answers, or has room again."""
+        """Record that a client's send buffer is full, or has space again."""
         self._now = now
         self.frontend.flow(conn, full, now)
 
     # -- inputs: results of the host's work ----------------------------------------------------------------
 
     def persisted(self, write_id: int, now: Micros) -> None:
-        """Everything up to this write is durable."""
+        """Record that all log writes up to `write_id` are durable."""
         self._now = now
         self.disk.persisted(write_id)
         self.voting.persisted(write_id, self._out)
@@ -851,7 +863,7 @@ class Replica:
         self.paxos.log_trimmed(log_start)
 
     def snapshot_read(self, request_id: int, data: bytes, total: int, now: Micros) -> None:
-        """The answer to a `SnapshotRead`; no data, and a `total` of 0, when that snapshot is deleted or damaged."""
+        """The answer to a `SnapshotRead`; no data, and a `total` of 0, when that snapshot is deleted or corrupted."""
         self._now = now
         slot = self.snapshots.sender.read(request_id, data, total, now, self._out)
         if not total:
@@ -886,7 +898,7 @@ class Replica:
         self._replace_state(transfer.loaded, now)
 
     def _load_some(self, now: Micros) -> None:
-        """Go on with the state of a peer's snapshot; stop if this version or this disk cannot read it."""
+        """Continue loading a peer's snapshot. Stop the replica if this version or this disk cannot read it."""
         transfer = self.transfer
         try:
             transfer.load_some(now, self._out)
@@ -898,9 +910,10 @@ class Replica:
             self.stopped = f"it cannot read the snapshot that it has fetched: {failure}"
 
     def _replace_state(self, tree: Tree, now: Micros) -> None:
-        """Go on from a peer's state, with all that rests on it.
+        """Switch this replica and its parts to the state from a peer's snapshot.
 
-        Clients are disconnected: their watches lived in the old state, and they set them again elsewhere.
+        Clients are disconnected, because their watches lived in the old state. They register the watches again when
+        they reconnect.
         """
         slot = tree.slot
         self.frontend.table.close_all("this replica takes over a snapshot")
@@ -924,17 +937,17 @@ class Replica:
         self.paxos.installed(slot, Configuration.decode(tree.configuration), now)
 
     def snapshot_refused(self, slot: Slot, upto: int, disk_full: bool, now: Micros) -> None:
-        """A peer's snapshot could not be installed: fetch it again, from another peer if there is one.
+        """Handle a peer's snapshot that could not be stored: download it again, from another peer if possible.
 
-        It may be damaged on that peer's disk, and stay so. If there was no room for it here, the next try comes after a
-        pause: it would fill the disk again, and the log needs the disk, too.
+        The snapshot may be permanently corrupted on that peer's disk. If the local disk was full, the retry comes after
+        a pause, because it would fill the disk again and the log needs space too.
 
         Args:
-            slot: of the snapshot.
-            upto: how many bytes of it would have been on the disk; 0 if the whole snapshot was refused. A slow disk may
-                refuse a part of a download that was given up in between, which says nothing of the present one.
-            disk_full: whether the disk is full.
-            now: the time.
+            slot: the snapshot's slot.
+            upto: the size that the file would have reached, or 0 if the whole snapshot was rejected. A slow disk may
+                reject a chunk of an abandoned download, which says nothing about the current download.
+            disk_full: whether the cause was a full disk.
+            now: the current time.
         """
         self._now = now
         self.transfer.refused(slot, upto, disk_full, now)
@@ -942,7 +955,7 @@ class Replica:
     # -- inputs: time ------------------------------------------------------------------------------------
 
     def tick(self, now: Micros, wall_ms: int) -> None:
-        """Time has passed. The host hands in first whatever had arrived before."""
+        """Run the timers. The host first delivers every input that arrived earlier."""
         self._now = now
         self._wall_offset_ms = wall_ms - now // MILLISECOND
         self.age.pass_time(now, wall_ms)
@@ -989,14 +1002,14 @@ class Replica:
         self._digest()
 
     def _note_backlog(self) -> None:
-        """This replica begins or ends to apply too late for its clients: see `_backlog`."""
+        """Log that this replica has fallen too far behind in applying, or has caught up: see `_backlog`."""
         if not self._unapplied.is_late:
             self._out.note("catch-up", "it has applied what waited, and serves clients again")
             return
         self._out.note("catch-up", "it applies more slowly than the cell writes: its clients move elsewhere")
 
     def _watch_age(self, can_read: bool, now: Micros) -> None:
-        """Ask how old the state is, if anybody may need it, and look after the clients that read it in any case."""
+        """Refresh the staleness bound if it may be needed, and run the timers of read-only sessions."""
         frontend, age = self.frontend, self.age
         grows_old = can_read and age.at_least(now, self.tree.slot) >= min(UNWATCHED_MAX, self.options.stale_max // 4)
         if (self.watches_age or grows_old) and age.is_due(now):
@@ -1021,7 +1034,7 @@ class Replica:
         )
 
     def next_deadline(self) -> Micros:
-        """When `tick` wants to be called, at the latest."""
+        """Return the latest time at which the host must call `tick`."""
         due = min(self.paxos.next_deadline(), self._ticked_at + TICK_AT_LATEST)
         admitted_at = self.voting.admission.next_deadline() if self.voting.admission.pending else None
         if admitted_at is not None and admitted_at < due:
@@ -1042,23 +1055,23 @@ class Replica:
         if snapshot_at is not None and snapshot_at < due:
             due = snapshot_at
         if self.tree.digest_pending:
-            due = min(due, self._now + IDLE_STEP_GAP)  # without writes nothing else would go on with it
+            due = min(due, self._now + IDLE_STEP_GAP)  # without writes nothing else would advance the digest
         return max(due, self._now)
 
     def hand_over(self, now: Micros, to: ReplicaId = 0) -> None:
-        """If this replica leads, transfer the leadership at once: to this voter, or to any."""
+        """If this replica leads, transfer the leadership immediately: to this voter, or to any."""
         self._now = now
         self.paxos.hand_over(now, to)
 
     def abstain(self, abstaining: bool, now: Micros) -> None:
-        """The disk has no room to write, or has room again: without it this replica takes no part in ballots."""
+        """Stop voting because the disk is full, or resume because it has space again."""
         self._now = now
         self.voting.abstain(abstaining, now)
 
     # -- backups -------------------------------------------------------------------------------------------
 
     def begin_backup(self, now: Micros, wall_ms: int) -> bool:
-        """Begin a backup: see `_backup`. False while another one is under way. `end_backup` ends it."""
+        """Begin a backup: see `_backup`. False while another one is in progress. `end_backup` ends it."""
         self._now = now
         if self.backup is not None:
             return False
@@ -1088,14 +1101,14 @@ class Replica:
         self._out.note("members", text)
 
     def hello(self, to: ReplicaId = 0) -> bytes:
-        """The first message on every peer connection.
+        """Return the first message of every peer connection.
 
-        To a peer that has not accepted this process yet it says what the disk held at the start, even if that is nothing.
-        Slots that were learned since then would hide those that a rolled-back disk has lost. All hellos until then say
-        the same: a hello that another one overtakes would otherwise look like that of a rolled-back disk.
+        Until a peer has accepted this process, the hello reports what the disk held at startup, even if it was empty.
+        Slots learned since then would hide the slots that a rolled-back disk has lost. All of those hellos report the
+        same values, so that an overtaken hello does not resemble a rolled-back disk.
 
         Args:
-            to: the peer, if it is known.
+            to: the recipient, if known.
         """
         promised, last_slot = self.disk.shows(to)
         return encode_message(
@@ -1129,7 +1142,7 @@ class Replica:
 
     @property
     def awaited(self) -> tuple[ReplicaId, ...]:
-        """The voters that must look at this disk before this replica votes."""
+        """The voters that must check this disk before this replica votes."""
         return self.voting.awaited
 
     def change_status(self, change: Change) -> ChangeStatus:
@@ -1137,7 +1150,7 @@ class Replica:
         return self.member_change.change_status(change, self.tree.slot)
 
     def no_quorum(self, new: Configuration) -> str | None:
-        """Why the cell would stand still with other members, as this leader sees it."""
+        """Return why the members `new` would have no quorum from this leader's point of view, or None."""
         return self.member_change.no_quorum(new)
 
     def disk_of(self, peer: ReplicaId) -> int | None:
@@ -1161,7 +1174,7 @@ class Replica:
 
     @property
     def backup(self) -> Backup | None:
-        """The backup that is under way."""
+        """The backup that is in progress."""
         return self.snapshots.backup
 
     @property
@@ -1176,14 +1189,14 @@ class Replica:
 
     @property
     def is_founder(self) -> bool:
-        """Whether this replica knows the disks of all first voters, and accepts no others in their place."""
+        """Whether this replica knows the disks of all initial voters, and accepts no others in their place."""
         return self.peers.history.is_founder
 
     @property
     def can_read(self) -> bool:
         """Whether linearizable reads can be served: this replica hears a leader that is connected to a quorum, and applies in time.
 
-        While the whole cell is read-only, a replica without room can serve them too, unless it was behind before.
+        While the whole cell is read-only, a replica without disk space can serve them too, unless it was behind before.
         """
         paxos = self.paxos
         if self.stopped is not None or self.outdated is not None or paxos.leader is None or self._unapplied.is_late:
@@ -1199,7 +1212,7 @@ class Replica:
 
     @property
     def watches_age(self) -> bool:
-        """Whether this replica asks for the age of its state all the time. Others than observers do while it is needed."""
+        """Whether this replica measures its staleness continuously. Observers always do; other replicas do on demand."""
         return (
             self.frontend.read_only_sessions.isolated
             or bool(self.frontend.read_only_sessions.local)
@@ -1208,7 +1221,7 @@ class Replica:
 
     @property
     def is_damaged(self) -> bool:
-        """Whether durable data is damaged here, and not yet fetched from the peers."""
+        """Whether durable data is corrupted here, and not yet fetched from the peers."""
         return bool(self.paxos.unknown) or self.paxos.repairing
 
     @property

@@ -1,13 +1,14 @@
-"""Telling the leader which sessions live, and which pings may be answered once it has acknowledged that.
+"""Session heartbeats: tell the leader which sessions are alive, and hold pings until the leader has acknowledged them.
 
-A replica reports the sessions that it has heard in rounds, one at a time, so that the pings of ten thousand sessions
-cost ten messages a second. The pings of a session go through these states:
+A replica reports its active sessions in rounds, one round at a time. The pings of ten thousand sessions therefore cost
+ten messages per second. A session's pings pass through these states:
 
-    it has come         `pings`     until the next round starts
-    it was reported     `_sent`     until the leader answers that round; then the ping is answered, or refused
-    it was refused      `refused`   until something happens that may change the answer, or it is time to ask again
+    received    `pings`     until the next round starts
+    reported    `_sent`     until the leader responds to that round; the ping is then answered or refused
+    refused     `refused`   until an event may change the leader's response, or a retry is due
 
-The leader refuses a touch while the log has records of the session's silence or expiry on their way.
+The leader refuses a heartbeat while a record of the session's silence or expiry is on its way through the log.
+`_liveness` describes the leader's side.
 """
 
 from __future__ import annotations
@@ -26,13 +27,13 @@ LATE_MAX: Final = 8
 
 
 class SessionHeartbeats:
-    """The sessions of this replica's clients, as far as the leader must hear of them.
+    """The activity of this replica's sessions that the leader has not acknowledged yet.
 
     Args:
         interval: minimum time between two rounds.
-        retry: after this time without an answer another round starts, and after twice this time the one after that; also
-            the maximum time between two reports of a refused session.
-        boot: which process this is: an answer to an earlier one must not pass for one to this process.
+        retry: an unanswered round is repeated after this time, and later repeats wait twice as long. Also the maximum
+            time between two reports of a refused session.
+        boot: makes round numbers unique, so that a response to an earlier process is not mistaken for a current one.
     """
 
     def __init__(self, interval: Micros, retry: Micros, boot: int = 0) -> None:
@@ -58,7 +59,7 @@ class SessionHeartbeats:
         self.waits_since: Micros | None = None
         """Since when this replica waits for a leader's answer; None if it does not. Rounds start until one comes."""
         self.resumed_at: Micros = 0
-        """When this process went on after the pause that `note_pause` has counted last."""
+        """When this process resumed after the pause that `note_pause` has counted last."""
         self._paused_at: Micros = 0  # when that pause began
         self._began_at: Micros = 0  # the latest round
         self._backoff = interval
@@ -128,7 +129,7 @@ class SessionHeartbeats:
         return self._awaits_answer and round_ == self._round
 
     def answered(self, round_: int, refused: Iterable[int], now: Micros) -> tuple[int, ...]:
-        """The sessions whose touch the leader has acknowledged by its answer to a round."""
+        """The sessions whose heartbeat the leader has acknowledged by its answer to a round."""
         if not self.awaits(round_):
             # It does not count, since the sessions of the latest round were heard later. But it shows how long the way is.
             for late, began_at in self._late:
@@ -158,7 +159,7 @@ class SessionHeartbeats:
     # -- refusals ----------------------------------------------------------------------------------------
 
     def refuse(self, sessions: Iterable[int], now: Micros) -> None:
-        """The leader refuses the touch of these sessions for now: report them again, later each time."""
+        """The leader refuses the heartbeat of these sessions for now: report them again, later each time."""
         is_planned = bool(self.refused)
         for session in sessions:
             self._refused_at[session] = now
@@ -187,7 +188,7 @@ class SessionHeartbeats:
             self.heard.setdefault(id_, self._refused_at.pop(id_, 0))
 
     def leader_changed(self) -> None:
-        """The leader is another, or its connection was lost: report everything again at once."""
+        """The leader is another, or its connection was lost: report everything again immediately."""
         if self._awaits_answer:
             self.next_at = 0
         self._ack_timeout = self._retry

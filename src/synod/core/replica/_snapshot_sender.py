@@ -1,11 +1,11 @@
-"""What this replica keeps on its disk for peers that catch up: a snapshot, and the log behind it.
+"""Sends snapshots to peers that are catching up, and keeps the data that they need from being deleted.
 
-A replica that is far behind fetches a snapshot, loads it, and reads the log that has grown meanwhile. While clients write,
-this replica would delete both before they are read, and the peer would start again and again. So they are lent: a new
-snapshot of this replica does not delete them.
+A replica that is far behind downloads a snapshot, loads it, and then reads the log that has grown in the meantime.
+Under write load, this replica would delete both before the peer had read them, and the peer would start over forever. A
+*retention pin* prevents that: a new snapshot does not delete pinned data.
 
-There is one rule for the room that this may take, and `Store` has it: what is lent stays only while as much room is free
-as this replica itself takes, and goes at once when the disk is full.
+`Store` limits the disk space for pins. Pinned data stays only while the free space is at least what this replica itself
+uses, and is deleted immediately when the disk is full.
 """
 
 from __future__ import annotations
@@ -35,17 +35,17 @@ PROBE_EVERY: Final = 16
 
 
 class ChunkPace:
-    """How much of a snapshot a peer gets in one chunk, so that the chunk is there before the peer asks for it again.
+    """Adapts the chunk size to a peer's link, so that a chunk arrives before the peer requests it again.
 
-    The time from a chunk to the next ask is the round trip, the write to the peer's disk, and what the size adds to that.
-    Only the last part is a reason for small chunks, and it shows when the size doubles:
+    The time from a chunk to the next request consists of the round trip, the peer's disk write, and the transmission
+    time. Only the transmission time calls for smaller chunks, and it shows when the size doubles:
 
-    | the last chunk | the next one |
+    | the last chunk | the next chunk |
     |---|---|
-    | was quick | is twice as large |
-    | was slow, and hardly slower than the smaller one before it | is twice as large |
-    | was too slow, unlike the smaller one before it, or so slow that it was asked for again | is half as large |
-    | was slow otherwise | is as large, and now and then twice as large |
+    | was fast | doubles |
+    | was slow, but hardly slower than the smaller chunk before it | doubles |
+    | was too slow, unlike the smaller chunk before it, or was requested again | halves |
+    | was slow otherwise | keeps its size, and occasionally doubles |
     """
 
     __slots__ = ("_has_grown", "_is_late", "_offset", "_sent_at", "_size", "_slow", "_took")
@@ -65,7 +65,7 @@ class ChunkPace:
             self._offset, self._sent_at = offset, now
 
     def asked(self, offset: int, now: Micros, size_max: int) -> int:
-        """Return the size of the chunk that answers an ask."""
+        """Return the size of the chunk that answers a request."""
         took, before = now - self._sent_at, self._size
         if offset == self._offset:
             self._is_late = True
@@ -86,7 +86,7 @@ class ChunkPace:
 
 
 class RetentionPin:
-    """What one peer is fetching: the snapshot of `slot` and the log behind it, or only the log."""
+    """The data that one peer is downloading: the snapshot of `slot` and the log after it, or only the log."""
 
     __slots__ = ("asked_at", "begun_at", "loads", "pace", "slot")
 
@@ -104,7 +104,7 @@ class RetentionPin:
 
 
 class SnapshotSender:
-    """Serves this replica's snapshots to peers, and remembers what must stay on the disk for them."""
+    """Serves snapshot chunks to peers, and holds a retention pin for each peer."""
 
     __slots__ = ("_asks", "_by_peer", "_chunk_bytes", "_last_id")
 
@@ -151,7 +151,7 @@ class SnapshotSender:
         pin.asked_at = now
 
     def slots(self, applied: Slot, now: Micros) -> tuple[Slot, ...]:
-        """The slots after which the log must stay, with the snapshots of these slots."""
+        """Return the pinned slots. Their snapshots, and the log after them, must be kept."""
         oldest = applied - PINNED_SLOTS_MAX
         self._by_peer = {peer: pin for peer, pin in self._by_peer.items() if pin.slot >= oldest and pin.is_live(now)}
         return tuple(sorted({pin.slot for pin in self._by_peer.values()}))

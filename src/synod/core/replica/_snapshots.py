@@ -1,7 +1,7 @@
-"""This replica's own snapshots: when one begins, how fast it is written, and the backup that one of them becomes.
+"""This replica's own snapshots: when one starts, how fast it is written, and when it serves as a backup.
 
-A snapshot is of one slot. The tree hands it out in steps while the replica goes on applying, and the next step waits
-until the disk has written the last one: otherwise the log's writes would stand behind a queue of snapshot data.
+A snapshot is the state at one slot. The tree produces it in steps while the replica keeps applying. Each step waits
+until the disk has written the previous step, so that log writes never queue behind a lot of snapshot data.
 """
 
 from __future__ import annotations
@@ -19,20 +19,18 @@ from ._snapshot_sender import SnapshotSender
 
 BUSY_PACES: Final = 5
 """How many times as long a snapshot may take while clients are served or wait, since its steps and syncs delay them.
-One of a million znodes, with its 850 steps, takes 28 s beside 5,000 writes a second, and 46 s beside as many as two
+One of a million znodes, with its 850 steps, takes 28 s beside 5,000 writes per second, and 46 s beside as many as two
 cores can do."""
 
 REPLACE_PAUSE: Final = 30 * SECOND
-"""Minimum time between two snapshots that replace a damaged one: without room, each try fills the disk completely."""
+"""Minimum time between two snapshots that replace a corrupted one: without disk space, each try fills the disk completely."""
 
 
 class Snapshots:
     """Takes snapshots of this replica's state, one at a time.
 
     Args:
-        options: of the replica.
-        recovered: what the log holds; the more, the sooner a snapshot is due.
-        now: the time.
+        recovered: the log at startup. A longer log makes the first snapshot due sooner.
     """
 
     def __init__(self, options: ReplicaOptions, recovered: Recovered, now: Micros) -> None:
@@ -41,10 +39,10 @@ class Snapshots:
         """The slot of the latest snapshot that is durable here."""
         self.log_grown = sum(len(e.value) + options.log_block_bytes for e in recovered.entries)
         """Bytes written to the log since the latest snapshot began."""
-        # Until a snapshot holds these slots, which were damaged, each start begins with fetching them.
+        # Until a snapshot holds these slots, which were corrupted, each start begins with fetching them.
         self._lost_upto = recovered.lost_upto
         self._repair_not_before = now
-        self._is_unreadable = False  # the file of the latest snapshot is damaged or deleted
+        self._is_unreadable = False  # the file of the latest snapshot is corrupted or deleted
         self._replace_not_before = now
         self._writing: Slot | None = None  # the slot of a snapshot that the tree still hands out
         self._is_unsaved = False  # from its beginning until it is durable
@@ -62,11 +60,11 @@ class Snapshots:
         return self._is_unsaved
 
     def may_begin(self, tree: Tree) -> bool:
-        """Whether none is under way, and the state is that of a slot: not of one that is applied in part."""
+        """Whether none is in progress, and the state is that of a slot: not of one that is applied in part."""
         return self._writing is None and not self._is_unsaved and not tree.is_applying
 
     def is_due(self, tree: Tree, now: Micros) -> bool:
-        """Whether a snapshot should begin, since the log has grown enough or the latest one is damaged, or go on."""
+        """Whether a snapshot step is due, or a new snapshot because the log has grown or the latest one is corrupted."""
         if self._awaits_disk:
             return False
         if self._writing is not None:
@@ -87,7 +85,7 @@ class Snapshots:
         return None if self._writing is None or self._awaits_disk else self._next_step_at
 
     def step(self, tree: Tree, now: Micros, out: Ready, *, served_at: Micros, waits: bool, has_space: bool) -> None:
-        """Hand out the next part of a snapshot; begin one if none is under way.
+        """Hand out the next part of a snapshot; begin one if none is in progress.
 
         Args:
             tree: the state.
@@ -95,7 +93,7 @@ class Snapshots:
             out: gets the part.
             served_at: when a client was heard last.
             waits: whether anything waits for a disk.
-            has_space: whether the disk has room to keep the snapshots that peers are fetching.
+            has_space: whether the disk has space to keep the snapshots that peers are fetching.
         """
         if self._writing is None:
             self._begin(tree)
@@ -112,7 +110,7 @@ class Snapshots:
         if is_last:
             self._writing = None
             if slot >= self._lost_upto:
-                self._repair_not_before = now + REPLACE_PAUSE  # the disk may have had no room for it
+                self._repair_not_before = now + REPLACE_PAUSE  # the disk may have had no space for it
 
     def _begin(self, tree: Tree) -> None:
         tree.begin_snapshot()

@@ -1,14 +1,14 @@
-"""Fetching a snapshot from a peer, in chunks on the second connection, one ask at a time.
+"""State transfer: downloads a peer's snapshot over the bulk connection, one chunk at a time.
 
-Each ask names the offset, so that a broken connection costs no more than the chunk that was on its way. The rest must
-come from the same peer: snapshots of one slot hold the same state on all replicas, but in another order.
+Each request names an offset, so a broken connection costs only the chunk in flight. All chunks must come from the same
+peer: snapshots of one slot contain the same state on all replicas, but in a different order.
 
-A chunk goes to the disk at once, and the next one is asked for when it is written. So a replica never has more than a
-chunk of a snapshot in memory, and a slow disk slows the transfer. The peer fits the size of a chunk to the link
-(`_snapshot_sender`), and a replica that gets a chunk twice waits longer for the next one.
+A chunk is written to disk immediately, and the next chunk is requested once that write is done. A replica therefore
+holds at most one chunk in memory, and a slow disk slows the transfer down. The sender adapts the chunk size to the link
+(`_snapshot_sender`). A replica that receives a chunk twice waits longer for the next chunk.
 
-The whole file is loaded first and installed then. Its checksums may fit although it holds no valid state, and installing
-deletes this replica's own log.
+The complete file is loaded before it is installed. Its checksums may be correct even though its state is invalid, and
+installing it deletes this replica's own log.
 """
 
 from __future__ import annotations
@@ -30,14 +30,14 @@ ASK_AGAIN_AFTER_MAX: Final = 8 * SECOND
 """Maximum of that time. It is below `DOWNLOAD_TIMEOUT`, so that a lost chunk does not end a download."""
 
 BULK_WITHIN: Final = 200 * MILLISECOND
-"""Time that the second connection to a peer is given, counted from the first."""
+"""Time that the bulk connection to a peer is given, counted from the first."""
 
 DOWNLOAD_TIMEOUT: Final = 10 * SECOND
 """Time without an answer after which a download is given up, so that another peer can be asked: this one may be away,
 or hang."""
 
 DISK_FULL_PAUSE: Final = 10 * SECOND
-"""Time after which a snapshot that found no room on the disk is fetched again: each try fills the disk completely."""
+"""Time after which a snapshot that found no disk space is fetched again: each try fills the disk completely."""
 
 ROOM_PAUSE: Final = DISK_FULL_PAUSE  # TEMPORARY
 
@@ -46,14 +46,12 @@ SNAPSHOT_BYTES_MAX: Final = 8 << 30
 
 
 class Download:
-    """One snapshot on its way here.
+    """One snapshot download in progress.
 
-    Invariant: the file's first `received` bytes have come, without a gap, and were handed to the disk.
+    Invariant: the first `received` bytes of the file have arrived without a gap, and were handed to the disk.
 
     Args:
-        peer: which replica has it.
-        missing: the slot that no log had.
-        now: the time.
+        missing: the slot that no peer's log had.
     """
 
     __slots__ = (
@@ -108,7 +106,7 @@ class Download:
             self._chunk_timeout = max(self._chunk_timeout // 2, ASK_AGAIN_AFTER)
 
     def retry_soon(self, now: Micros) -> None:
-        """The peer is back: ask it for the rest as soon as its second connection should stand.
+        """The peer is back: ask it for the rest as soon as its bulk connection should stand.
 
         It gets the whole time to answer again, but only once until it has sent something: a peer that comes back
         repeatedly may never answer.
@@ -123,7 +121,7 @@ class Download:
         return self._unanswered_since is not None and now - self._unanswered_since >= DOWNLOAD_TIMEOUT
 
     def is_late(self, chunk: SnapshotChunk) -> bool:
-        """Whether this answers an ask of an earlier download; to start again would make the next chunk late, too."""
+        """Whether this answers a request of an earlier download; to start again would make the next chunk late, too."""
         return chunk.slot != self.slot if self.slot else chunk.offset > 0
 
     def take(self, chunk: SnapshotChunk) -> bool:
@@ -151,12 +149,7 @@ LOG_SOURCE_TRIES_MAX: Final = 5
 
 
 class StateTransfer:
-    """Fetches a peer's snapshot when no peer has the log that is missing here, and loads its state.
-
-    Args:
-        paxos: asked for what is chosen, and told to fetch from another peer.
-        now: the time.
-    """
+    """Downloads and loads a peer's snapshot when no peer still has the log entries that this replica lacks."""
 
     def __init__(self, paxos: Paxos, now: Micros) -> None:
         self._paxos = paxos
@@ -170,7 +163,7 @@ class StateTransfer:
         """The old state, whose memory is given back in steps."""
         self._source: ReplicaId | None = None
         self.bad_sources: dict[ReplicaId, None] = {}
-        """Peers whose snapshot is no help: they hang, or it is damaged, or holds nothing that is missing here."""
+        """Peers whose snapshot is no help: they hang, or it is corrupted, or holds nothing that is missing here."""
         self._asked_others: tuple[Slot, int] = (0, 0)  # the mark at that time, and the peer
         self._log_source: ReplicaId | None = None  # whose snapshot was taken over: it keeps the log behind that
         self._log_source_asked: tuple[Slot, int] = (0, 0)  # the mark at that time, and how often since
@@ -181,7 +174,7 @@ class StateTransfer:
     def want(
         self, peer: ReplicaId, connected: Collection[ReplicaId], now: Micros, out: Ready, *, has_space: bool
     ) -> bool:
-        """Fetch a snapshot from a peer whose log no longer has the next slot. One that is under way goes on if it can.
+        """Fetch a snapshot from a peer whose log no longer has the next slot. One that is in progress continues if it can.
 
         Returns whether another peer is asked for its log instead.
         """
@@ -228,7 +221,7 @@ class StateTransfer:
         """Give up a download that is not needed any more; ask again for a part that did not come.
 
         A download from a silent peer waits until another peer offers a snapshot, except on a full disk. A replica without
-        room fetches nothing, so it gets no offer, and the received part may hold the room that it waits for.
+        space fetches nothing, so it gets no offer, and the received part may hold the space that it waits for.
         """
         if not has_space:
             self._drop_if_timed_out(now, out)
@@ -243,7 +236,7 @@ class StateTransfer:
     def _is_needless(self, download: Download, applied: Slot) -> bool:
         """Whether a peer's log has brought what the snapshot was wanted for.
 
-        The slot of a snapshot is known once its first part has come. Until then the mark decides: an ask that stays
+        The slot of a snapshot is known once its first part has come. Until then the mark decides: a request that stays
         open would bring any later snapshot, long after this replica has caught up.
         """
         if download.slot:
@@ -251,7 +244,7 @@ class StateTransfer:
         return self._paxos.chosen_mark >= download.missing
 
     def _drop(self, out: Ready) -> None:
-        """Give a download up, and the room that it has on the disk."""
+        """Give a download up, and the space that it has on the disk."""
         download, self.download = self.download, None
         if download is not None and download.received:
             out.transfer_writes += (TransferWrite(download.slot, 0, b""),)
@@ -264,7 +257,7 @@ class StateTransfer:
         before = download.received
         if chunk.slot == download.slot and chunk.total and chunk.offset != before:
             download.came_twice(now)
-            return  # it was asked for twice: the answer to the other ask carries on
+            return  # it was asked for twice: the answer to the other request carries on
         if 0 < chunk.slot <= applied:
             self._drop(out)
             if not before:
@@ -319,7 +312,7 @@ class StateTransfer:
         self.loading = None
 
     def load_some(self, now: Micros, out: Ready) -> None:
-        """Go on loading the state of a peer's snapshot. Have it installed when it is whole, and refuse one that is not valid.
+        """Continue loading the state of a peer's snapshot. Have it installed when it is whole, and refuse one that is not valid.
 
         Raises:
             UnknownCommand: a later version has made it.

@@ -1,6 +1,7 @@
-"""When this replica may vote after its start: `_admission` has the rule, and `_founding` the one of a new cell.
+"""Decides when this replica votes, by applying the rules of `_admission` and `_founding`.
 
-This part feeds both with what the peers say, and tells Paxos once the replica may vote.
+`Voting` feeds both with what the peers report, and tells Paxos when the replica may vote. It also suspends voting while
+the disk is full or too slow.
 """
 
 from __future__ import annotations
@@ -24,16 +25,12 @@ twice a second, so this is time for two calls and a handshake."""
 
 
 class Voting:
-    """Keeps a replica from voting until its peers have looked at its disk.
+    """Keeps a replica from voting until its peers have checked its disk, and while its disk cannot keep up.
 
     Args:
-        peers: the members, and what is known of their disks.
-        paxos: told whether it may vote.
-        disk: the number of this replica's disk.
-        is_empty: whether the disk holds no vote: it may be a new one, or an emptied one.
-        has_never_voted: whether that is certain, because the log is whole.
-        options: of the replica.
-        now: the time.
+        disk: the random number that identifies this replica's disk.
+        is_empty: whether the disk holds no vote. It may be new or wiped.
+        has_never_voted: whether the disk certainly never voted, because its log is intact.
     """
 
     def __init__(
@@ -52,7 +49,7 @@ class Voting:
         self._options = options
         self._has_never_voted = has_never_voted
         self.has_space = True
-        """Whether the disk has room to write."""
+        """Whether the disk has free space."""
         self._is_late = False  # the disk: too much waits for it
         me, first, members = peers.me, peers.first, peers.configuration
         is_first_voter = first.votes(me, peers.incarnation, disk)
@@ -73,14 +70,14 @@ class Voting:
             members_changed=fresh and peers.history.members_changed,
         )
         self.founding: Founding | None = None
-        """Of a first voter that still has its first disk."""
+        """Of an initial voter that still has its first disk."""
         if is_first_voter:
             first_peers = (voter for voter in first.voters if voter != me)
             self.founding = Founding(first_peers, peers.history, has_voted=not is_empty)
         self._founded_by = 0  # the first write after which the disk holds a vote, and says that it is a founder's
         self._greeted_with: dict[ReplicaId, int] = {}  # `founding` of each peer's last hello, on any connection
         self._last_hellos: dict[ReplicaId, Hello] = {}  # on any connection
-        self._changes_told = 0  # the most changes of the members that any peer has told this process of
+        self._changes_told = 0  # the most membership changes that any peer has told this process of
         self._later_members = self._wait_for_later_members()
         if fresh:
             waits = f"it votes once it has met {listed(others)}" if others else "it is alone"
@@ -110,7 +107,7 @@ class Voting:
         self._told_of(hello.changes)
         flags = self._greeted_with[hello.id] = hello.founding if hello.incarnation == 1 else 0
         if flags == UNKNOWN and hello.promised == BALLOT_ZERO and not self.admission.fresh:
-            flags = 0  # it may be an emptied disk that another voter refuses, and the first release cannot say so
+            flags = 0  # it may be a wiped disk that another voter refuses, and the first release cannot say so
         if self.founding is not None and main:
             self.founding.says(hello.id, hello.disk, flags)
         if hello.changes and self.admission.fresh and self.admission.members_changed():
@@ -123,7 +120,7 @@ class Voting:
             )
 
     def _told_of(self, changes: int) -> None:
-        """A peer knows this many changes of the members. No later hello and no lost connection takes that back."""
+        """A peer knows this many membership changes. No later hello and no lost connection takes that back."""
         if changes > self._changes_told:
             self._changes_told = changes
             self._later_members = self._wait_for_later_members()
@@ -159,7 +156,7 @@ class Voting:
         )
 
     def disk_checked(self, peer: ReplicaId, changes: int, now: Micros, out: Ready) -> None:
-        """A peer has accepted this disk on a connection that does not stay; it knows this many changes of members."""
+        """A peer has accepted this disk on a connection that does not stay; it knows this many membership changes."""
         self._told_of(changes)
         self._accepted(peer, vouches(self._greeted_with.get(peer, 0)), now, out)
 
@@ -184,16 +181,16 @@ class Voting:
         self.found(out)
 
     def _stop_waiting_for(self, peer: ReplicaId) -> None:
-        """Wait no longer for a peer that has accepted this disk, unless the peer's own disk may be an emptied one.
+        """Wait no longer for a peer that has accepted this disk, unless the peer's own disk may be a wiped one.
 
-        Such a peer may have been removed since. It has forgotten the changes of the members that it had accepted.
+        Such a peer may have been removed since. It has forgotten the membership changes that it had accepted.
         """
         hello = self._last_hellos.get(peer)
         if self.admission.fresh or hello is None or self._peers.has_own_disk(hello):
             self.admission.disk_accepted(peer)
 
     def says(self, peer: ReplicaId, flags: int, now: Micros, out: Ready) -> None:
-        """A peer says which first voters it has met: see `_founding`."""
+        """A peer says which initial voters it has met: see `_founding`."""
         if self.founding is not None:
             self.founding.says(peer, self._peers.hellos[peer].disk, flags)
             self.accepted_by(peer, now, out)
@@ -220,17 +217,17 @@ class Voting:
             self.admission.tick(now)
 
     def admit(self, now: Micros, out: Ready) -> None:
-        """Vote, once enough peers have looked at this disk."""
+        """Vote, once enough peers have checked this disk."""
         paxos, peers, admission = self._paxos, self._peers, self.admission
         if paxos.configuration is not peers.configuration:
-            return  # other members may have to look at this disk: see `members_changed`
+            return  # other members may have to check this disk: see `members_changed`
         fresh = admission.fresh
         if not (admission.pending or paxos.only_learns):
             return
         if fresh and self.founding is not None:
             admission.all_have_met = self.founding.is_complete(peers.connected)
         if not fresh and self._later_members.left > 0 and self._misses_members():
-            return  # this disk may be older than a change, and its new members must look at it, too
+            return  # this disk may be older than a change, and its new members must check it, too
         if not admission.ended():
             return
         # An empty disk may be an older one, too, whose votes only later members have seen.
@@ -245,14 +242,14 @@ class Voting:
             self.members_changed(now, out)
 
     def _misses_members(self) -> bool:
-        """Whether this disk or a peer knows of a change that the present members do not show. It may have been chosen.
+        """Whether this disk or a peer knows of a change that the current members do not show. It may have been chosen.
 
-        If not, the welcome of all present voters is enough: a quorum of them has accepted any next change that was chosen.
+        If not, acceptance by all current voters is enough: a quorum of them has accepted any next change that was chosen.
         """
         return max(self._changes_told, self._paxos.changes_known) > self._peers.configuration.generation
 
     def found(self, out: Ready) -> None:
-        """Become a founder if all first voters have met, and tell the peers what has changed."""
+        """Become a founder if all initial voters have met, and tell the peers what has changed."""
         founding, peers = self.founding, self._peers
         if founding is None:
             return
@@ -278,7 +275,7 @@ class Voting:
 
     @property
     def will_vouch(self) -> bool:
-        """Whether that write was given to the disk. It counts even if Paxos takes a promise back that found no room."""
+        """Whether that write was given to the disk. It counts even if Paxos takes a promise back that found no space."""
         return self._founded_by > 0
 
     def persisted(self, write_id: int, out: Ready) -> None:
@@ -291,7 +288,7 @@ class Voting:
             self.found(out)
 
     def members_changed(self, now: Micros, out: Ready) -> None:
-        """Other members were adopted: a replica that does not vote yet lets the new voters look at its disk."""
+        """Other members were adopted: a replica that does not vote yet lets the new voters check its disk."""
         peers = self._peers
         if not self._paxos.only_learns or self.admission.fresh:
             return
@@ -306,7 +303,7 @@ class Voting:
         self.admit(now, out)
 
     def abstain(self, abstaining: bool, now: Micros) -> None:
-        """There is no room to write, or there is again."""
+        """Record that the disk is full, or has space again."""
         self.has_space = not abstaining
         self._take_part(now)
 
@@ -328,7 +325,7 @@ class Voting:
 
     @property
     def awaited(self) -> tuple[ReplicaId, ...]:
-        """The voters that must look at this disk before this replica votes."""
+        """The voters that must check this disk before this replica votes."""
         if not self.admission.pending:
             return ()
         missing = self.founding.missing if self.admission.fresh and self.founding is not None else ()
