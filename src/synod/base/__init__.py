@@ -1,6 +1,6 @@
-"""Types that every room shares: ids, ballots, time, the configuration, errors, `invariant`.
+"""Types and helpers that every package shares: ids, ballots, time, addresses, cell membership and exceptions.
 
-This room knows nothing of the others and does no I/O. Read `_types` first, then the tree of errors in `_errors`.
+This package imports no other part of synod and does no I/O. Start with `_types`, then the exception tree in `_errors`.
 """
 
 from __future__ import annotations

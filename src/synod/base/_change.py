@@ -1,4 +1,4 @@
-"""Tells a change of the members from a batch. Compiled, since it runs for the value of every slot."""
+"""Distinguishes a membership change from a batch of commands. Compiled, because it runs for the value of every log slot."""
 
 from __future__ import annotations
 

@@ -1,11 +1,12 @@
-"""The members of a cell, and how they change, one replica at a time.
+"""Cell membership: which replicas belong to a cell, and how that changes, one replica at a time.
 
-A configuration has canonical bytes and a digest, so that replicas can compare it. `synod format` writes the first one
-into each data directory; it is not in the log. Its digest is in the identity file and in every hello. So replicas of
-different cells, or with different first members, never talk to each other.
+A configuration has a canonical encoding and a digest, so that replicas can compare theirs. `synod format` writes the
+initial configuration into each data directory; it is not in the log. Its digest is in the identity file and in every
+`Hello`, so replicas of different cells, or with different initial members, never talk to each other.
 
-Each later configuration comes from a chosen `Change`, which is the whole value of a slot. Read `Configuration.after`
-first: Paxos, the state machine and the commands for operators all use it to find the result of a change.
+Each later configuration comes from a chosen `Change`, which is the whole value of a slot. Start with
+`Configuration.after`: Paxos, the state machine and the operator's commands all use it to compute the result of a
+change.
 """
 
 from __future__ import annotations
@@ -297,7 +298,7 @@ class Configuration:
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """A change of the members: the whole value of a slot.
+    """A membership change. It is the whole value of a log slot.
 
     Args:
         configuration: the new configuration.

@@ -1,4 +1,4 @@
-"""Tells whether the core is compiled: either all modules of the hot rooms are, or none is."""
+"""Reports whether this is a compiled build. Either all hot modules are compiled with mypyc, or none is."""
 
 from __future__ import annotations
 

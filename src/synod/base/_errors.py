@@ -1,9 +1,9 @@
-"""Every error that synod raises, and what it says about the operation.
+"""The exceptions that synod raises, grouped by what they say about the outcome of the operation.
 
     SynodError
     |-- NotApplied                 definite: the operation did not happen and never will
-    |   |-- NoNode  NodeExists  BadVersion  NotEmpty  NoAuth  BadArguments  ...   (the cell refused)
-    |   |-- SessionExpired         the cell refused because the session is over
+    |   |-- NoNode  NodeExists  BadVersion  NotEmpty  NoAuth  BadArguments  ...   (rejected)
+    |   |-- SessionExpired         rejected because the session has expired
     |   |-- LockNotAcquired        the caller did not get the lock in time
     |   `-- UserError              the caller's configuration, address or arguments (exit code 2)
     |       |-- ConfigError
@@ -12,17 +12,19 @@
     |   |-- ConnectionLoss
     |   |-- OperationTimeout
     |   `-- LockLost               the lock's lease was not renewed; another client may hold the lock
-    |-- StorageError               a disk or a file failed; the replica stops or abstains
-    |   |-- Corruption             synced data is damaged or missing
-    |   `-- NoSpace                no room to prepare the next segment
+    |-- StorageError               a disk or a file failed; the replica exits or stops voting
+    |   |-- Corruption             synced data is corrupted or missing
+    |   `-- NoSpace                no disk space for the next log segment
     `-- ProtocolError
         |-- LocalProtocolError     this side broke the protocol
         `-- RemoteProtocolError    the other side did
 
-    InvariantViolation             no SynodError: a fact that must hold does not; the replica stops
+    InvariantViolation             not a SynodError: an internal check failed; the replica stops
 
 Each error answers three questions: was the operation applied, what caused the error, and what should the caller do next?
 The error numbers are ZooKeeper's, so that every client of that protocol understands them.
+
+The first line of a numbered error's docstring is its default message (see `error_for_code`), so users see a change to it.
 """
 
 from __future__ import annotations
@@ -55,7 +57,7 @@ class OutcomeUnknown(SynodError):
 
 
 class UserError(NotApplied):
-    """The caller's mistake: the message says which and what to do; nothing was changed."""
+    """The caller made a mistake, and nothing was changed. The message says what to correct."""
 
 
 class ConfigError(UserError):
@@ -71,11 +73,11 @@ class StorageError(SynodError):
 
 
 class Corruption(StorageError):
-    """Synced data is damaged or missing."""
+    """Data that was synced to disk is corrupted or missing."""
 
 
 class NoSpace(StorageError):
-    """There is no room to prepare the next segment; acknowledged writes are safe."""
+    """There is no disk space for the next log segment. Acknowledged writes are safe."""
 
 
 class ProtocolError(SynodError):
@@ -91,7 +93,7 @@ class RemoteProtocolError(ProtocolError):
 
 
 class InvariantViolation(AssertionError):
-    """A fact that must hold does not hold: the replica stops, since its state is wrong."""
+    """An internal consistency check failed. The replica stops, because its state cannot be trusted."""
 
 
 class SystemFailure(NotApplied):

@@ -1,6 +1,7 @@
-"""The check of invariants. It has a module of its own, since it is compiled and the errors are not.
+"""`invariant`: an assertion that also runs in production.
 
-It runs about a dozen times in every step of the core.
+It runs about a dozen times in every step of the core, so it is compiled. It has its own module because the exceptions
+are not.
 """
 
 from __future__ import annotations

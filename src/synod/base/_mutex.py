@@ -1,4 +1,4 @@
-"""Call a function while a mutex is held, in a program whose signal handlers may raise."""
+"""Holds a mutex safely in a program whose signal handlers may raise exceptions."""
 
 from __future__ import annotations
 

@@ -1,10 +1,10 @@
-"""Where measurements go: nowhere, unless the program uses OpenTelemetry.
+"""The plug-in point for metrics and traces, which are discarded unless the application uses OpenTelemetry.
 
-The rooms call `measure` and `span`, and know nothing of OpenTelemetry. `find_telemetry` is called at each connect. If the
-program has imported OpenTelemetry by then, the room `telemetry` becomes the sink. Else nothing is imported, and a call
-costs the comparison with None.
+Other packages call `measure` and `span` and never import OpenTelemetry. Each connect calls `find_telemetry`. If the
+application has imported OpenTelemetry by then, `synod.integrations.telemetry` becomes the sink. Otherwise nothing is
+imported, and a call costs one comparison with None.
 
-A frequent caller makes that comparison itself: `if hook.sink is not None: hook.sink.measure(...)`.
+Hot paths inline that comparison: `if hook.sink is not None: hook.sink.measure(...)`.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ Attributes = Mapping[str, str | int | float | bool]
 
 
 class Span(Protocol):
-    """A span that has begun."""
+    """A span that has started."""
 
     def set(self, **attributes: str | float | bool) -> None:
         """Add attributes that were not known at the beginning."""
@@ -32,7 +32,7 @@ class Span(Protocol):
 
 
 class Sink(Protocol):
-    """What receives the measurements."""
+    """The receiver of metrics and spans."""
 
     def measure(self, name: str, value: float, attributes: Attributes) -> None:
         """Record a value of a metric; for a counter, add to it."""

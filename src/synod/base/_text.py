@@ -1,4 +1,4 @@
-"""Texts: files in different encodings, JSON, characters that would steer a terminal, and plurals."""
+"""Text helpers: decoding files, parsing JSON strictly, removing terminal control characters, and plurals."""
 
 from __future__ import annotations
 

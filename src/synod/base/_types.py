@@ -1,6 +1,6 @@
-"""The basic types that every room shares: replica ids, ballots, slots, time, and randomness.
+"""The basic types of consensus: replica ids, ballots, slots and votes, and the interfaces for time and randomness.
 
-This module knows no other room and does no I/O. Read `Ballot` first.
+Start with `Ballot`.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ class Rng(Protocol):
 
 
 class Clock(Protocol):
-    """A source of time for the rooms that run a core. The core itself gets `now` as an argument."""
+    """A source of time for the code that hosts a core. The core itself receives `now` as an argument."""
 
     def monotonic(self) -> Micros:
         """Microseconds that never go back, and continue while the machine is suspended."""

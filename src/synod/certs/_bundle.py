@@ -1,11 +1,11 @@
-"""The directory that `synod init` makes: a cell's CA, a file for each machine, and the logins of users.
+"""The directory that `synod init` creates: a cell's CA, an archive for each machine, and the credentials of users.
 
     prod/ca/ca.pem, ca.key      the CA; its key can issue certificates for the cell
-    prod/ca/cell.toml           the data for issuing further ones
+    prod/ca/cell.toml           what is needed to issue more certificates
     prod/db1.example.com.tar    config, certificate and key of one replica
-    prod/admin/client.toml      a login in one file; the same as PEM files beside it, for other clients
+    prod/admin/client.toml      a user's credentials; the PEM files next to it are for other clients
 
-Every file is replaced atomically, and a new directory gets its name when it is complete.
+Every file is replaced atomically, and a new directory is renamed into place when it is complete.
 """
 
 from __future__ import annotations
@@ -81,7 +81,7 @@ class Machine:
         id: the replica's id.
         host: the name or address by which all other machines reach it.
         names: further names that clients use.
-        is_first: whether the replica is one of the first members, which every config lists.
+        is_first: whether the replica is one of the initial members, which every config lists.
         first_host: the original host of a first member that was replaced or has moved since. Every config still lists
             this host, and the replica's own config comes from the cell.
     """
@@ -105,10 +105,10 @@ class Machine:
 
 @dataclass(frozen=True, slots=True)
 class Bundle:
-    """A cell, as the machine with its CA knows it.
+    """A cell's certificate directory, on the machine that keeps the CA. It issues all certificates of the cell.
 
     Args:
-        directory: the directory that `synod init` has made.
+        directory: the directory that `synod init` created.
         name: name of the cell; the organization in all its certificates.
         cell_id: the unique id of the cell.
         machines: the machines of its replicas.
@@ -193,7 +193,7 @@ class Bundle:
             bundle = replace(planned, directory=made)
             if cell_id is not None:
                 bundle = replace(bundle, cell_id=cell_id, backup="")
-            _make_room(made / "ca")
+            _make_directory(made / "ca")
             authority = issue(Request("CA", name, "ca"), signer=None, days=_CA_DAYS)
             write_file(made / "ca" / AUTHORITIES, authority.cert, mode=0o644)
             write_file(made / "ca" / "ca.key", authority.key)
@@ -526,7 +526,7 @@ class Bundle:
         uris = [replica_uri(self.cell_id, machine.id) for machine in machines]
         pair = self._issue(Request("replicas", self.name, "replica", uris, list(hosts)), days)
         room = self.directory / SHARED
-        _make_room(room)
+        _make_directory(room)
         for name, text in ((AUTHORITIES, self.authorities), (CERTIFICATE, pair.cert), (KEY, pair.key)):
             write_file(room / name, text)
         return room
@@ -546,7 +546,7 @@ class Bundle:
         if name in ("ca", SHARED) or not (is_free or _is_of_user(room)):
             raise UserError(f"{room} is not a login; nothing was issued: choose another name")
         pair = self._issue(Request(name, self.name, "user"), days)
-        _make_room(room)
+        _make_directory(room)
         write_file(room / AUTHORITIES, self.authorities, mode=0o644)
         write_file(room / f"{name}.pem", pair.key + pair.cert)
         head = f"# The login of {name} at the cell {self.name}. Anyone who can read this file can log in.\n"
@@ -742,7 +742,7 @@ def _is_of_user(room: Path) -> bool:
     return room.name != "ca" and any((room / name).exists() for name in (LOGIN, f"{room.name}.pem"))
 
 
-def _make_room(path: Path) -> None:
+def _make_directory(path: Path) -> None:
     """Make a directory for secrets if it does not exist."""
     if not path.exists():
         path.mkdir(mode=0o700)

@@ -1,4 +1,4 @@
-"""Turns OpenSSL's codes of a failed handshake into sentences that name the problem and the solution."""
+"""Translates OpenSSL's handshake errors into messages that state the problem and how to fix it."""
 
 from __future__ import annotations
 

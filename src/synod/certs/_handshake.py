@@ -1,4 +1,4 @@
-"""A TLS handshake in memory, which shows in advance whether two machines would accept each other."""
+"""Runs a TLS handshake in memory, to find out in advance whether two machines would accept each other."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ _FLIGHTS_MAX: Final = 10
 
 
 class Refused(Exception):
-    """One side of a handshake has refused the other; `error` is the reason."""
+    """One side of a handshake rejected the other; `error` is the reason."""
 
     def __init__(self, error: ssl.SSLError, *, by_client: bool) -> None:
         super().__init__(str(error))

@@ -1,4 +1,4 @@
-"""Reads and checks a replica's certificate, key and CA, and makes the TLS contexts for its connections."""
+"""Loads and validates a replica's certificate, key and CA, and creates the TLS contexts for its connections."""
 
 from __future__ import annotations
 
@@ -122,7 +122,7 @@ def demand_host(files: Files, host: str) -> None:
 
 
 class _Material:
-    """The content of one set of files. All contexts are made from the same content, even if the files change."""
+    """The contents of one set of files, read once so that all contexts agree even if the files change."""
 
     def __init__(self, ca: Pem, cert: Pem, key: Pem) -> None:
         self._ca = ca

@@ -1,4 +1,4 @@
-"""The TLS context of a client: it checks the replica's host name, and presents a user's certificate if there is one."""
+"""The TLS context of a client: it verifies the replica's host name, and presents the user's certificate if there is one."""
 
 from __future__ import annotations
 

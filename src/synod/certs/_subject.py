@@ -1,7 +1,9 @@
-"""The subject of a certificate in the form that Java uses, since ACLs made for ZooKeeper have it in that form.
+"""Formats a certificate's subject as Java does, because ACLs written for ZooKeeper contain subjects in that form.
 
-Ref: RFC 2253, and `X500Principal.getName()` for details that it leaves open. Python's `ssl` gives the subject without
-the types of its values, so this module parses the DER encoding.
+Python's `ssl` omits the types of the subject's values, and a replica should not load `cryptography`, so this module
+parses the DER encoding itself.
+
+Ref: RFC 2253, and `X500Principal.getName()` for the details that it leaves open.
 """
 
 from __future__ import annotations

@@ -1,6 +1,15 @@
-"""The asyncio host of one replica: sockets, the disk, timers, configuration, admin HTTP.
+"""The process around one replica: sockets, disk, timers, configuration and the admin HTTP server.
 
-May import replica, storage, wire, base; third-party packages lazily. Read `_host.Host._flush` first.
+The core (`synod.core.replica`) does no I/O. This package feeds it events and performs the I/O that it requests. Start
+with `_host`. From the outside in:
+
+    _run                      `Server`: opens the listeners and starts everything below
+    _admin, _operator, page   the HTTP port: health checks, metrics, operator actions, the dashboard
+    _status, _dialer          read the host's state; connect to peers
+    _host                     `Host`: the event loop around the core
+    _clients, _peers, _disk   connections and the disk, which report to the host through small protocols
+
+Third-party packages are imported lazily, so that a replica starts quickly.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The HTTP server of a replica: health, status and metrics, and the operator's actions."""
+"""A replica's admin HTTP server: health checks, status, metrics, the dashboard, and operator actions."""
 
 from __future__ import annotations
 

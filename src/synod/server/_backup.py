@@ -1,7 +1,7 @@
-"""`POST /operator/backup`: the state of the whole cell as one file, while the cell keeps running.
+"""`POST /operator/backup`: downloads the state of the cell as one file, while the cell keeps running.
 
-The file is a header and a snapshot of this replica, at a slot that was chosen after the request came. `synod.core.replica`
-explains the choice of the slot, and docs/FORMATS.md the format.
+The file is a header followed by a snapshot of this replica, at a slot that was chosen after the request arrived.
+`synod.core.replica` explains how the slot is selected, and docs/FORMATS.md describes the format.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Asks the callers of services to report which instances they avoid: see `synod.server.page`."""
+"""Asks the callers of services to report which instances they avoid. `synod.server.page._callers` reads the reports."""
 
 from __future__ import annotations
 

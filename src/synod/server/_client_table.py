@@ -1,4 +1,4 @@
-"""The client connections of one replica: which are let in, and which have waited too long without a connect request."""
+"""The table of a replica's client connections, which enforces the connection limits and the handshake timeout."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from ._tls import TlsConnection
 
 
 class ClientTable:
-    """The open connections, by the number with which the core knows each.
+    """The open connections, keyed by the number that identifies each one to the core.
 
     Args:
         connections_max: maximum number of connections.

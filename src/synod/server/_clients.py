@@ -1,4 +1,8 @@
-"""Client connections: one protocol object each, and no task, future or lock per request."""
+"""Client connections. Each is one asyncio protocol object; a request needs no task, future or lock.
+
+A client that reads slowly gets backpressure: the core delays its reads. A client that stops reading is disconnected, so
+that the memory for responses stays bounded.
+"""
 
 from __future__ import annotations
 
@@ -108,7 +112,7 @@ class ClientConnection:
         self._host.client_connected(self)
 
     def data_received(self, data: bytes) -> None:
-        """Pass the bytes on. This is the hot path: the replica runs once per turn of the event loop."""
+        """Pass the bytes to the host. This is the hot path; only a connection's first bytes can be a four-letter word."""
         if self._greeted:
             self._host.client_data(self.conn, data)
             return

@@ -1,6 +1,6 @@
-"""Read a replica's configuration file, which is TOML, and check it.
+"""Parses and validates a replica's TOML config file, and generates the config for a replica that joins.
 
-Errors name the unknown or missing key; nothing is guessed.
+An unknown or missing key is an error that names the key.
 """
 
 from __future__ import annotations

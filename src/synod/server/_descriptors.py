@@ -1,4 +1,4 @@
-"""Limit the number of clients by the system's limit of open files: without a descriptor for its log a replica must stop."""
+"""Caps the number of clients below the open-file limit, because a replica that cannot open its log files must stop."""
 
 from __future__ import annotations
 

@@ -1,4 +1,6 @@
-"""ZooKeeper's four-letter words: commands that people, load balancers and clients send in place of a connect request.
+"""ZooKeeper's four-letter words: text commands such as `ruok` and `mntr`, sent to the client port instead of a connect request.
+
+Operators, load balancers and monitoring agents use them. Start with `respond`.
 
 Ref: Apache ZooKeeper 3.8 administrator's guide, "The Four Letter Words".
 """

@@ -1,8 +1,8 @@
-"""Run Python's garbage collector in steps that are too short to be noticed.
+"""Runs Python's garbage collector in steps that are too short to notice.
 
-A full collection would stop a replica with a million znodes for a third of a second (measured). A replica creates hardly any
-cyclic garbage, and objects that survive for a moment live long. So only young objects are collected from time to time, and
-the survivors are frozen: no later collection visits them.
+A full collection pauses a replica with a million znodes for a third of a second (measured). A replica creates almost no
+cyclic garbage, and objects that survive briefly tend to live long. So only young objects are collected, periodically,
+and the survivors are frozen so that later collections skip them.
 """
 
 from __future__ import annotations
@@ -23,11 +23,7 @@ CHECKS_MAX: Final = 25
 
 
 class GcScheduler:
-    """The garbage collector of a process with one event loop.
-
-    Args:
-        loop: runs the checks.
-    """
+    """Replaces automatic garbage collection with short collections on an event loop's timer."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop

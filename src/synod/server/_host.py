@@ -1,7 +1,15 @@
-"""The asyncio host of one replica: it passes events to the core and carries out what the core asks for.
+"""The event loop around one replica: it passes events to the core, and performs the I/O that the core requests.
 
-There is one `flush` per turn of the event loop: everything that arrived in a turn is one step of the core, and
-everything that leaves for one connection is one write. Read `_flush` first.
+The core is a deterministic state machine without sockets, files or clocks. The host makes no protocol decisions. A
+write passes through it like this:
+
+    1. `client_data` passes the client's bytes to the core, and `poke` schedules a flush.
+    2. `_flush` collects the core's `Ready`. `_do` sends its messages to the peers and submits its log write to the disk.
+    3. `persisted` and `peer_message` pass the local sync and the peers' votes to the core, and schedule another flush.
+    4. Once a quorum has accepted the write, `Ready` contains the response, and `_do` writes it to the client's socket.
+
+There is one flush per iteration (a "turn") of the event loop. Everything that arrived in a turn is one step of the
+core, and everything for one connection is one socket write, so batches grow with the load.
 """
 
 from __future__ import annotations
@@ -85,10 +93,11 @@ def wall_ms() -> int:
 
 
 class Host:
-    """Everything around one `Replica`: connections, disk, timers and measurements.
+    """Owns one `Replica` and its connections, disk, timers and metrics.
+
+    It implements `ClientEvents`, `PeerEvents`, `TlsEvents` and `DiskEvents`.
 
     Args:
-        config: of the replica.
         fs: the file system; the real one unless given.
         on_stop: called once, with the reason, when the replica must stop.
         on_members: called when the members of the cell have changed.
@@ -207,7 +216,7 @@ class Host:
         self.poke()
 
     def take_config(self, config: Config) -> None:
-        """Use other operators from now on, and what else may change while the replica runs."""
+        """Apply the settings that can change at run time, such as the operators."""
         self.config = config
         self.inputs.take_super_users(config.super_users, monotonic())
 
@@ -263,7 +272,7 @@ class Host:
         self.close()
 
     def close(self) -> None:
-        """Close all connections, files and timers at once."""
+        """Close all connections, files and timers immediately."""
         self._stopped = True
         if self._timer is not None:
             self._timer.cancel()
@@ -282,10 +291,10 @@ class Host:
         if self._garbage is not None:
             self._garbage.stop()
 
-    # -- the cycle -----------------------------------------------------------------------------------------
+    # -- each turn -----------------------------------------------------------------------------------------
 
     def poke(self) -> None:
-        """Schedule one flush in this turn of the event loop."""
+        """Schedule a flush. All calls before it runs share that flush."""
         if not self._flush_due:
             self._flush_due = True
             self._loop.call_soon(self._flush)
@@ -304,6 +313,7 @@ class Host:
         self.failed(f"a bug in synod: {bug!r}; nothing durable is lost: start it again, and report the lines above")
 
     def _turn(self) -> None:
+        """Collect and perform the core's output until there is no more, or `FLUSH_S` has passed. Then set the timer."""
         began = monotonic()
         if began >= self._due:
             self.inputs.tick(began, self._wall())
@@ -314,7 +324,7 @@ class Host:
             if not ready.more or self._stopped:
                 break
             if backlog:
-                # Let other processes run: they would wait for the kernel's next tick otherwise, and one may be a peer.
+                # Yield the CPU, or other processes wait for the kernel's next tick, and one of them may be a peer.
                 # Without this, a replica that installed a snapshot tripled the p99 latency of peers on its machine.
                 yield_processor()
             backlog = True
@@ -354,7 +364,8 @@ class Host:
         self.poke()
 
     def _do(self, ready: Ready) -> None:
-        # Messages first: the peers' work on them takes longer than a write to this replica's own disk.
+        # Send messages first: a round trip to a peer's disk takes longer than a write to the local disk.
+        """Perform the I/O that one `Ready` requests."""
         if ready.messages:
             self._send(ready.messages)
         for write in ready.writes:
@@ -442,7 +453,7 @@ class Host:
         return self._loop.time()
 
     def client_proved(self, client: ClientConnection, subject: str) -> None:
-        """Note that a client has shown a certificate before its first request, or needs none."""
+        """Record that a client presented a certificate before its first request, or does not need one."""
         if client.conn in self.clients.open and not self._stopped:
             client.may_ask = True
             self.inputs.client_proved(client.conn, subject, subject in self.config.operators, monotonic())
@@ -479,7 +490,7 @@ class Host:
         """Pass a client's bytes to the core, and schedule the next step."""
         now = monotonic()
         is_local = conn in self.replica.frontend.read_only_sessions.local
-        is_ping = data == PING and not is_local  # this replica answers those of its read-only sessions by itself
+        is_ping = data == PING and not is_local  # pings of read-only sessions are handled locally
         if not self._timed and not is_ping:
             self._timed, self._timed_at = conn, now
         others_wait = is_ping and self._timer is not None and bool(self.replica.frontend.heartbeats.heard)
@@ -487,13 +498,13 @@ class Host:
             self._notice_sleep(now)
         try:
             self.inputs.client_data(conn, data, now)
-        except Exception as bug:  # noqa: BLE001 -- no bytes of a client may raise anything
+        except Exception as bug:  # noqa: BLE001 -- client input must never raise, so this is a bug
             self._stop_after_bug(bug)
         if self._flush_due:
             return
         if not is_ping:
             self.poke()
-        # A ping goes to the leader in a batch with others: nothing to do until that batch is due.
+        # Pings are forwarded to the leader in batches, so there is nothing to do until the batch is due.
         elif not others_wait:
             due = self.replica.next_deadline()
             if due > now:
@@ -510,7 +521,7 @@ class Host:
         self._wall_offset_ms = offset_ms
 
     def client_flow(self, conn: int, *, full: bool) -> None:
-        """Tell the core that a client's send buffer is full, or has room again."""
+        """Tell the core that a client's send buffer is full, or has drained."""
         if conn in self.clients.open and not self._stopped:
             self.inputs.client_flow(conn, full, monotonic())
             self.poke()
@@ -582,7 +593,7 @@ class Host:
         self.warn_limited(f"peer {connection.peer}: {reason}", f"a peer connection is refused: {reason}")
 
     def disk_rolled_back(self, peer: int, reason: str) -> bool:
-        """Tell the core that a peer reports this disk as rolled back. False if the peer has only judged a late hello."""
+        """Tell the core that a peer reports this disk as rolled back. Returns False if the peer only saw a delayed hello."""
         if self._stopped:
             return True
         counts: bool = self.inputs.disk_rolled_back(peer, reason, monotonic())
@@ -719,7 +730,7 @@ class Host:
             self.poke()
 
     def failed(self, reason: str) -> None:
-        """Stop the replica at once, and pass the reason on."""
+        """Stop the replica immediately, and report the reason to `on_stop`."""
         if not self._stopped:
             self._stopped = True
             self._on_stop(reason)

@@ -1,7 +1,7 @@
-"""Access control for HTTP: with `tls` the port uses HTTPS, and most routes need a login.
+"""TLS and access control for the HTTP port. With `tls` the port serves HTTPS, and most routes require authentication.
 
-uvicorn serves the requests, and `TlsConnection` encrypts them. So handshakes run in a thread, where they do not delay
-heartbeats, and a new certificate is used from the next connection on. Read `refusal` first.
+uvicorn handles the requests, and `TlsConnection` encrypts them. Handshakes therefore run in a thread, where they do not
+delay heartbeats, and a renewed certificate applies from the next connection. `refusal` has the access rules.
 """
 
 from __future__ import annotations
@@ -46,7 +46,7 @@ NO_LOGIN: Final = (
 
 
 class Caller:
-    """The client of one connection to a port with TLS. The connection is closed when no request comes within `GREETING_S`.
+    """The client of one HTTPS connection. The connection is closed if no request arrives within `GREETING_S`.
 
     Args:
         among: the set of connected callers, which holds this one until it disconnects.
@@ -99,7 +99,7 @@ class _Http(H11Protocol):
 
 
 class Https:
-    """Creates the protocol of each accepted connection, in place of uvicorn's own class."""
+    """The protocol factory that uvicorn calls for each incoming connection, instead of its own protocol class."""
 
     def __init__(self, host: Host, security: Security) -> None:
         self.host = host
@@ -181,11 +181,7 @@ class _TlsDetector(asyncio.Protocol):
 
 
 class AuthMiddleware:
-    """ASGI middleware that refuses requests without the needed login, and passes the others on.
-
-    Args:
-        app: the routes.
-    """
+    """ASGI middleware that rejects requests without the required credentials."""
 
     def __init__(self, host: Host, app: ASGIApp) -> None:
         self._host = host

@@ -1,6 +1,7 @@
-"""Clients inside the replica, for what an operator does on the page: they use the same way as every client.
+"""A client inside the replica's process, for the actions that operators take on the dashboard.
 
-They connect in memory, with the rights of an operator, make their change, and end their session.
+It connects in memory with an operator's permissions, makes its change, and closes its session. Its requests take the
+same path through the core as any other client's.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ SESSION_MS: Final = 4_000
 
 
 class _Memory(asyncio.Transport):
-    """The connection: what the replica writes becomes frames in a queue."""
+    """An in-memory transport that splits what the replica writes into frames, and queues them."""
 
     def __init__(self) -> None:
         super().__init__({"peername": ("127.0.0.1", 0)})

@@ -1,7 +1,7 @@
-"""A replica's own measurements, which cost next to nothing, and the names of the metrics.
+"""A replica's counters and histograms, which are cheap enough for the hot path, and the names of its metrics.
 
-`FAMILIES` lists the metrics that Prometheus gets; docs/reference/metrics.md explains them. `Measures` holds what the host
-counts.
+`FAMILIES` lists the metrics that Prometheus scrapes; docs/reference/metrics.md explains them. `Measures` holds the
+values.
 """
 
 from __future__ import annotations
@@ -131,7 +131,7 @@ class Histogram:
 
 
 class Latency:
-    """Latency of requests in microseconds. Only one request at a time is measured, not each."""
+    """Request latency in microseconds. It is sampled: only one request at a time is measured."""
 
     __slots__ = ("count", "max", "min", "sum")
 

@@ -1,4 +1,4 @@
-"""Open a replica: its store, the state from its latest snapshot, and the recorder. Read `open_replica`."""
+"""Starts a replica from its data directory: opens the store, restores the latest snapshot, and sets up the recorder."""
 
 from __future__ import annotations
 

@@ -1,9 +1,11 @@
-"""The operator's actions over HTTP: `POST /operator/ACTION` with a JSON object, answered by a JSON object.
+"""Operator actions over HTTP: `POST /operator/ACTION` takes a JSON object and returns one.
 
-These routes change the cell. So a request must have the content type JSON and name this replica by an IP address or as
-localhost: no web page can make a browser send that without a preflight request.
+These routes change the cell, so they guard against cross-site requests and DNS rebinding. A request must have the JSON
+content type, which a browser does not send across origins without a preflight request. Its `Host` header must be an IP
+address, localhost, or a host name that the cell's configuration contains.
 
-A refused action answers 409 with `{"error": sentence}`, one that cannot be done now 503, an invalid request 400.
+Errors are `{"error": message}`, with status 400 for an invalid request, 409 for a rejected action, and 503 for an
+action that cannot be completed now.
 """
 
 from __future__ import annotations
@@ -62,13 +64,7 @@ BODY_BYTES_MAX: Final = 64 * 1024
 
 
 def operator_routes(host: Host, edit: Edit | None, shared: DashboardState) -> list[Route]:
-    """The routes for the operator's actions at one replica.
-
-    Args:
-        host: of the replica.
-        edit: see `PageActions`.
-        shared: see `PageActions`.
-    """
+    """The routes of all operator actions. See `PageActions` for `edit` and `shared`."""
     operator, page = Operator(host), PageActions(host, edit, shared)
     return [
         _route(host, "transfer-leader", operator.transfer_leader),
@@ -86,7 +82,7 @@ def operator_routes(host: Host, edit: Edit | None, shared: DashboardState) -> li
 
 
 class Operator:
-    """The operator's actions. Each one waits until it is done, and returns the result."""
+    """Leadership transfer and membership changes. Each action waits until it has finished, and returns the result."""
 
     def __init__(self, host: Host) -> None:
         self._host = host

@@ -1,4 +1,4 @@
-"""What an operator does on the live page beyond the members: break a lock, drain an instance, change live settings."""
+"""The dashboard's actions other than membership changes: break a lock, drain an instance, change dynamic configuration."""
 
 from __future__ import annotations
 
@@ -37,16 +37,15 @@ KEPT_MS: Final = 24 * 60 * 60 * 1_000
 
 
 class Refused(SynodError):
-    """The present state of the cell does not allow the action. Nothing was changed."""
+    """The current state of the cell does not allow the action. Nothing was changed."""
 
 
 class PageActions:
-    """The actions. Each one waits until it is done, and returns the result. Requests may say `why`, for the log.
+    """The dashboard's actions. Each waits until it has finished, and returns the result. A request's `why` is logged.
 
     Args:
-        host: of the replica.
         edit: changes live settings, given a function that connects a client and the request; None if this process cannot: the
-            classes for that belong to rooms that the server does not know.
+            classes for that are in packages that the server must not import.
         shared: learns what was changed, so that the page shows it at once.
     """
 

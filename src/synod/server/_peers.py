@@ -1,8 +1,8 @@
-"""Connections between replicas: one for messages and one for bulk, dialled by the higher id.
+"""The connections between two replicas: a main connection for consensus messages, and a bulk connection for large data.
 
-A frame is a 4-byte length and a message. The first frame of either side is a byte that says which of the two
-connections this is, and a hello; nothing else is read before that hello was accepted. A replica that refuses a peer
-answers with another byte and the reason, so that the refused peer can log it too.
+A frame is a 4-byte length followed by a message. Each side's first frame is one byte for the kind of connection,
+followed by a `Hello`. Nothing else is processed until that hello is accepted. A replica that rejects a peer responds
+with `REFUSED` and the reason, so that the peer can log it too. `_dialer` opens the connections.
 """
 
 from __future__ import annotations
@@ -74,12 +74,12 @@ class PeerEvents(Protocol):
 
 
 class PeerConnection:
-    """One connection to a peer, dialled or accepted.
+    """The asyncio protocol of one connection to a peer, outgoing or incoming.
 
     Args:
-        dialled: the id of the peer that this replica dialled; None for an accepted connection.
-        bulk: whether this is the bulk connection. An accepted connection learns it from the first frame.
-        look: whether the connection ends after the hellos; see `LOOK`.
+        dialled: the id of the peer that this replica dialed; None for an incoming connection.
+        bulk: whether this is the bulk connection. An incoming connection learns that from its first frame.
+        look: whether the connection is only a disk check, which ends after the hellos; see `LOOK`.
     """
 
     def __init__(self, host: PeerEvents, *, dialled: int | None = None, bulk: bool = False, look: bool = False) -> None:

@@ -1,8 +1,8 @@
-"""The flight recorder: writes down every input of a replica, so that `synod replay` can repeat the run.
+"""The flight recorder: records every input of a replica, so that `synod replay` can reproduce the run.
 
 A `Replica` is deterministic: its outputs follow from its initial state and the order of its inputs. So a recording holds
-the initial state, the calls, and a running hash of the outputs. It begins when the process starts, because only a start
-from the disk can be repeated exactly. It ends when its share of the configured bytes is used up.
+the initial state, the calls, and a running hash of the outputs. It starts when the process starts, because only a start
+from the disk can be repeated exactly. It ends when its share of the configured bytes is exhausted.
 
 A recording contains what clients sent: values, session passwords, credentials. Only its owner can read it, as with the data
 directory.
@@ -302,7 +302,7 @@ class Recorder:
 
 
 class _Recorded:
-    """A replica whose inputs are recorded before it gets them, and its outputs before the host gets them."""
+    """A proxy for a replica. It records each input before the replica receives it, and each output before the host does."""
 
     def __init__(self, recorder: Recorder, replica: Replica) -> None:
         self._recorder = recorder

@@ -1,6 +1,7 @@
-"""Load certificates, operators and `accept_plain`: at the start of a replica, and again while it runs.
+"""Loads a replica's certificate at startup, and reloads the certificate, the operators and `accept_plain` while it runs.
 
-The files are checked every 10 s and on SIGHUP. If they cannot be used, the previous ones stay in use.
+The certificate files are checked every 10 s and on SIGHUP. If the new files are unusable, the previous certificate
+stays in use.
 """
 
 from __future__ import annotations
@@ -71,7 +72,6 @@ class Renewal:
     """Reloads the certificate when its files change, and the config on SIGHUP.
 
     Args:
-        host: of the replica.
         security: the certificate in use; None in plain text.
         again: reads the config again; None if it has no file.
     """

@@ -39,6 +39,8 @@ SLOTS_TOLD: Final = 10_000
 
 @dataclass(frozen=True, slots=True)
 class _Recovered:
+    """The state that the recorded replica recovered from its log at startup."""
+
     promised: Ballot
     entries: tuple[Entry, ...]
     chosen_mark: Slot

@@ -1,4 +1,4 @@
-"""Look up the host names of peers in threads, and remember the addresses in case the name service fails later."""
+"""Resolves the host names of peers in threads, and caches the addresses in case DNS fails later."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ async def in_thread(work: Callable[[], T]) -> T:
 
 
 class Resolver:
-    """The addresses of this replica's peers by host name."""
+    """Resolves host names, and falls back to the last known addresses."""
 
     def __init__(self) -> None:
         self._known: dict[str, list[str]] = {}

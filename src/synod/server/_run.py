@@ -1,4 +1,4 @@
-"""Run one replica in this process: open its sockets, start it, and stop it after a leader transfer."""
+"""Runs one replica in this process: opens its sockets, starts it, and transfers leadership before it shuts down."""
 
 from __future__ import annotations
 
@@ -51,9 +51,9 @@ class Server:
         again: reads the config again, for `reload`.
         owns_process: see `Host`.
         wall: see `Host`.
-        connection_filter: given the protocol of a new client, returns the one that its connection begins with. `local` turns away
-            clients in this way.
-        edit: changes live settings for the page; see `PageActions`.
+        connection_filter: given the protocol of a new client, returns the one that its connection begins with. `local` uses it to
+            simulate network failures.
+        edit: changes dynamic configuration for the dashboard; see `PageActions`.
     """
 
     def __init__(
@@ -330,7 +330,7 @@ def serve(config: Config, again: Callable[[], Config] | None = None, edit: Edit 
     Args:
         config: of the replica.
         again: reads the config again on SIGHUP, for the settings that can change while the replica runs.
-        edit: changes live settings for the page; see `PageActions`.
+        edit: changes dynamic configuration for the dashboard; see `PageActions`.
 
     Returns:
         0 after a clean stop, 1 if the cell has removed this replica, 2 for a mistake of the user, 3 if the replica had to stop

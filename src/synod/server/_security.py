@@ -1,8 +1,8 @@
-"""TLS on the ports for clients and peers: this replica's certificate, and the checks of the other side's.
+"""TLS on the client and peer ports: this replica's certificate, and verification of the other side's certificate.
 
-The first byte of a connection tells TLS from plain text. Between replicas both sides show a certificate. A URI in it names
-the cell and the replica, and is compared as a whole: by the dialling side before it sends its hello, by the other side
-before it reads that hello. Read `TlsDetector` first.
+The first byte of a connection distinguishes TLS from plaintext; see `TlsDetector`. Replicas use mutual TLS. A URI in
+each certificate identifies the cell and the replica, and must match exactly. The dialing side checks it before sending
+its hello, and the accepting side checks it before reading that hello.
 """
 
 from __future__ import annotations
@@ -37,13 +37,10 @@ class TlsEvents(Protocol):
 
 
 class Security:
-    """The certificate in use, and the kinds of connections that may use plain text.
-
-    Args:
-        config: a config with `tls`.
+    """The certificate in use, and the kinds of connections that may use plaintext. The config must have `tls`.
 
     Raises:
-        CertError: the files of the certificate cannot be used; the text says why.
+        CertError: the certificate files are unusable; the message says why.
     """
 
     def __init__(self, config: Config) -> None:
@@ -168,9 +165,9 @@ def _sentence(reason: Exception, peer: str) -> str:
 
 
 class TlsDetector:
-    """An accepted connection until its first byte shows whether it uses TLS or plain text.
+    """The protocol of an incoming connection until its first byte shows whether it uses TLS or plaintext.
 
-    In plain text the connection then uses the transport directly.
+    It then hands the transport to a `TlsConnection`, or directly to the connection.
 
     Args:
         connection: the protocol that takes over.

@@ -1,4 +1,4 @@
-"""The parts of `/status`, `/readyz` and the operator's answers that come from the core."""
+"""A replica's status: the values behind `/status`, `/readyz`, the metrics and the four-letter words."""
 
 from __future__ import annotations
 

@@ -1,8 +1,9 @@
-"""TLS between the transport of a socket and the connection above it.
+"""A TLS layer between a socket's transport and the client or peer connection above it.
 
-A `TlsConnection` acts as a protocol for the transport and as a transport for the connection, so neither needs to know about
-TLS. Python's `ssl` works on two memory buffers here. So the bytes of a turn are encrypted and written at once, and a
-handshake can run in a thread, where it does not delay heartbeats: OpenSSL releases the GIL.
+A `TlsConnection` is a protocol to the transport and a transport to the connection, so neither needs to know about TLS.
+Python's `ssl` works on two memory buffers here. That allows all bytes of one event loop iteration to be encrypted and
+written together. It also allows handshakes to run in a thread, where they do not delay heartbeats because OpenSSL
+releases the GIL.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ Work = Callable[[], None]
 
 
 class Handshakes:
-    """A thread that computes handshakes one after the other. Those with peers come first."""
+    """A thread that computes TLS handshakes one at a time. Peers have priority over clients."""
 
     def __init__(self) -> None:
         self._waiting: queue.PriorityQueue[tuple[int, int, Work | None]] = queue.PriorityQueue()
@@ -161,7 +162,7 @@ class TlsConnection:
             self._above.pause_writing()
 
     def resume_writing(self) -> None:
-        """Pass on that the socket's buffer has room again."""
+        """Pass on that the socket's send buffer has drained."""
         if self._is_open:
             self._above.resume_writing()
 

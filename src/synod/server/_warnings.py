@@ -1,4 +1,4 @@
-"""Warnings about risks to a cell that works at the moment: in the log once a day, and in `synod status`."""
+"""Warnings about risks to a cell that currently works. They are logged once a day, and shown by `synod status`."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ async def log_warnings(current: Callable[[], Iterable[str]]) -> None:
 
 
 class UnreachablePeers:
-    """The peers that this replica has called in vain since some time, with the reason of the last attempt."""
+    """The peers that this replica cannot connect to, with the time of the first failure and the reason for the last."""
 
     def __init__(self) -> None:
         self._known: dict[int, tuple[float, str]] = {}

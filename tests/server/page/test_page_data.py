@@ -285,7 +285,7 @@ async def test_a_circle_ends_when_one_client_stops_waiting():
 
 
 async def _seen(sessions: dict[str, tuple[int, ...]]):
-    """Return a view and its view of locks, whose contenders came long ago."""
+    """Return a view and the locks visible in it, whose contenders came long ago."""
     queues = {
         f"/{name}".encode(): Queue(
             f"/{name}".encode(), [contender(name, one, place) for place, one in enumerate(order)]

@@ -1,7 +1,7 @@
-"""`synod.local()`: a cell of one replica inside this process, for development and tests.
+"""`synod.local()`: a single-replica cell inside this process, for development and tests.
 
-It uses the ordinary server and storage, on a free loopback port and an event loop in its own thread. Its data is in
-memory or in a directory. May import server, client, storage and base.
+It runs the regular server and storage on a free loopback port, with an event loop in a dedicated thread. Its data is in
+memory or in a directory.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
-"""The door of a local cell: it cuts the connections of clients, as a failing network would.
+"""Simulates network failures between clients and a local cell, for `LocalCell.cut`.
 
-A test asks for that with `LocalCell.cut`. The replica does not know of it: a client that is cut off just does not reach
-it. Read `ConnectionFilter.cut`, then `_NewConnection.data_received`, which recognizes a client that comes back.
+The replica is not involved: a disconnected client simply cannot reach it. `ConnectionFilter.cut` closes the
+connections, and `_NewConnection.data_received` recognizes a client that tries to reconnect.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _ALL: Final = 0
 
 
 class ConnectionFilter:
-    """Lets clients in, unless they are cut off. All methods run on the cell's event loop."""
+    """Accepts connections, except from sessions that are cut off. All methods run on the cell's event loop."""
 
     def __init__(self) -> None:
         self._closed_until: dict[int, float] = {}
@@ -52,7 +52,7 @@ class ConnectionFilter:
 
 
 class _NewConnection:
-    """A connection until its first bytes, which name the client's session. Then the server's protocol takes over."""
+    """The protocol of a connection until its first bytes identify the session. Then the server's protocol takes over."""
 
     def __init__(self, connection_filter: ConnectionFilter, client: Any) -> None:  # noqa: ANN401 -- as above
         self._filter = connection_filter
@@ -60,7 +60,7 @@ class _NewConnection:
         self._transport: Any = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Register the client at once, as without a door."""
+        """Register the client at once, as without a filter."""
         self._transport = transport
         self._client.connection_made(transport)
         if self._filter.is_closed(_ALL):

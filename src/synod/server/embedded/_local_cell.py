@@ -1,4 +1,4 @@
-"""The cell of `synod.local()`, and its use as a client."""
+"""`LocalCell`: starts the embedded server, acts as its client, and injects faults for tests."""
 
 from __future__ import annotations
 

@@ -1,8 +1,8 @@
-"""The live page of a replica: stuck locks and their clients, services, jobs, settings and the tree.
+"""A replica's dashboard: blocked locks and their clients, services, jobs, settings, and a browser for the tree.
 
-Everything is read from this replica's own memory, in short steps, and only while a browser asks. Read `_authorized_view` first: it is what
-the page may see. `_locks` finds the locks, `_diagnosis` says what is stuck, `_routes` serves the pages and their data.
-`_result_cache` shares results among viewers, and limits their cost.
+All data is read from this replica's memory, in short time slices, and only on request. Start with `_authorized_view`,
+which applies ACLs to everything that is shown. `_locks` finds the locks, `_diagnosis` reports problems, and `_routes`
+serves the files and the data. `_result_cache` shares results among viewers and limits their CPU cost.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""What one viewer may see of a replica's state: the same as through a client with the same login."""
+"""Read access to a replica's tree for one dashboard user, who sees only what a client with the same credentials could read."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ TEXT_BYTES_MAX: Final = 64 * 1024
 
 
 class AuthorizedView:
-    """A replica's state, as a caller with these identities may read it.
+    """A replica's state, filtered by the ACLs for one user.
 
     Args:
-        tree: the present state; take a new `AuthorizedView` for each request, as a replica may take over a snapshot.
-        identities: what the caller has proved.
-        status: the document of `/status`.
-        wall_ms: the time.
-        may_act: whether the caller is an operator.
+        tree: the current tree. Create a view for each request, because installing a snapshot replaces the tree.
+        identities: the user's authenticated identities.
+        status: the result of `host_status`.
+        wall_ms: the current time.
+        may_act: whether the user is an operator.
     """
 
     def __init__(

@@ -1,4 +1,4 @@
-"""The tree of znodes: one znode with its children, and a search in all paths."""
+"""The tree browser: shows one znode with its children, and searches all paths."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ HITS_MAX: Final = 100
 
 
 class TreeBrowser:
-    """Looks at the tree for all viewers of a page."""
+    """Lists and searches znodes for all viewers."""
 
     def __init__(self) -> None:
         self._searching = asyncio.Lock()

@@ -1,7 +1,7 @@
-"""What callers report of the instances of a service: requests in flight, and instances that they avoid.
+"""What callers report about the instances of a service: their requests in flight, and the instances that they avoid.
 
-Callers write nothing until they are asked, and stop a minute later (`synod.service`'s `Reports`). So the page asks while a user
-looks at its services.
+Callers write reports only on request, and stop a minute later. The dashboard therefore keeps requesting reports while a
+user has the list of services open.
 """
 
 from __future__ import annotations
@@ -31,11 +31,7 @@ Ask = Callable[[list[str]], Awaitable[None]]
 
 
 class Callers:
-    """Asks for reports, for all viewers of a page.
-
-    Args:
-        ask: see `Ask`.
-    """
+    """Requests reports on behalf of all viewers, at most once per `AGAIN_S`."""
 
     def __init__(self, ask: Ask) -> None:
         self._ask = ask

@@ -1,7 +1,7 @@
-"""The troubles of a cell: each as a sentence with its causes.
+"""Diagnoses the problems of a cell, and describes each with a title and its causes.
 
-`act` means that an operator must do something, `scan` that it may pass by itself. The sentences are keys of the page's table of
-translations: `{0}` stands for a part that the page fills in.
+The severity `act` means that an operator must intervene, and `look` that the problem may resolve itself. The messages
+are keys in the dashboard's translation table; `{0}` is a placeholder that the browser fills in.
 """
 
 from __future__ import annotations

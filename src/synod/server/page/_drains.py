@@ -1,7 +1,7 @@
-"""The instances that an operator drains: which entries belong to one, and the wish for each.
+"""Finds the registry entries of a service instance, and the operators' requests to drain instances.
 
-`/drains/SERVICE/INSTANCE` exists while the instance shall take no new requests. It says who asked for that, when and why. The
-instance follows it by itself, and shows the weight 0 (`synod.framework.shards.Drain`).
+`/drains/SERVICE/INSTANCE` exists while the instance should take no new requests. It records who requested the drain,
+when and why. The instance watches that znode, and publishes a weight of 0 in response (`synod.framework.shards.Drain`).
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The latest lines of the replica's log, for operators: elections, changes of the members, broken locks, trouble with disks."""
+"""The replica's recent log lines, for operators: elections, membership changes, broken locks and disk problems."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ EVENTS_MAX: Final = 50
 
 
 class LogEvents(logging.Handler):
-    """Keeps the latest lines in memory, from the start of the replica on."""
+    """A logging handler that keeps the most recent lines in memory."""
 
     def __init__(self) -> None:
         super().__init__(logging.INFO)

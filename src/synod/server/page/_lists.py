@@ -1,4 +1,4 @@
-"""The services, jobs and settings of a cell, from what they store there."""
+"""Builds the dashboard's lists of services, jobs and settings from the znodes that these features store."""
 
 from __future__ import annotations
 

@@ -1,8 +1,10 @@
-"""The locks of a cell, from the names of the znodes in them.
+"""Finds the locks of a cell, and the deadlocks among them, from the names of ephemeral znodes.
 
-A lock is a directory with ephemeral, numbered znodes, one for each contender; the lowest number holds it. The marks in the names
-are those of synod and kazoo (`__lock__`) and of Curator (`-lock-`). Names of synod also say where the contender runs:
-`PROGRAM.HOST.PID.TASK-<digits>__lock__<number>`.
+A lock is a directory with one ephemeral sequential znode for each holder or waiter (a "contender"). The lowest sequence
+number holds the lock. The name contains a marker: `__lock__` for synod and kazoo, `-lock-` for Curator. synod's names
+also say where the contender runs: `PROGRAM.HOST.PID.TASK-<digits>__lock__<number>`.
+
+A deadlock is a cycle in the graph of which task waits for which.
 """
 
 from __future__ import annotations
@@ -42,10 +44,10 @@ SHARED: Final = (READ_LOCK_MARK.encode(), LEASE_MARK.encode())
 """Marks of contenders that do not exclude each other."""
 
 LONG_MS: Final = 60_000
-"""A wait for a lock that is worth a look."""
+"""A wait for a lock that is reported as long."""
 
 BRIEF_MS: Final = 2_000
-"""Minimum wait in a cycle of known tasks: many locks are waited for with a timeout, and queues change during a look."""
+"""Minimum wait in a cycle of known tasks: many locks are waited for with a timeout, and queues change during a scan."""
 
 QUEUE_MAX: Final = 10
 """Contenders of a lock that a list shows."""
@@ -60,14 +62,14 @@ IDENTIFIER_BYTES_MAX: Final = 200
 """Maximum part of a contender's identifier that is shown."""
 
 PATHS_PER_CHECK: Final = 1_000
-"""Paths that are sorted into their directories between two looks at the clock."""
+"""Paths that are sorted into their directories between two checks of the clock."""
 
 VIEWS_MAX: Final = 100
-"""Views of one look that are kept for viewers with other rights."""
+"""Maximum number of `VisibleLocks` that one scan caches, one for each set of permissions."""
 
 
 class Origin(NamedTuple):
-    """Where a contender runs, as its name tells it."""
+    """Where a contender runs, parsed from the name of its znode."""
 
     what: str
     host: str
@@ -77,19 +79,17 @@ class Origin(NamedTuple):
 
 @dataclass(slots=True)
 class Contender:
-    """One client in the queue of a lock.
+    """A holder of a lock, or a waiter.
 
     Args:
-        path: of its znode.
-        session: that owns it.
-        since_ms: when it came.
+        since_ms: when its znode was created.
         token: its fencing token.
         is_shared: whether others of its kind may hold the lock at the same time.
-        identifier: the text that it gave, shown only to users that may read its znode.
-        origin: what its name tells; None if it tells nothing.
+        identifier: the text that the client supplied, shown only to users who may read its znode.
+        origin: None if the znode's name does not contain it.
 
     Attributes:
-        task: identifies what waits as one: the task if the name tells it, else the session.
+        task: the unit that waits: the task if the origin is known, otherwise the session.
     """
 
     path: bytes
@@ -150,9 +150,9 @@ class Queue:
         return self.contenders[len(self.holders()) :]
 
     def present(self, tree: Tree) -> Queue | None:
-        """Return it without the contenders that have left since the look; None if no client is in it any more.
+        """Return it without the contenders that have left since the scan; None if no client is in it any more.
 
-        A busy lock has only new contenders a moment after the look. So it is read again if few of the old ones are left.
+        A busy lock has only new contenders a moment after the scan. So it is read again if few of the old ones are left.
         """
         left = [one for one in self.contenders if one.path in tree.nodes]
         if len(left) == len(self.contenders):
@@ -161,14 +161,14 @@ class Queue:
 
 
 class VisibleLocks(NamedTuple):
-    """The locks that a viewer may see.
+    """The part of a scan that one viewer may see.
 
     Args:
-        waited: those for which clients wait, the longest wait first.
-        held: how many there are in all.
-        waiting: how many clients wait.
-        cycles: of clients that wait for each other: in each, the holders of the locks that it consists of.
-        queues: the locks in these cycles, by their paths.
+        waited: the locks that have waiters, the longest wait first.
+        held: the total number of held locks.
+        waiting: the total number of waiters.
+        cycles: the wait cycles, each as the holders of its locks.
+        queues: the locks in these cycles, by path.
     """
 
     waited: list[Queue]
@@ -190,7 +190,7 @@ class VisibleLocks(NamedTuple):
 
 
 class LockScan:
-    """What one look at all locks has found. What it means for viewers with the same rights is computed once."""
+    """The result of one scan of all locks. Viewers with the same permissions share one `VisibleLocks`."""
 
     def __init__(self, queues: dict[bytes, Queue], looked_ms: int) -> None:
         self.looked_ms = looked_ms
@@ -202,7 +202,7 @@ class LockScan:
         self._cost = TimeSlice()
 
     async def sort(self, time_slice: TimeSlice) -> None:
-        """Sort the queues, and find the contenders that wait. The time of later views is added to these steps."""
+        """Sort the queues, and find the contenders that wait. The time of later views is added to this time slice."""
         self._cost = time_slice
         for queue in self._queues.values():
             if len(queue.contenders) > 1:
@@ -289,13 +289,13 @@ class LockScan:
 
 
 class LockScanner:
-    """Looks at all locks of a cell. It keeps the queues of the last look: to read the names in them is most of the work."""
+    """Scans all locks of a cell. It reuses unchanged queues from the last scan, because parsing names is most of the work."""
 
     def __init__(self) -> None:
         self._known: dict[bytes, tuple[int, list[bytes], Queue]] = {}  # with the directory's pzxid and ephemerals
 
     async def scan(self, tree: Tree, wall_ms: int, time_slice: TimeSlice) -> LockScan:
-        """Return what a new look finds."""
+        """Scan all locks."""
         known, queues = {}, {}
         for directory, paths in (await _ephemerals(tree, time_slice)).items():
             node, kept = tree.nodes.get(directory or b"/"), self._known.get(directory)
@@ -310,7 +310,7 @@ class LockScanner:
             if kept[2].contenders:
                 queues[directory] = kept[2]
             await time_slice.checkpoint()
-        if not self._known:  # the first look reads all names, so its time says nothing about the next one
+        if not self._known:  # the first scan reads all names, so its time says nothing about the next one
             time_slice.took = 0
         self._known = known
         scan = LockScan(queues, wall_ms)
@@ -343,7 +343,7 @@ def _add(queue: Queue, tree: Tree, path: bytes) -> None:
 
 
 class Ephemeral(Protocol):
-    """What tells a contender: its znode, or what is known of one that is gone."""
+    """The fields that a contender is built from: those of its znode, or of the record of a deleted znode."""
 
     owner: int
     ctime: int

@@ -1,4 +1,4 @@
-"""Why the last holders of a lock lost it. Each replica knows what has happened since its start: see `synod.core.tree`'s `Losses`."""
+"""Why the previous holders of a lock lost it. A replica knows only the losses since it started: see `synod.core.tree`."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ TAKEN_MAX: Final = 1_000
 
 
 class Losses:
-    """The lost locks that this replica knows of, by their paths. All viewers share them."""
+    """An index of this replica's lost locks by path, shared by all viewers."""
 
     def __init__(self) -> None:
         self._taken: OrderedDict[str, tuple[str, str]] = OrderedDict()

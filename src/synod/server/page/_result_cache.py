@@ -1,8 +1,9 @@
-"""Results that the viewers of a page share, and the one budget of CPU time for all of them.
+"""Caches the dashboard's results for all viewers, within one budget of CPU time.
 
-A result that took `t` seconds is used for `REST * sqrt(t) * S` seconds, where `S` is the sum of `sqrt(t)` over the results in
-use. Together they then take one part in `REST` of a core, however many pages, searches and logins there are. A result that is
-alone rests `REST` times what it took. Beside a costly one, a cheap one is still renewed often.
+A result that took `t` seconds is cached for `REST * sqrt(t) * S` seconds, where `S` is the sum of `sqrt(t)` over all
+results in use. Together they then use `1 / REST` of a CPU core, however many pages, searches and users there are. A
+single result is cached for `REST` times its cost. A cheap result is still refreshed often when an expensive result is
+also in use.
 """
 
 from __future__ import annotations
@@ -31,7 +32,7 @@ RESULTS_MAX: Final = 200
 
 
 class _CachedResult:
-    """One result, or the work on it."""
+    """One result, or the task that is computing it."""
 
     def __init__(self, make: Callable[[TimeSlice], Awaitable[Any]], at_least_s: float) -> None:
         self.time_slice = TimeSlice()
@@ -54,7 +55,7 @@ class _CachedResult:
 
 
 class ResultCache:
-    """The results of all viewers. The key of one that depends on access lists contains the viewer's identities."""
+    """The cached results. If a result depends on ACLs, its key must contain the viewer's identities."""
 
     def __init__(self) -> None:
         self._kept: dict[Hashable, _CachedResult] = {}

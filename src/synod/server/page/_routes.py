@@ -1,4 +1,4 @@
-"""The routes of the page: its files, and its data as JSON."""
+"""The dashboard's HTTP routes: its static files, and its data as JSON."""
 
 from __future__ import annotations
 
@@ -59,11 +59,11 @@ Authorize = Callable[[Request], "AuthorizedView | str"]
 
 
 class DashboardState:
-    """What all viewers of a replica's page share.
+    """The state that all viewers of a replica's dashboard share.
 
     Args:
-        events: what the log says.
-        ask: asks the callers of services for reports.
+        events: the recent log lines.
+        ask: requests reports from the callers of services.
     """
 
     def __init__(self, events: LogEvents, ask: Ask) -> None:
@@ -76,7 +76,7 @@ class DashboardState:
 
 
 class EncodedDocument(NamedTuple):
-    """A document as it is sent, with its ETag."""
+    """A document with its JSON encoding and its ETag."""
 
     document: Document
     body: bytes

@@ -1,4 +1,4 @@
-"""Long looks at a replica's state, in pieces between which the replica does its other work."""
+"""Cooperative time slicing, so that a long scan of the tree does not block the replica's event loop."""
 
 from __future__ import annotations
 
@@ -11,10 +11,10 @@ SLICE_S: Final = 0.002
 
 
 class TimeSlice:
-    """Call `checkpoint` after each round of a long loop.
+    """Yields to the event loop every `SLICE_S`. Await `checkpoint` after each iteration of a long loop.
 
     Attributes:
-        took: seconds of CPU time, without the pauses: a busy machine shall not make the page slower still.
+        took: the CPU time used, in seconds. Pauses are excluded, so that a busy machine does not slow refreshes further.
     """
 
     def __init__(self) -> None:
