@@ -20,7 +20,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 import synod
 from client.client_systems import wait_until
 from synod.base import find_telemetry, hook, measure, span
-from synod.framework.service._observed import failed_attempt, observed
+from synod.framework.service.transport._tracing import failed_attempt, observed
 from synod.integrations.telemetry import METRICS, OpenTelemetry, _opentelemetry
 
 PAGE = Path(__file__).parents[3] / "docs" / "reference" / "telemetry.md"

@@ -241,7 +241,9 @@ import sys
 loaded = {name for name in sys.modules if name.startswith("synod")}
 
 def test_that_uses_no_cell():
-    assert loaded == {"synod", "synod.testing", "synod.integrations.testing._no_rewrite"}
+    assert loaded == {
+        "synod", "synod.testing", "synod.integrations", "synod.integrations.testing", "synod.integrations.testing._no_rewrite"
+    }
 
 def test_that_uses_one(synod_cell):
     import synod
