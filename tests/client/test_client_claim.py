@@ -12,7 +12,7 @@ import pytest
 import synod
 from client.claims_world import run_story
 from client.client_systems import PATIENCE_S, end_raised_at, expire, wait_until
-from synod.base import BadArguments, LocalProtocolError, LockLost, UserError
+from synod.base import BadArguments, ConnectionLoss, LocalProtocolError, LockLost, UserError
 from synod.client import JobRecord
 from synod.client._claim import Tick, claim
 
@@ -218,6 +218,21 @@ async def test_a_claim_that_is_lost_before_its_work_begins_is_given_back(local_h
         return await other.claim(root, due=5)
 
     await wait_until(claimed, "the tick that was given back")
+
+
+async def test_a_claim_whose_request_was_lost_does_not_start_a_run(local_hosts, client, root, monkeypatch):
+    """A run starts only after the cell has confirmed the claim. Here another client wins the tick first."""
+    cell, other = await client(local_hosts), await client(local_hosts)
+    winners = []
+
+    async def lose_request(*_args, **_options):
+        winners.append(await other.claim(root, due=NOON))
+        raise ConnectionLoss("the request never reached the cell")
+
+    monkeypatch.setattr(cell, "multi", lose_request)
+    assert await cell.claim(root, due=NOON) is None
+    [winner] = winners
+    await winner.end()
 
 
 def test_threads_claim_as_well(local_hosts, root):
