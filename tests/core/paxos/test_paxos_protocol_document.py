@@ -31,7 +31,7 @@ from synod.core.paxos import (
 )
 from synod.core.replica import _messages as own
 from synod.core.replica._options import ReplicaOptions
-from synod.server import _peers
+from synod.server import _dialer, _peers
 
 TEXT = (Path(__file__).parents[3] / "docs" / "PROTOCOL.md").read_text()
 B = Ballot(1, 1)
@@ -54,8 +54,8 @@ SMALLEST = [
     own.Hello(1, 1, bytes(16), bytes(16), 1, 1, 1, 1, 1, B, 1, founding=0),
     own.Met(1),
     own.Forward(()),
-    own.Touch(1, ()),
-    own.TouchAck(1, ()),
+    own.SessionHeartbeat(1, ()),
+    own.SessionHeartbeatAck(1, ()),
     own.DigestReport(1, bytes(16)),
     own.DigestAsk(),
     own.ChangeAsk(b""),
@@ -101,7 +101,7 @@ def test_the_numbers_in_the_text_are_those_of_the_code() -> None:
         f"at most {_peers.FRAME_BYTES_MAX >> 20} MiB",
         f"at most {_peers.HELLO_BYTES_MAX:,} bytes",
         f"while {_peers.WRITE_BUFFER_BYTES_MAX >> 20} MiB",
-        f"after {_peers.REDIAL_FIRST_S * 1_000:.0f} ms",
+        f"after {_dialer.REDIAL_FIRST_S * 1_000:.0f} ms",
         f"| main | `{_peers.MAIN.decode()}` |",
         f"| bulk | `{_peers.BULK.decode()}` |",
         f"or with `{_peers.REFUSED.decode()}` and the reason,",

@@ -416,11 +416,11 @@ def test_a_snapshot_whose_members_cannot_be_read_is_no_valid_state() -> None:
 def test_a_snapshot_whose_addresses_cannot_be_read_is_no_valid_state(value: bytes) -> None:
     """A replica would stop after each start from it. At feature level 1 the value is not read, and may be anything."""
     world = World(Tree(configuration=members(1)))
-    world.tree.show(b"/zookeeper/synod", value)
+    world.tree.set_reserved_value(b"/zookeeper/synod", value)
     Tree.restore(whole(world.tree))
     world.command(encode_raise(2))
     Tree.restore(whole(world.tree))
-    world.tree.show(b"/zookeeper/synod", value)
+    world.tree.set_reserved_value(b"/zookeeper/synod", value)
     with pytest.raises(Corruption, match="addresses"):
         Tree.restore(whole(world.tree))
 
