@@ -135,6 +135,7 @@ class Paxos:
     __slots__ = (
         "_abstained_at",
         "_acceptor",
+        "_await_disk_check",
         "_ballot_timeout_factor",
         "_ballots_promised",
         "_barrier",
@@ -164,7 +165,6 @@ class Paxos:
         "abstaining",
         "is_saturated",
         "lags",
-        "looks_first",
         "me",
         "options",
         "voters",
@@ -197,7 +197,7 @@ class Paxos:
         self.lags = False
         """Whether the host is behind in applying. As a leader this replica would serve late, so it lets others run
         first."""
-        self.looks_first = await_disk_check  # TEMPORARY
+        self._await_disk_check = await_disk_check
         self._abstained_at = now
         self._lost_upto = durable.lost_upto
         self._undecidable: tuple[Slot, list[ReplicaId]] | None = None
@@ -953,7 +953,7 @@ class Paxos:
             leader.send_mark(self._learner.mark, self._out)
         voted = self._votes
         self._load_members()
-        if self.looks_first and self._votes and (not voted or historical):
+        if self._await_disk_check and self._votes and (not voted or historical):
             # The disk may have been rolled back to a time when this replica was not a voter, or the voters differed.
             self._only_learns = True
         if not self.abstaining:
@@ -1363,12 +1363,3 @@ class Paxos:
             leader.check(self._learner.mark)
         elif candidacy is not None:
             invariant(self._acceptor.promised == candidacy.ballot, "a candidate has promised no higher ballot")
-
-    at_rest = is_idle  # TEMPORARY
-    takes_part = is_accepting  # TEMPORARY
-    hears_chosen = note_chosen  # TEMPORARY
-    knows_changes = note_peer_generation  # TEMPORARY
-    ask = request_read_index  # TEMPORARY
-    known = quorum_knows_chosen  # TEMPORARY
-    reaches = reaches_quorum_of  # TEMPORARY
-    _able = _can_vote  # TEMPORARY

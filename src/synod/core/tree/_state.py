@@ -589,10 +589,6 @@ class TreeState:
         invariant(self.ephemerals == sum(len(s.ephemerals) for s in self.sessions.values()), "ephemerals are counted")
         invariant(self.data_bytes == size, "bytes are counted")
 
-    dissolve = free_in_steps  # TEMPORARY
-    begin_anew = start_new_cell  # TEMPORARY
-    digest_anew = compute_digest  # TEMPORARY
-
 
 def _corruption(fault: str) -> Corruption:
     return Corruption(f"the snapshot of the tree is unusable: {fault}")
