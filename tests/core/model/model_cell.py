@@ -434,7 +434,7 @@ class Cell:
             except RolledBackDisk as refusal:
                 if not guest.hurt:
                     raise Wrong(f"replica {host.id} refuses replica {guest.id}: {refusal}") from refusal
-                guest.replica.forgotten(host.id, str(refusal), self.now)
+                guest.replica.disk_rolled_back(host.id, str(refusal), self.now)
             except RemoteProtocolError as refusal:
                 guest.replica.refused(host.id, isinstance(refusal, Departed), self.now)
         if len(hellos) == 2:
@@ -490,11 +490,11 @@ class Cell:
             return False
         ready = replica.ready()
         if ready.stop is not None:
-            if ready.forgetful:
+            if ready.disk_rolled_back:
                 mark_rolled_back(node.fs, DIRECTORY, ready.stop)
             known = [other.replica.configuration for other in self.running if other.replica]
             removed = any(configuration.has_left(node.id, node.incarnation) for configuration in known)
-            if not (removed or (ready.forgetful and node.hurt)):
+            if not (removed or (ready.disk_rolled_back and node.hurt)):
                 raise Wrong(f"replica {node.id} stops: {ready.stop}")
             self.stop(node)
             node.gone = ready.stop

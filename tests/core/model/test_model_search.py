@@ -14,8 +14,8 @@ from model_search import Search, shorten, walk, words
 import synod.core.tree._state as state_module
 from synod.core.paxos import Paxos
 from synod.core.replica._admission import Admission
-from synod.core.replica._loans import Loans
 from synod.core.replica._peers import Peers
+from synod.core.replica._snapshot_sender import SnapshotSender
 from synod.core.storage import Store
 from synod.core.storage._log import Log
 
@@ -72,7 +72,7 @@ def one_peer_is_enough_for_an_empty_disk(monkeypatch: pytest.MonkeyPatch) -> Non
 
     def ended_early(self: Admission) -> bool:
         if len(self.waits_for) == 1:
-            self.welcomed(*self.waits_for)
+            self.disk_accepted(*self.waits_for)
             self.all_have_met = True
         return ended(self)
 
@@ -102,7 +102,7 @@ def log_is_read_by_the_mark_of_the_answer(monkeypatch: pytest.MonkeyPatch) -> No
 
 
 def snapshots_are_not_kept_for_peers(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(Loans, "slots", lambda self, *_: ())
+    monkeypatch.setattr(SnapshotSender, "slots", lambda self, *_: ())
 
 
 def members_are_let_go_before_that_is_durable(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -82,7 +82,7 @@ class Churn:
         """The replica that serves with a ballot that was not counted yet."""
         for machine in self.world.machines.values():
             replica = machine.replica
-            serves = replica is not None and machine.running and replica.front.leadership is not None
+            serves = replica is not None and machine.running and replica.frontend.leadership is not None
             if serves and replica.paxos.ballot > self._ballot:
                 self._ballot = replica.paxos.ballot
                 return machine

@@ -36,7 +36,7 @@ def test_altered_memory_stops_that_replica_and_no_other(seed: int, what: str, mo
     for _ in range(200):
         world.run(world.now + 100 * MILLISECOND)
         # Only a znode that is written again is hashed again; clients write this one all the time.
-        leader.replica.front.leadership.log_digest()
+        leader.replica.frontend.leadership.log_digest()
         leader.drain()
         if said:
             break

@@ -56,7 +56,7 @@ def done(world: World, kind: str) -> int:
 
 
 def read_only(world: World) -> list[bool]:
-    return [m.replica.front.read_only for m in world.machines.values() if m.replica is not None]
+    return [m.replica.frontend.read_only for m in world.machines.values() if m.replica is not None]
 
 
 @pytest.mark.parametrize("full", [(2, 3), (1, 3), (1, 2), (1, 2, 3)])
@@ -147,10 +147,10 @@ def test_with_a_majority_full_a_client_is_answered_again_after_a_silence() -> No
     assert read_only(world) == [True] * 3
     for machine in world.machines.values():
         assert machine.replica is not None
-        front = machine.replica.front
-        assert not front.touches.heard, "every touch was acknowledged"
-        assert not front.touches.pings
-        leadership = machine.replica.front.leadership
+        frontend = machine.replica.frontend
+        assert not frontend.heartbeats.heard, "every touch was acknowledged"
+        assert not frontend.heartbeats.pings
+        leadership = machine.replica.frontend.leadership
         assert leadership is None or not leadership.deadlines.proposed()
     assert all(client.conn for client in world.clients.values())
 

@@ -11,10 +11,10 @@ import pytest
 from synod.base import MILLISECOND, SECOND, NoSpace, StorageError
 from synod.core.paxos import Accept, PaxosOptions, Slots, decode
 from synod.core.replica import Ready, ReplicaOptions, SnapshotAsk, SnapshotChunk, decode_message, encode_message
-from synod.core.replica._loans import Loans
 from synod.core.replica._messages import KIND_FIRST
+from synod.core.replica._snapshot_sender import SnapshotSender
 from synod.core.replica._snapshots import REPLACE_PAUSE
-from synod.core.replica._transfer import ROOM_PAUSE
+from synod.core.replica._transfer import DISK_FULL_PAUSE
 from synod.core.storage import Store
 from synod.sim import Plan, World
 from synod.tools.sim._machine import (
@@ -167,7 +167,7 @@ def test_a_snapshot_without_room_is_fetched_again_after_a_pause_and_from_whom_it
     assert replica.transfer.download is None
     assert not machine.fs.exists(partial), "its room is given back"
     del told[:]
-    world.run(world.now + ROOM_PAUSE - SECOND)
+    world.run(world.now + DISK_FULL_PAUSE - SECOND)
     assert machine.replica is replica, "it lives"
     assert [what for a, _, what in told if isinstance(what, SnapshotAsk) and a == machine.id] == []
     assert replica.transfer.bad_sources == {}
@@ -344,7 +344,7 @@ def test_a_snapshot_that_holds_no_valid_state_is_fetched_from_another_peer(monke
 @pytest.mark.parametrize("asks", [(0,), (0, 4_096), (0, 4_096, 4_096)], ids=["first", "last", "last twice"])
 def test_a_snapshot_is_kept_for_a_peer_whose_disk_stalls(asks: tuple[int, ...]) -> None:
     """The peer asks for nothing while it writes a chunk, or loads them all."""
-    loans, out = Loans(1 << 17), Ready()
+    loans, out = SnapshotSender(1 << 17), Ready()
     for offset in asks:
         loans.serve(2, SnapshotAsk(7, offset), 7, SECOND, out)
         read = out.snapshot_reads[-1]

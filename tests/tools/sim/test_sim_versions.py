@@ -168,7 +168,7 @@ def test_an_observer_that_is_away_for_a_day_does_not_hold_the_level_down() -> No
     world.run(world.now + 5 * SECOND)
     assert observer.replica is not None
     assert level_of(observer) == 1
-    assert observer.replica.front.cannot_serve == ""
+    assert observer.replica.frontend.read_only_sessions.cannot_serve == ""
     restart(world, observer, LEVEL_NEW)
     assert level_of(observer) == LEVEL_NEW
 

@@ -88,8 +88,8 @@ async def test_stale_reads_are_caught(tmp_path: Path, monkeypatch: pytest.Monkey
         tmp_path,
         (
             "core/replica/_client_reads.py",
-            "if self.now < c.serves_until and not c.queue and op != OP_SYNC and self._has_room(c):",
-            "if not c.queue and self._has_room(c):",
+            "if self.now < c.serves_until and not c.queue and op != OP_SYNC and self._can_answer(c):",
+            "if not c.queue and self._can_answer(c):",
         ),
     )
     for name, value in environment.items():
@@ -151,7 +151,7 @@ def test_votes_after_a_loss_of_data_are_caught(tmp_path: Path) -> None:
             "fresh = False",
         ),
         ("core/replica/_peer_history.py", "def refusal(", SEES_NOTHING),
-        ("core/replica/_front.py", "if not self.outbox.holds(seq, batch):", "if False:"),
+        ("core/replica/_frontend.py", "if not self.outbox.holds(seq, batch):", "if False:"),
         (
             "core/paxos/_paxos.py",
             "elif (lost := candidacy.first_lost_slot(self._learner.mark, self._learner.target)) is not None:",

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from synod.certs import Identity, load
-from synod.certs._greet import greet
+from synod.certs._handshake import greet
 from synod.tools.torment import CLIENTS
 from synod.tools.torment import _renewals as renewals_module
 from synod.tools.torment._certificates import Certificates

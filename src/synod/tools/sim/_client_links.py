@@ -117,7 +117,7 @@ class ClientLinks:
             return
         machine = self._awake("bytes_up", machine_id, life, conn, data)
         if machine is not None and machine.replica is not None:
-            if conn in machine.replica.front.local:
+            if conn in machine.replica.frontend.read_only_sessions.local:
                 machine.notice_sleep()
             machine.replica.client_data(conn, data, machine.now())
             machine.drain()

@@ -62,8 +62,6 @@ class DiskChecks:
             world.after(back, "look_answered", host, guest, life, checker.replica.hello(guest))
         checker.drain()
 
-    on_look = on_hello  # TEMPORARY
-
     def on_accepted(self, host: int, guest: int, life: int, hello: bytes) -> None:
         """The hello of a peer that has accepted this disk arrives."""
         machine = self._world.machines[guest]
@@ -73,7 +71,7 @@ class DiskChecks:
             answer = machine.replica.check_hello(hello, False)
         except RemoteProtocolError:
             return
-        machine.replica.welcomed(host, answer.changes, machine.now())
+        machine.replica.disk_accepted(host, answer.changes, machine.now())
         machine.drain()
 
     def on_refused(self, host: int, guest: int, life: int, reason: str) -> None:
@@ -81,7 +79,7 @@ class DiskChecks:
         machine = self._world.machines[guest]
         if machine.life != life or machine.replica is None or not machine.running:
             return
-        if not machine.replica.forgotten(host, reason, machine.now()):
+        if not machine.replica.disk_rolled_back(host, reason, machine.now()):
             self._world.count("refusal of a late hello")
         elif machine.forgetful:
             machine.refused = True

@@ -520,12 +520,12 @@ class Machine:
 
     def _do(self, ready: Ready) -> None:
         world = self.world
-        if ready.stop is not None and not ready.forgetful and world.has_left(self):
+        if ready.stop is not None and not ready.disk_rolled_back and world.has_left(self):
             self.gone = ready.stop
             self.kill(power_cut=False)
             world.count("left for good")
             return
-        if ready.forgetful and ready.stop is not None:
+        if ready.disk_rolled_back and ready.stop is not None:
             with contextlib.suppress(StorageError):  # as in the server: even without the mark its peers refuse it
                 mark_rolled_back(self.fs, DIRECTORY, ready.stop)
             self.gone = ready.stop

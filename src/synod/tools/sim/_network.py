@@ -56,7 +56,6 @@ class Network:
         self._rng = world.stream("network")
         self._late = world.stream("late hellos")
         self.disk_checks = DiskChecks(world)
-        self.looks = self.disk_checks  # TEMPORARY
         self._delay_min = world.plan.delay // 2
         self._span = 2 * world.plan.delay - self._delay_min
         self._span_bits = self._span.bit_length()
@@ -172,7 +171,7 @@ class Network:
             guest.refused = True
             self._world.count("forgetful peer refused")
             if isinstance(refusal, RolledBackDisk):
-                guest.replica.forgotten(host.id, str(refusal), guest.now())
+                guest.replica.disk_rolled_back(host.id, str(refusal), guest.now())
                 guest.drain()
             return None
 
