@@ -9,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 
 import synod
-from synod.client import BlockingCell, Unavailable, _process, close_process_cell
+from synod.client import BlockingCell, Unavailable, _process_cell, close_process_cell
 from synod.testing import CellFixture
 
 
@@ -37,7 +37,7 @@ def test_a_child_gets_a_client_of_its_own(synod_cell: CellFixture) -> None:
     held, done = threading.Event(), threading.Event()
 
     def hold() -> None:
-        with _process._mutex:
+        with _process_cell._mutex:
             held.set()
             done.wait()
 
@@ -82,9 +82,9 @@ def test_threads_that_waited_for_a_failed_start_fail_with_it(monkeypatch: pytest
             asked.release()
             return next(cls.times)
 
-    monkeypatch.setattr(_process, "BlockingCell", unavailable)
-    monkeypatch.setattr(_process, "time", Clock)
-    monkeypatch.setattr(_process, "_failure", None)  # that of an earlier test has a time of the real clock
+    monkeypatch.setattr(_process_cell, "BlockingCell", unavailable)
+    monkeypatch.setattr(_process_cell, "time", Clock)
+    monkeypatch.setattr(_process_cell, "_failure", None)  # that of an earlier test has a time of the real clock
 
     def ask(_: int) -> str:
         with pytest.raises(Unavailable) as told:
