@@ -156,6 +156,7 @@ class Replica:
 
     # Interpreted, an object with more than 30 attributes in its dict has slower calls and reads.
     __slots__ = (
+        "__dict__",  # stays empty, except that tests replace methods
         "_disk_number",
         "_lag_tolerance",
         "_now",
