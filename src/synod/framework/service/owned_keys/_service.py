@@ -318,8 +318,6 @@ class Service:
     def _instance(self) -> LocalInstance | None:
         return self._lifecycle.instance
 
-    _member = _instance  # TEMPORARY
-
     def _make_instance(self) -> LocalInstance:
         rules = self._keys.decide().published()
         self._lifecycle.drain_s = self.drain_s
