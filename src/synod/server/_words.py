@@ -1,5 +1,0 @@
-"""TEMPORARY."""
-
-from ._status import STATUS
-
-__all__ = ["STATUS"]
