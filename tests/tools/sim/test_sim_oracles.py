@@ -365,12 +365,17 @@ def test_a_voter_that_was_replaced_and_does_not_know_it_may_vote() -> None:
 
 
 def test_every_oracle_has_a_plant() -> None:
-    """A judge without a test that shows it something wrong may be blind."""
+    """An oracle without a test that shows it something wrong may be blind."""
     spoken = " ".join(sentence for _, sentence in PLANTS)
     for words in ("both lead", "applies slot", "one value", "states of", "given to clients", "after its end", "lease"):
         assert words in spoken
     methods = {name for name in vars(Oracles) if not name.startswith("_")}
     assert methods == {
+        "votes",
+        "accepts",
+        "promises",
+        "teaches",
+        "chosen",
         "begins",
         "applies",
         "proposes",
