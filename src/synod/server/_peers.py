@@ -54,7 +54,6 @@ UNHEARD_MS: Final = 5_000
 kernel closes the connection. They detect a peer that died during a partition. A replica that only listens, as a joining one
 does, would never notice it otherwise."""
 
-REDIAL_FIRST_S: Final = 0.02  # TEMPORARY
 _LENGTH: Final = struct.Struct(">I")
 
 

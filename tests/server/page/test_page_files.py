@@ -22,7 +22,7 @@ def sentences() -> set[str]:
     }
     for names in re.findall(r"columns\(([^()]*)\)", SCRIPT):
         found |= set(re.findall(r'"([^"]+)"', names)[1:])
-    for node in ast.walk(ast.parse((ROOM / "_verdict.py").read_text())):
+    for node in ast.walk(ast.parse((ROOM / "_diagnosis.py").read_text())):
         if isinstance(node, ast.List) and node.elts and isinstance(node.elts[0], ast.Constant):
             found.add(str(node.elts[0].value))
     return found

@@ -1,5 +1,0 @@
-"""TEMPORARY."""
-
-from ._handshake import greet
-
-__all__ = ["greet"]
