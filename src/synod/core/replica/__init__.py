@@ -92,5 +92,3 @@ __all__ = [
     "token_hash",
     "user_record",
 ]
-
-Touch, TouchAck = SessionHeartbeat, SessionHeartbeatAck  # TEMPORARY

@@ -185,9 +185,6 @@ class Admission:
             return "it waits for a moment, in case its cell has grown and another member calls"
         return f"it waits for the welcome of {listed(self._waits_for)}"
 
-    def welcomed(self, peer: ReplicaId) -> None:  # TEMPORARY
-        self.disk_accepted(peer)
-
 
 def listed(replicas: Iterable[ReplicaId]) -> str:
     """`replica 2` or `replicas 2 and 3`."""

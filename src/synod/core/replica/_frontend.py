@@ -877,34 +877,6 @@ class Frontend:
             if seq > (known[1] if known[0] == boot else 0):
                 self.outbox.send_again()
 
-    @property
-    def isolated(self) -> bool:  # TEMPORARY
-        return self.read_only_sessions.isolated
-
-    @property
-    def cannot_serve(self) -> str:  # TEMPORARY
-        return self.read_only_sessions.cannot_serve
-
-    @property
-    def local(self) -> dict[int, Connection]:  # TEMPORARY
-        return self.read_only_sessions.local
-
-    @property
-    def touches(self) -> SessionHeartbeats:  # TEMPORARY
-        return self.heartbeats
-
-    @property
-    def events(self) -> int:  # TEMPORARY
-        return self.table.events
-
-    @property
-    def refused_frames(self) -> int:  # TEMPORARY
-        return self.table.refused_frames
-
-    @refused_frames.setter
-    def refused_frames(self, count: int) -> None:  # TEMPORARY
-        self.table.refused_frames = count
-
 
 def _ends_with_close(data: bytes) -> bool:
     """Whether the last of these frames is complete and closes the session. The bytes of a value may look the same."""

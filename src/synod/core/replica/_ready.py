@@ -157,7 +157,3 @@ class Ready:
     def note(self, kind: str, text: str) -> None:
         """Tell the operator something; see `Note`."""
         self.notes += (Note(kind, text),)
-
-    @property
-    def forgetful(self) -> bool:  # TEMPORARY
-        return self.disk_rolled_back

@@ -1232,15 +1232,3 @@ class Replica:
             return self.paxos.role
         member = self.configuration.member(self.id)
         return "observer" if member is not None and member.role == "observer" else "learner"
-
-    @property
-    def front(self) -> Frontend:  # TEMPORARY
-        return self.frontend
-
-    @property
-    def forgotten(self) -> Callable[[ReplicaId, str, Micros], bool]:  # TEMPORARY
-        return self.disk_rolled_back
-
-    @property
-    def welcomed(self) -> Callable[[ReplicaId, int, Micros], None]:  # TEMPORARY
-        return self.disk_accepted

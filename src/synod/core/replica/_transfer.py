@@ -39,8 +39,6 @@ or hang."""
 DISK_FULL_PAUSE: Final = 10 * SECOND
 """Time after which a snapshot that found no disk space is fetched again: each try fills the disk completely."""
 
-ROOM_PAUSE: Final = DISK_FULL_PAUSE  # TEMPORARY
-
 SNAPSHOT_BYTES_MAX: Final = 8 << 30
 """Maximum size of a snapshot: a chunk that announces more is refused."""
 

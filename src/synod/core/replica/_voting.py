@@ -344,7 +344,3 @@ class Voting:
         """What a disk that holds nothing waits for."""
         strangers = () if self.founding is None else self.founding.lacks(self._peers.connected)
         return f"this disk holds nothing: {self.admission.why(strangers)}"
-
-    @property
-    def has_room(self) -> bool:  # TEMPORARY
-        return self.has_space
