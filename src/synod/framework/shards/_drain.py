@@ -72,7 +72,7 @@ class Drain:
                 await asyncio.sleep(HIDDEN_S)
             except SynodError as error:
                 try:
-                    await waiting.ask_again(self._cell, error)
+                    await waiting.backoff(self._cell, error)
                 except SynodError:
                     self._known.set()
                     return  # the client is closed

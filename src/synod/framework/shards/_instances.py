@@ -168,7 +168,7 @@ class InstanceEntry(EphemeralNode):
         if isinstance(error, NodeExists | NoNode):
             return  # the entry has changed between two requests
         if not isinstance(error, UserError):
-            await waiting.ask_again(self._cell, error)
+            await waiting.backoff(self._cell, error)
             return
         if self._logged != str(error):
             self._logged = str(error)

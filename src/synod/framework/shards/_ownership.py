@@ -111,7 +111,7 @@ class Ownership:
             try:
                 return await step()
             except OutcomeUnknown as error:
-                await waiting.ask_again(self._cell, error)
+                await waiting.backoff(self._cell, error)
 
     async def _agree(self) -> Settings:
         path = f"{self.directory.path}/settings"

@@ -197,7 +197,7 @@ class Shard:
         """Return when another attempt may succeed."""
         if self._cell.state != "closed":
             try:
-                await waiting.ask_again(self._cell, failure)
+                await waiting.backoff(self._cell, failure)
             except SynodError:
                 await asyncio.sleep(REFUSED_S)
 

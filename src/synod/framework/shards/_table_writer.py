@@ -55,7 +55,7 @@ async def plan_for_ever(
             continue  # another planner has written
         except SynodError as error:
             try:
-                await waiting.ask_again(cell, error)
+                await waiting.backoff(cell, error)
             except SynodError:
                 await asyncio.sleep(REFUSED_S)
 

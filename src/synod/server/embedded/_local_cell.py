@@ -267,7 +267,7 @@ class LocalCell:
     async def __aexit__(
         self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await waiting.to_its_end(self._close_both())
+        await waiting.shielded(self._close_both())
 
     async def _close_both(self) -> None:
         try:

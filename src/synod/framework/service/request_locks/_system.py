@@ -156,7 +156,7 @@ class AsyncDistributedSystem:
         discovery, self._discovery = self._discovery, None
         locks, self._locks = self._locks, None
         closed = self._closed = asyncio.Event()
-        await waiting.to_its_end(self._close(discovery, locks, closed))
+        await waiting.shielded(self._close(discovery, locks, closed))
 
     async def _close(self, discovery: Discovery | None, locks: Locks | None, closed: asyncio.Event) -> None:
         try:

@@ -60,7 +60,7 @@ class CallerReports:
             if self._own and not self._cell.is_closed:
                 withdrawing = self._cell.run_in_background(self._withdraw_at_last())
                 if self._cell.state == "connected":
-                    await asyncio.wait({withdrawing}, timeout=waiting.ANSWER_PATIENCE_S)
+                    await asyncio.wait({withdrawing}, timeout=waiting.REPLY_GRACE_S)
 
     async def _withdraw_at_last(self) -> None:
         """Delete the report; retry until it is gone, or the client is closed."""
@@ -68,8 +68,8 @@ class CallerReports:
             while self._own:
                 try:
                     await self._withdraw()
-                except waiting.PASSING as error:
-                    await waiting.ask_again(self._cell, error)
+                except waiting.TRANSIENT_ERRORS as error:
+                    await waiting.backoff(self._cell, error)
 
     async def _follow(self) -> None:
         loop, changes, is_first = asyncio.get_running_loop(), self._cell.watch(self._path), True
@@ -90,7 +90,7 @@ class CallerReports:
                 return
             except SynodError as error:
                 try:
-                    await waiting.ask_again(self._cell, error)
+                    await waiting.backoff(self._cell, error)
                 except SynodError:
                     return  # the client is closed
                 continue

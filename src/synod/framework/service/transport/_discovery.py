@@ -92,7 +92,7 @@ class Discovery:
 
     async def close(self) -> None:
         """Stop following the service."""
-        await waiting.to_its_end(self._close())
+        await waiting.shielded(self._close())
 
     async def _close(self) -> None:
         if self._reports is not None:

@@ -138,7 +138,7 @@ class Transport(_Base):
         """Close every connection, and stop following services. Does nothing in a forked child."""
         if self._fork_guard is not None and self._fork_guard.is_forked_child:
             return
-        await waiting.to_its_end(self._close())
+        await waiting.shielded(self._close())
 
     async def _close(self) -> None:
         await self._router.close()
