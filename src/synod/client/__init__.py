@@ -62,6 +62,7 @@ from ._driver import Connect, not_connected
 from ._environment import WrongEnvironment, check_environment, current_environment
 from ._errors import Unavailable
 from ._fork import ForkGuard
+from ._hold import Hold
 from ._hold_reaper import Leftover
 from ._hosts import PORT_DEFAULT, Hosts, is_local, parse_hosts, split_chroot
 from ._in_process import hosted_here
@@ -77,7 +78,7 @@ from ._session import Session, SessionOptions
 from ._transaction import Transaction
 from ._watch import Change
 from ._watches import Watcher
-from ._with_block import Block, Exit, WithBlock
+from ._with_block import Block, BlockingContext, Exit, WithBlock
 
 # Released names of classes that were renamed.
 Fired = WatchFired
@@ -108,6 +109,7 @@ __all__ = [
     "Block",
     "BlockingCell",
     "BlockingClaim",
+    "BlockingContext",
     "BlockingElection",
     "BlockingLimit",
     "BlockingLock",
@@ -128,6 +130,7 @@ __all__ = [
     "Fired",
     "ForkGuard",
     "GivenCell",
+    "Hold",
     "Hosts",
     "Id",
     "InnerCell",

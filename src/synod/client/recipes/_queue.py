@@ -33,8 +33,7 @@ from synod.base import (
     SessionExpired,
     SynodError,
 )
-from synod.client import Delete, Stat, Unavailable, Watcher, arguments, directories, validate_path, waiting
-from synod.client._hold import Hold
+from synod.client import Delete, Hold, Stat, Unavailable, Watcher, arguments, directories, validate_path, waiting
 
 if TYPE_CHECKING:
     from synod.client import Cell
