@@ -6,7 +6,8 @@ The owner of a key is found in three steps:
     2. shard -> instance   a table in the cell, which one elected instance writes          `_planner.plan`
     3. instance -> owner   that instance acquires the shard's lock, and then serves it     `_shard`
 
-Only the lock provides safety. The table merely says who should acquire it, so a stale table delays requests but loses no data.
+Safety comes from the lock, and with `fenced=True` from the database's check of the lock's fencing token.
+The table merely says who should acquire it, so a stale table delays requests but loses no data.
 
     to see                                             read
     -------------------------------------------------  -------------------------------------------

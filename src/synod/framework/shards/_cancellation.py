@@ -34,7 +34,7 @@ Seconds would not do: the lease's margin is short, and a busy event loop makes f
 """
 
 OVERDUE_S: Final = 5.0
-"""Time after which a run that goes on is logged."""
+"""Time after which a run that has not stopped is logged."""
 
 OVERDUE_AGAIN_S: Final = 60.0
 """Time after which it is logged again."""
@@ -75,7 +75,7 @@ class Cancellation:
         self._look()
 
     def stop(self) -> None:
-        """Note that the body has ended, or that nothing goes on any more."""
+        """Note that the body has ended, or that none of its work is still running."""
         self._task = None
         self._timer.cancel()
 
@@ -116,8 +116,8 @@ class Cancellation:
         """Cancel the task, unless a thread works for it.
 
         Args:
-            is_patient: whether the task may go on with the result of a thread until the next look. That holds for threads that
-                worked when it was cancelled. Else a body that starts one thread after the other would go on without end.
+            is_patient: whether the task may continue with the result of a thread until the next check. That applies to threads
+                that were running when it was cancelled. Otherwise a body that starts one thread after another would never stop.
         """
         if self._task is None or self.interruptions or self._run.is_key_lost:
             return

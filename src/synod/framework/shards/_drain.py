@@ -20,7 +20,7 @@ if TYPE_CHECKING:
 DRAINS: Final = DRAINS_PATH
 
 HIDDEN_S: Final = 60.0
-"""Pause before the next look at a wish that an access list hides: no watch fires when it may be read again."""
+"""Polling interval for a drain request that an ACL hides: no watch fires when it becomes readable again."""
 
 
 class Drain:

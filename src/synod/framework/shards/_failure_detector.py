@@ -40,7 +40,7 @@ ASK_S: Final = 0.25
 """Time from an answer to the next question."""
 
 REFUSED_S: Final = 0.3
-"""Time of refused connections that makes a suspect: a process that has ended is refused by its machine at once."""
+"""Duration of refused connections that makes an instance a suspect: a host immediately refuses those to a dead process."""
 
 SILENT_S: Final = 1.0
 """Time without an answer that makes a suspect: longer than the usual stalls of a Python process, such as a collection of

@@ -288,7 +288,7 @@ class KeyTurn:
         ending = self._ending
         if ending is not None:
             ending.stop()
-        self._run.lose()  # what the request has started, such as a thread, may go on
+        self._run.lose()  # what the request has started, such as a thread, may still be running
         if self._run.works:
             self._ending = Cancellation(self._run, self.turn.what, self._run.loss)
         self._leave()

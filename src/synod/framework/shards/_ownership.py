@@ -265,7 +265,7 @@ class Ownership:
         return any(other.weight > 0 and other.name != self.name for other in self.directory.instances.values())
 
     async def close(self) -> None:
-        """Leave at once. Runs under way must have ended; the end of the client's session releases everything."""
+        """Leave immediately. Active runs must have ended; the end of the client's session releases everything."""
         if self._drain is not None:
             self._drain.stop()
         if self._watching is not None:
@@ -284,7 +284,7 @@ class Ownership:
         for shard in self._shards:
             shard.want(wanted=shard.number in mine)
             if not shard.is_wanted:
-                shard.queue.move()  # requests that wait for an owner look again
+                shard.queue.move()  # requests that wait for an owner check again
         self._look_again()
 
     def _look_again(self) -> None:

@@ -33,7 +33,7 @@ QUIET_S: Final = 5.0
 """Time without a change of the instances after which shards move for balance. Longer than the steps of usual deploys."""
 
 UNREST_S_MAX: Final = 300.0
-"""Maximum time that a move for balance waits, so that an instance that ends again and again does not prevent it."""
+"""Maximum time that a move for balance waits, so that an instance in a crash loop does not prevent it."""
 
 
 def plan(table: Table, weights: Mapping[str, float]) -> Table:
@@ -44,7 +44,7 @@ def plan(table: Table, weights: Mapping[str, float]) -> Table:
 
     Args:
         table: the present table.
-        weights: of all instances that live.
+        weights: the weight of each live instance.
 
     Raises:
         BadArguments: a weight is negative or no finite number.
@@ -53,7 +53,7 @@ def plan(table: Table, weights: Mapping[str, float]) -> Table:
 
 
 def give_away(table: Table, weights: Mapping[str, float]) -> Table:
-    """Return the table in which only shards without a lasting owner have moved. Arguments and errors are those of `plan`."""
+    """Return the table in which only shards with no owner of positive weight have moved. Arguments and errors are as in `plan`."""
     return _assign(table, weights, may_take=False)
 
 
@@ -139,7 +139,7 @@ class Planner:
         return min((at for at, _ in self._due), default=None)
 
     def heard(self, weights: Mapping[str, float], now: float) -> None:
-        """Take note of the weights of all instances that live.
+        """Record the weights of all live instances.
 
         Raises:
             BadArguments: a weight is negative or no finite number; the planner keeps the weights that it has.

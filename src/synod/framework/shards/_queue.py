@@ -142,7 +142,7 @@ class ShardQueue:
         self._keys: dict[str, _Key] = {}
 
     def join(self, turn: QueueEntry) -> None:
-        """Add a request. Its phase tells at once what becomes of it; `changed` is called only later."""
+        """Add a request. Its phase shows the immediate outcome; `changed` is called only later."""
         key = self._keys.get(turn.key)
         if key is None:
             key = self._keys[turn.key] = _Key()
@@ -278,7 +278,7 @@ class ShardQueue:
             self._forget(name, key)
 
     def join_run(self, turn: QueueEntry) -> bool:
-        """Let a request share its key with a run that goes on here, also in a closed queue; return whether there is one."""
+        """Let a request share its key with a run that continues here, also in a closed queue; return whether there is one."""
         key = self._keys.get(turn.key)
         if key is None or key.run is None:
             return False

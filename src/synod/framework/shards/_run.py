@@ -28,9 +28,9 @@ class Run:
     Args:
         key: such as `/items/sku-17`.
         token: the fencing token: every later owner of the key has a higher one.
-        lease_left: returns the seconds until the owner's lease ends if the cell does not answer any more.
-        idempotency_key: the request's `Idempotency-Key`, which is the same for each repeat of the request.
-        fingerprint: a hash of the request, to recognise another request with the same `Idempotency-Key`.
+        lease_left: returns the seconds until the owner's lease ends if the cell stops responding.
+        idempotency_key: the request's `Idempotency-Key`, which is the same for each retry of the request.
+        fingerprint: a hash of the request, to recognize another request with the same `Idempotency-Key`.
         chain: the runs that wait for this one, its own included: the name of the service and the key of each.
         service: the name of the service that the key belongs to. Another service may have the same key for other data.
     """
@@ -86,7 +86,7 @@ class Run:
         self.answered: list[str] = []
         """The idempotency keys and the steps that blocks of `synod.fenced` have recorded. Threads and tasks share this list."""
         self.works: set[Future[Any]] = set()
-        """What the request has started in threads and in other processes, and what goes on: see `_threads`."""
+        """The unfinished work that the request has started in threads and in other processes: see `_threads`."""
         self.streams: list[AsyncGeneratorType[Any, Any] | GeneratorType[Any, Any, Any]] | None = []
         """The generators of its streamed answer, which the service closes before the run ends; None after that."""
         self._lease_left = lease_left
@@ -97,7 +97,7 @@ class Run:
 
     @property
     def left(self) -> float:
-        """Seconds for which the key is still safe if the cell does not answer any more; 0 when it is lost."""
+        """Seconds for which the key is still safe if the cell stops responding; 0 when it is lost."""
         if not self._lost:
             return max(0.0, self._lease_left())
         self._unaware = ()
@@ -162,7 +162,7 @@ class Run:
         return self.streams is None or any(getattr(stream, "ag_frame", None) for stream in self.streams)
 
     def lose(self, reason: str = "") -> None:
-        """Note that the key is lost, or that the request has ended while its threads go on. The first reason stays."""
+        """Note that the key is lost, or that the request has ended while its threads still run. The first reason is kept."""
         self._released = self._released or reason or _ENDED
         self.cancel(self._released)
 

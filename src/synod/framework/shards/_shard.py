@@ -1,5 +1,7 @@
 """The life cycle of one shard on one instance: acquire its lock, serve its keys, and hand it over.
 
+A *run* is one execution of a request's handler while the request holds its key.
+
     step        what happens                                             requests to the shard
     ----------  -------------------------------------------------------  ------------------------------------
     acquire     wait for the shard's lock                                wait
@@ -10,11 +12,12 @@
                 remaining one (`_kept_runs`), and release the lock
 
 Safety comes from the lock, whatever the table says. A run starts only while the lock is held and its lease has time left. The lock
-is released only when every run has ended or has an entry. When the lease expires, all runs are cancelled, before another instance
-can acquire the lock.
+is released only when every run has ended or has an entry in the cell, where the next owner finds it. When the lease expires, all runs
+are cancelled, before another instance can acquire the lock.
 
-In a service with `fenced=True`, the database checks the fencing token of every write. Runs may therefore continue while the cell is
-unreachable: if another instance acquires the shard in that time, the database rejects this instance's writes.
+A service with `fenced=True` is the exception: the database checks the fencing token of every write. Runs may therefore start and
+continue while the cell is unreachable: if another instance acquires the shard in that time, the database rejects this
+instance's writes.
 
 `Shard._keep` is the loop over these steps.
 """
