@@ -43,7 +43,7 @@ _CLOSE_S: Final = 5.0
 """Maximum time in seconds that `close`, or the end of the program, waits for an event loop that a watcher blocks."""
 
 _UNDO_S: Final = 2.0
-"""Maximum time in seconds that an interrupted thread waits until its call is undone. After that the undoing goes on in
+"""Maximum time in seconds that an interrupted thread waits until its call is undone. After that the undo continues in
 the background."""
 
 

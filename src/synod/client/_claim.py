@@ -410,7 +410,7 @@ class Claim:
         This goes on in the background if the caller is cancelled.
 
         Raises:
-            OperationTimeout: the cell could not be reached in time. The client goes on trying until the session ends.
+            OperationTimeout: the cell could not be reached in time. The client keeps retrying until the session ends.
                 If it fails, the run counts as interrupted.
             LocalProtocolError: the run has ended already.
         """
@@ -540,7 +540,7 @@ class Claim:
             self._begin_to_end("failed", error_text(error))
         else:  # it was stopped: after the loss of a claim, an error such as that of `check` is not the work's own
             self._begin_to_end("interrupted")
-        if loss is not None:  # do not wait: the caller must learn at once that the claim was lost
+        if loss is not None:  # do not wait: the caller must learn immediately that the claim was lost
             if kind is None or is_cancelled_by_loss:
                 raise loss from error
             return

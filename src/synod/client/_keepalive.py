@@ -16,11 +16,11 @@ from typing import Final
 from synod.base import SECOND, Micros, RemoteProtocolError
 
 LEASE_MARGIN_SHARE: Final = 16
-"""The lease is shorter than the session timeout by this share of it, a sixteenth. The margin covers clocks that drift
+"""The lease is shorter than the session timeout by a margin of 1/16 of it. The margin covers clocks that drift
 apart by less than 6 %, and the time that it takes to stop the work that the lease protects."""
 
 PING_SHARE: Final = 6
-"""Pings in one session timeout, also on a busy connection: only an answered ping renews the lease."""
+"""Pings per session timeout, even on a busy connection: only an acknowledged ping renews the lease."""
 
 SLOW_LINE: Final = 100_000
 """The slowest link that is assumed, in bytes per second. A ping is overdue only after the requests before it had the
@@ -47,9 +47,9 @@ class Keepalive:
         self.holds = False
         """Whether the lease is in effect: the host was not yet told that it has expired."""
         self.vouched = True
-        """Whether an answered ping shows that the cell keeps the session. False against Apache ZooKeeper."""
+        """Whether the response to a ping proves that the session is alive. False with Apache ZooKeeper."""
         self.pings: deque[Micros] = deque()
-        """When the pings were sent that have no response yet."""
+        """The send times of the pings that have no response yet."""
         self.due: Micros = 0
         """When the next ping is due."""
         self.before = 0
@@ -58,22 +58,22 @@ class Keepalive:
         """When something was received on the connection."""
 
     def connected(self, since: Micros, due: Micros) -> None:
-        """A replica serves the session since the handshake."""
+        """Record a completed handshake: renew the lease from `since`, and schedule the next ping for `due`."""
         self.due = due
         self.prolong(since)
 
     def sent(self, now: Micros, before: int, *, interval_max: Micros | None = None) -> None:
-        """Note a ping behind so many bytes of requests."""
+        """Record that a ping was sent, queued behind `before` bytes of requests."""
         self.pings.append(now)
         self.before = before
         interval = self.timeout // PING_SHARE
         self.due = now + (interval if interval_max is None else min(interval, interval_max))
 
     def answered(self) -> Micros:
-        """Note a response to the oldest ping; return when that was sent.
+        """Record a response to the oldest ping, and return that ping's send time.
 
         Raises:
-            RemoteProtocolError: there is none.
+            RemoteProtocolError: no ping is outstanding.
         """
         if not self.pings:
             raise RemoteProtocolError("an answer to a ping that was never sent")

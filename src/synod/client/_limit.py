@@ -52,19 +52,19 @@ _log = logging.getLogger("synod.client._limit")
 WithoutCell = Literal["share", "refuse", "allow"]
 
 LOOK_S: Final = 1.0
-"""Seconds between two looks at the znode while there are calls."""
+"""Seconds between two polls of the znode while there are calls."""
 
 SOON_S: Final = 0.25
-"""Seconds between two looks while this copy is among the next ones that get a share."""
+"""Seconds between two polls while this process is among the next ones that get a share."""
 
 AT_ONCE_S: Final = 0.02
-"""Minimum time in seconds between two looks."""
+"""Minimum time in seconds between two polls."""
 
 IDLE_S: Final = 2.0
-"""Seconds after the last call when a copy gives its share back."""
+"""Seconds after the last call when a process returns its share."""
 
 ANSWER_S: Final = 2.0
-"""Seconds that a look may take. After that the copy decides without the cell, as `without_cell` says."""
+"""Seconds that a poll may take. After that the process decides without the cell, as `without_cell` says."""
 
 LEAVE_S: Final = 0.5
 """Maximum time in seconds that a client that closes takes to tell a pause, and to give back a share."""
@@ -109,7 +109,7 @@ class _Call:
     def __init__(self, number: int, answer: asyncio.Future[None], *, is_probe: bool) -> None:
         self.number = number
         self.answer = answer
-        self.is_probe = is_probe  # it waits only for one look at the znode
+        self.is_probe = is_probe  # it waits only for one poll of the znode
 
     @property
     def is_granted(self) -> bool:
@@ -128,10 +128,10 @@ class Limit:
 
     Args:
         cell: a started client.
-        path: of the znode that the copies share; it is created if it is missing, and then expires when it is unused.
-        rate: permits a second.
-        burst: maximum number of permits that all copies together can take at once.
-        without_cell: what happens while the cell does not answer.
+        path: the znode that the processes share; it is created if it is missing, and then expires when it is unused.
+        rate: permits per second.
+        burst: maximum number of permits that all processes together can take in one burst.
+        without_cell: what happens while the cell is unreachable.
     """
 
     def __init__(self, cell: Cell, path: str, *, rate: float, burst: float, without_cell: WithoutCell) -> None:
@@ -223,7 +223,7 @@ class Limit:
                 self._look_soon()
             self._serve()
             if self._is_cell_down():
-                await asyncio.sleep(0)  # else a loop of calls that are answered at once would stop the client
+                await asyncio.sleep(0)  # otherwise a loop of calls that never wait would starve the client
             async with asyncio.timeout(timeout):
                 await call.answer
         except TimeoutError:
@@ -262,7 +262,7 @@ class Limit:
         return self._is_away or (self._now() - self._client.away_at < KEEP_S and self._cell.state != "connected")
 
     def pause(self, seconds: float) -> None:
-        """Take nothing for this number of seconds, in all copies: this one stops at once, the others within a second or so.
+        """Take nothing for this number of seconds, in all processes: this one stops immediately, the others within about a second.
 
         For an API that answers 429 with Retry-After. A shorter pause does not end a longer one.
 
@@ -292,7 +292,7 @@ class Limit:
             self._look_soon()
 
     def _change(self, rate: float, burst: float) -> None:
-        """Use another rate and burst from the next look on."""
+        """Use another rate and burst from the next poll on."""
         _log.debug("limit %s: changed to rate=%g and burst=%g", self.path, rate, burst)
         if (rate, burst) == self._previous:
             self._note_difference(self.rate, self.burst)
@@ -433,7 +433,7 @@ class Limit:
         return bool(self._calls) or self._keeps_share() or has_news or not self._is_reachable()
 
     async def _rest(self) -> None:
-        """Wait until the next look."""
+        """Wait until the next poll."""
         wait = SOON_S if self._share.is_next or self._silent_since is not None else LOOK_S
         await asyncio.sleep(AT_ONCE_S if self._is_listed or self._keeps_share() else 0)
         with contextlib.suppress(TimeoutError):
@@ -441,7 +441,7 @@ class Limit:
                 await self._more.wait()
 
     async def _try_to_look(self) -> None:
-        """Look at the znode, or decide without the cell."""
+        """Poll the znode, or decide without the cell."""
         began = self._now()
         try:
             await self._look()
@@ -510,7 +510,7 @@ class Limit:
         self._end_probes(calls)
 
     def _end_probes(self, calls: list[_Call]) -> None:
-        """Reject the calls with `timeout=0` for which a look has found no permits."""
+        """Reject the calls with `timeout=0` for which a poll has found no permits."""
         self._serve()
         for call in calls:
             if not call.answer.done():

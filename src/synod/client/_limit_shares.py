@@ -557,7 +557,7 @@ class Share:
     # -- the answer to a write ------------------------------------------------------------------------------
 
     def _send(self, new: Portion, keep: float, unused: float, pause: int, now: float) -> None:
-        """Give up at once what the write gives up; it may be applied at any time from now on."""
+        """Immediately stop using the share that the write releases; the write may be applied at any time from now on."""
         old, least = self.portion, min(keep, unused)
         self._sent = _Promise(now, new, keep - least, old, unused - least, self.returned, pause, self.paused_until)
         self.returned = 0.0

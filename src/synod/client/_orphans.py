@@ -1,6 +1,6 @@
 """Deletes orphans: ephemeral znodes that were created for a caller that no longer waits for them.
 
-If a task is cancelled, or a thread interrupted, while its create is in flight, the znode may still be created. Nobody
+If a task is cancelled, or a thread interrupted, while its create is in flight, the znode may still be created. No caller
 knows of that znode, so it would block other clients until the session ends. There are two cases:
 
 1. The response arrives. It has the path and the zxid, and `delete_created` deletes exactly that znode.

@@ -375,7 +375,7 @@ def enter_block(name: str, block: AbstractAsyncContextManager[object]) -> LoopTh
     try:
         runner.call(entering.run)
     except BaseException:
-        runner.call(entering.undo)  # it goes on if this thread was interrupted
+        runner.call(entering.undo)  # it continues if this thread was interrupted
         runner.end(_nothing)
         raise
     return runner

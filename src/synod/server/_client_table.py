@@ -54,7 +54,7 @@ class ClientTable:
                 client.transport.close()
 
     def close_all(self) -> None:
-        """Close every connection at once."""
+        """Close every connection immediately."""
         for client in list(self.open.values()):
             if client.transport is not None:
                 client.transport.close()

@@ -56,11 +56,11 @@ class Limits:
     """Resource limits of one replica.
 
     Args:
-        connections: maximum number of client connections; further ones are closed at once.
+        connections: maximum number of client connections; further ones are closed immediately.
         connections_per_address: the same for one client address.
         outstanding: maximum number of unanswered requests of one connection; further ones wait in its socket.
-        write_buffer_bytes: replies and events that may wait for a client to read them. A client for which four times as
-            much waits is closed. Its reads are delayed while 1 MB waits, or this, if it is less.
+        write_buffer_bytes: buffer size for replies and events that a client has not read yet. A client with a backlog
+            of four times this size is disconnected. Its reads are delayed at a backlog of 1 MB, or of this size if less.
         snapshot_log_bytes: growth of the log on the disk after which a snapshot is taken.
         stale_max_s: maximum age in seconds of a state that is read without a leader.
     """
@@ -93,7 +93,7 @@ class Config:
         operators: subjects of the certificates that pass every ACL, and may use the operator's HTTP routes; and
             `digest:super:HASH`, whose credentials pass every ACL.
         reconfig: whether clients that pass every ACL may change the members by ZooKeeper's `reconfig`.
-        words: four-letter words that are answered though they show paths to every caller.
+        words: four-letter words that are enabled even though they reveal paths to every caller.
         open_metrics: whether `/metrics` needs no login even if other routes do.
         advertised_client: the address of `client` for other machines, if it differs.
         advertised_http: the same for `http`.

@@ -167,7 +167,7 @@ async def _call_over(
     if security is not None:
         connection = PeerConnection(host, dialled=peer, bulk=bulk, look=look)
         tls = security.call_peer(host, connection, peer, str(Address(at, port)))
-        secured: Callable[[], Any] = lambda: tls  # noqa: E731 -- called at once
+        secured: Callable[[], Any] = lambda: tls  # noqa: E731 -- called immediately
         try:
             await _speak(secured, line)
             speaks_tls = await tls.settled
@@ -181,7 +181,7 @@ async def _call_over(
             return connection
         _, line = await _reach([at], port)
     connection = PeerConnection(host, dialled=peer, bulk=bulk, look=look)
-    made: Callable[[], Any] = lambda: connection  # noqa: E731 -- called at once
+    made: Callable[[], Any] = lambda: connection  # noqa: E731 -- called immediately
     await _speak(made, line)
     return connection
 

@@ -114,7 +114,7 @@ class Disk:
         self._worker = threading.Thread(target=self._run, name="synod-disk", daemon=True)
         self._stopping = False
         self._full = False
-        self._reclaimed = False  # since there was no room for the next segment
+        self._reclaimed = False  # since there was no disk space for the next segment
         self._runner = JobRunner(store, events, self._snapshot_dropped, call)
         self._ends_write = False  # whether `persisted` follows the sync in progress
         self.log_bytes = store.log_bytes

@@ -46,7 +46,7 @@ class PageActions:
     Args:
         edit: changes live settings, given a function that connects a client and the request; None if this process cannot: the
             classes for that are in packages that the server must not import.
-        shared: learns what was changed, so that the page shows it at once.
+        shared: is notified of each change, so that the dashboard shows it immediately.
     """
 
     def __init__(self, host: Host, edit: Edit | None, shared: DashboardState) -> None:
@@ -169,7 +169,7 @@ class PageActions:
         while any(entry.get("weight") != 0 for entry in entries_of(self._sight(chroot), service, instance).values()):
             if time.monotonic() > until:
                 return False
-            await asyncio.sleep(LOOK_S)  # until the next look
+            await asyncio.sleep(LOOK_S)  # until the next poll
         return True
 
     # -- settings -------------------------------------------------------------------------------------

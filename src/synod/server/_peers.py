@@ -83,7 +83,7 @@ class PeerConnection:
 
     def __init__(self, host: PeerEvents, *, dialled: int | None = None, bulk: bool = False, look: bool = False) -> None:
         self._host = host
-        self._buffer = bytearray()  # an incomplete message; parsing goes on when it holds `_wanted` bytes
+        self._buffer = bytearray()  # an incomplete message; parsing resumes when it holds `_wanted` bytes
         self._wanted = 4
         self._outgoing: list[bytes] = []
         self._dialled = dialled
@@ -120,7 +120,7 @@ class PeerConnection:
         self._outgoing.append(message)
 
     def flush(self) -> None:
-        """Write all queued messages at once."""
+        """Write all queued messages together."""
         if not self._outgoing:
             return
         data = b"".join(self._outgoing)
@@ -250,7 +250,7 @@ class PeerConnection:
             self.transport.close()
 
     def close(self) -> None:
-        """Close the connection at once."""
+        """Close the connection immediately."""
         if self.transport is not None:
             self.transport.abort()
 

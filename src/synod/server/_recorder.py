@@ -295,7 +295,7 @@ class Recorder:
                 data = data[os.write(self._file, data) :]
 
     def _end(self, why: str) -> None:
-        """Stop recording; the replica goes on without it."""
+        """Stop recording; the replica continues without it."""
         logger.warning("the recording %s %s", self.path, why)
         self.close()
         self._parts.clear()

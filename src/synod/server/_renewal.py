@@ -84,7 +84,7 @@ class Renewal:
         self._failed_at: float | None = None
 
     def ask(self) -> None:
-        """Check the files and the config at once, and log the result."""
+        """Check the files and the config immediately, and log the result."""
         self._asked.set()
 
     async def run(self) -> None:

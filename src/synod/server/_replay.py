@@ -232,7 +232,7 @@ class _Replay:
         except RemoteProtocolError as refusal:
             self._tell(f"a peer is refused: {refusal}")
         except ConfigError as refusal:
-            # The call was recorded before it was refused. The replica went on.
+            # The call was recorded before it was refused. The replica continued.
             self._tell(f"a change of the members is refused: {refusal}")
 
     def _ready(self, recorded: bytes) -> bool:

@@ -12,7 +12,7 @@ from typing import Final, TypeVar
 from synod.base import is_ip_address
 
 LOOK_UP_S: Final = 1.0
-"""Timeout after which the last known address is used, if there is one. The look-up goes on, for the next call."""
+"""Timeout after which the last known address is used, if there is one. The lookup continues, for the next call."""
 
 T = TypeVar("T")
 

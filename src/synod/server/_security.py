@@ -182,7 +182,7 @@ class TlsDetector:
         self._timeout: asyncio.TimerHandle | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Wait for the first byte. A client is registered at once, so that it counts against the limits."""
+        """Wait for the first byte. A client is registered immediately, so that it counts against the limits."""
         self._transport = transport
         if self._is_client:
             self._connection.connection_made(transport)

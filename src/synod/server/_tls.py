@@ -65,7 +65,7 @@ class TlsConnection:
     """One connection over TLS.
 
     Args:
-        above: a connection of a client or a peer. This object becomes its `transport` at once.
+        above: a connection of a client or a peer. This object becomes its `transport` immediately.
         context: with this replica's certificate, and the rules for the other side's.
         in_turn: runs one step of the handshake in a thread: see `Handshakes`.
         is_server: whether the other side has dialled.
@@ -201,7 +201,7 @@ class TlsConnection:
     def _step(self, data: bytes) -> None:
         """Do one step of the handshake; called by the thread, which alone uses both buffers during the step."""
         if self._is_lost:
-            return  # the client has disconnected: go on with the next one
+            return  # the client has disconnected: continue with the next one
         failure: Exception | None = None
         done = False
         try:
@@ -337,7 +337,7 @@ class TlsConnection:
         self._raw.write_eof()
 
     def abort(self) -> None:
-        """Close at once."""
+        """Close immediately."""
         self._is_closing = True
         if self._raw is not None:
             self._raw.abort()

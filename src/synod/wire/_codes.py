@@ -44,7 +44,7 @@ OP_ERROR: Final = -1
 OP_EXTENSION: Final = 900
 """synod's envelope around another operation, see `_extension`; operations of its own begin at 901."""
 OP_KEEP_ALIVE: Final = 901  # reserved: a ping whose answer has the remaining lease
-OP_ACQUIRE: Final = 902  # reserved: a lock that is granted or queued at once
+OP_ACQUIRE: Final = 902  # reserved: a lock that is granted or queued immediately
 OP_CHECK_SEQUENCER: Final = 903  # reserved: a condition on a lock's holder, also inside a multi
 
 XID_NOTIFICATION: Final = -1

@@ -86,7 +86,7 @@ class Barrier:
         return True
 
     async def remove(self) -> bool:
-        """Remove the barrier: all waiting clients go on.
+        """Remove the barrier: all waiting clients proceed.
 
         Returns:
             False when there was none.
@@ -101,7 +101,7 @@ class Barrier:
         return True
 
     async def wait(self, *, timeout: float | None = None) -> bool:  # noqa: ASYNC109 -- a limit
-        """Wait until there is no barrier; go on after a lost connection or session.
+        """Wait until there is no barrier; keep waiting after a lost connection or session.
 
         Args:
             timeout: seconds; None waits without limit, 0 only checks.
@@ -310,7 +310,7 @@ class DoubleBarrier:
         try:
             await self._cell.multi([*checks, write])
         except QuotaExceeded as full:
-            full.passes = False  # all members would wait for room, and no user would know why
+            full.passes = False  # all members would wait for free space, and no user would know why
             raise
 
     async def _is_gone(self, path: str) -> bool:

@@ -375,7 +375,7 @@ class Cache:
         if self._on_change is not None:
             try:
                 self._cell.finish(self._on_change(self._view), f"on_change of the view of {self._path}")
-            except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - the updates must go on
+            except (Exception, asyncio.CancelledError) as error:  # noqa: BLE001 - the updates must continue
                 asyncio.get_running_loop().call_exception_handler(
                     {"message": f"on_change of the view of {self._path} failed", "exception": error}
                 )

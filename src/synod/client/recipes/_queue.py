@@ -650,5 +650,5 @@ class QueueItem:
         if kind is None:
             await self.consume()
         else:
-            with contextlib.suppress(SynodError):  # the error of the body matters more; giving back goes on by itself
+            with contextlib.suppress(SynodError):  # the error of the body matters more; the release keeps running
                 await self._release(has_failed=issubclass(kind, Exception))

@@ -19,14 +19,14 @@ from synod.base import DataDirError, NoSpace, StorageError
 ZEROS: Final = bytes(1 << 20)
 
 UNLINK_BYTES: Final = 1 << 20
-"""Larger files are freed in steps of this size: deleting one at once would delay every sync."""
+"""Larger files are freed in steps of this size: deleting one in a single step would delay every sync."""
 
 UNLINK_GAP_S: Final = 0.01
-"""Pause between two such steps. When hundreds of megabytes are freed at once, as after three replicas' snapshots, every
+"""Pause between two such steps. When hundreds of megabytes are freed together, as after three replicas' snapshots, every
 sync takes about ten milliseconds longer."""
 
 UNLINKS_WAITING_MAX: Final = 64
-"""Maximum number of deleted files that wait to be freed in steps, each with a descriptor; further ones are freed at once.
+"""Maximum number of deleted files that wait to be freed in steps, each with a descriptor; further ones are freed immediately.
 A log that was kept for a peer can have thousands of segments, and the server reserves at most 1,024 descriptors."""
 
 

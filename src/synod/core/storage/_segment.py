@@ -262,7 +262,7 @@ def _tag_sectors(buffer: bytearray, start: int, sectors: int, tag: bytes) -> byt
             few += buffer[at : at + TAG]
             buffer[at : at + TAG] = tag
         return few
-    # One byte of the tag at a time, in all sectors at once.
+    # One byte of the tag at a time, in all sectors together.
     many = bytearray(sectors * TAG)
     for k in range(TAG):
         many[k::TAG] = buffer[start + k : end : SECTOR]

@@ -523,7 +523,7 @@ class Snapshots:
         return data, size
 
     def _check_served(self, slot: Slot, offset: int, data: bytes, size: int) -> None:
-        """Go on with the checks that have reached this part of a file; begin one with its first part.
+        """Continue the checks that have reached this part of a file; begin one with its first part.
 
         A peer that refuses a damaged file does not say so, and no other replica may have the state.
 

@@ -26,7 +26,7 @@ BYTES_PER_COST: Final = 1024
 """Hashing or loading this many bytes takes about as long as everything else that is done for an entity."""
 
 FROZEN_LEFT_MAX: Final = 1_000
-"""Maximum remaining cost (see `cost_of`) of a digest that the next freeze finishes at once: about 2 ms on each
+"""Maximum remaining cost (see `cost_of`) of a digest that the next freeze finishes in one step: about 2 ms on each
 replica."""
 
 MODULUS_MASK: Final = (1 << 128) - 1
@@ -132,7 +132,7 @@ class Digest:
 
     @property
     def backlogged(self) -> bool:
-        """Whether so much of the last digest is left that another freeze would have to hash too much at once."""
+        """Whether so much of the last digest is left that another freeze would have to hash too much in one step."""
         if len(self._frozen) > FROZEN_LEFT_MAX:
             return True
         cost = sum([self._cost_left(entity) for entity in self._frozen])
@@ -155,7 +155,7 @@ class Digest:
         if not self.pending:
             return False
         frozen, kept = self._frozen, self._kept
-        # Remove them one by one: freeing a list of a million entities at once would delay every request.
+        # Remove them one by one: freeing a list of a million entities in one step would delay every request.
         while kept and budget > 0:
             znode, head, data = kept.pop()
             budget -= _cost_of_kept(head, data)

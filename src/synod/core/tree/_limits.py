@@ -10,7 +10,7 @@ from __future__ import annotations
 from typing import Final
 
 MULTI_OPS_MAX: Final = 8_192
-"""Maximum number of operations in a multi: about 20 ms of apply. ZooKeeper's own tools send a thousand at once."""
+"""Maximum number of operations in a multi: about 20 ms of apply. ZooKeeper's own tools send a thousand in one multi."""
 
 ACL_ENTRIES_MAX: Final = 256
 """Maximum number of entries in an ACL. A check of an ACL that is not open to the world searches all of them."""
@@ -84,7 +84,7 @@ TTL_REAP_MS: Final = 1_000
 """Znodes whose time to live is over are deleted when the cell time passes a multiple of this."""
 
 REAPED_MAX: Final = 1_000
-"""Maximum number of containers, and of TTL znodes, that are deleted at once, to limit the work of a batch. The others
+"""Maximum number of containers, and of TTL znodes, that are deleted together, to limit the work of a batch. The others
 follow at the next multiple. So up to a thousand TTL znodes a second can end."""
 
 QUOTA_ZNODES_MAX: Final = 100_000

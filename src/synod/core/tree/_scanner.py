@@ -127,7 +127,7 @@ class Scanner:
         """Read a vector of strings. A null vector counts as empty. Null members and too many members are malformed."""
         count = self.int32()
         found: list[bytes] = []
-        # Each member takes at least the 4 bytes of its length, so a count that is too large is refused at once.
+        # Each member takes at least the 4 bytes of its length, so a count that is too large is rejected immediately.
         if count > min(count_max, (self.end - self.at) // 4):
             self.bad = True
             return found

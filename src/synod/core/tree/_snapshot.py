@@ -52,7 +52,7 @@ PIECE_BYTES: Final = 64 * 1024
 one."""
 
 CHILDREN_PER_SLICE: Final = 500
-"""Number of children that are listed at a time: listing a million at once would delay every request by 10 ms."""
+"""Number of children that are listed at a time: listing a million in one step would delay every request by 10 ms."""
 
 _FILE: Final = struct.Struct(">10sHH")
 _RECORD: Final = struct.Struct(">BI")

@@ -67,10 +67,10 @@ class HealthOptions:
             consecutive_5xx: 5].
         errors_ejected_percent_max: largest share of endpoints that errors and timeouts may eject, but at least one
             [Envoy max_ejection_percent: 10].
-        given_up: shortest wait after which a cancelled request counts as a failure: longer than usual answers, shorter
-            than usual deadlines.
-        silence: time without an answer to repeated requests after which an endpoint is ejected, however many others
-            are.
+        given_up: shortest wait after which a cancelled request counts as a failure: longer than typical response
+            times, shorter than typical deadlines.
+        silence: time without a response to repeated requests after which an endpoint is ejected, regardless of how many
+            others are ejected.
         trial: longest time that an unanswered trial blocks the next one [httpx's read timeout: 5 s].
     """
 

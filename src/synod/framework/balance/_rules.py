@@ -187,7 +187,7 @@ class Rendezvous(Rule):
         in_flight = 1 + sum(member.in_flight for member in candidates)
         shares = sum(member.share(now) for member in candidates)
         for member in sorted(candidates, key=lambda member: _score(member, key), reverse=True):
-            # ceil(c * (L + 1) * w / W): the sum over all is at least L + 1, so at least one endpoint has room.
+            # ceil(c * (L + 1) * w / W): the sum over all is at least L + 1, so at least one endpoint has spare capacity.
             room = -(-self._bound_percent * in_flight * member.share(now) // (100 * max(1, shares)))
             if member.in_flight < room:
                 return member

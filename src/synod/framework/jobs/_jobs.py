@@ -221,7 +221,7 @@ class _Runtime:
         task.add_done_callback(_report)
 
     async def close(self, grace: float) -> None:
-        """Stop everything: leaders at once, runs after `grace` seconds. Return when their threads have ended."""
+        """Stop everything: leaders immediately, runs after `grace` seconds. Return when their threads have ended."""
         for task in self._leaders:
             task.cancel()
         try:

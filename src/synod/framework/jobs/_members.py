@@ -137,7 +137,7 @@ class Membership(EphemeralNode):
                 await pause_after(self._cell, error, self._directory)
 
     async def leave(self) -> None:
-        """Let the others take over at once; call this when `keep` was cancelled."""
+        """Let the others take over immediately; call this when `keep` was cancelled."""
         if self._contender is not None:
             with contextlib.suppress(SynodError):
                 await self._contender.leave()

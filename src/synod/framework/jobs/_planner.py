@@ -146,8 +146,8 @@ class Planner:
 
     Args:
         jobs: the rules of each job by its name.
-        since: the first value of the attribute.
-        backup_delay: seconds after which the second member looks whether a tick was claimed.
+        since: when this process started.
+        backup_delay: seconds after which the second member checks whether a tick was claimed.
     """
 
     def __init__(self, jobs: Mapping[str, Rules], *, since: float, backup_delay: float) -> None:

@@ -54,7 +54,7 @@ class JobRun:
         name: of the job.
         due: the tick: the time at which the run was due, in the schedule's time zone. None for `once` and `leader`.
         start: which start of this tick it is: 1, or more after interrupted runs.
-        fencing_token: the rising number that a store compares to refuse an earlier run that goes on by mistake.
+        fencing_token: an increasing number that a store compares to reject an earlier run that has failed to stop.
     """
 
     def __init__(
@@ -80,7 +80,7 @@ class JobRun:
             raise LockLost(f"the run of the job {self.name} must end: {why}; its work may be done in part")
 
     async def give_back(self) -> None:
-        """Note that the function was not called, so that another process can do it at once."""
+        """Note that the function was not called, so that another process can call it immediately."""
         if isinstance(self._held, Claim):
             with contextlib.suppress(SynodError):
                 await self._held.release()
@@ -206,7 +206,7 @@ async def _in_task(run: JobRun, result: Awaitable[object]) -> None:
     cancelled_before = task.cancelling()
     work = asyncio.create_task(_wait(result))
     if inspect.iscoroutine(result):
-        work.add_done_callback(lambda _: result.close())  # it has never begun if the task is cancelled at once
+        work.add_done_callback(lambda _: result.close())  # it has never begun if the task is cancelled immediately
     try:
         await work
     except asyncio.CancelledError:

@@ -81,7 +81,7 @@ class Cron:
 
     def _from(self, local: datetime) -> Iterator[datetime]:
         """Return what the clock on the wall shows at the ticks after a local time, all without a time zone."""
-        from cronsim import CronSim  # only here: most users of this room's neighbours have no schedule
+        from cronsim import CronSim  # imported lazily: most programs that load this package have no schedule
 
         return CronSim(self.expression, local.replace(tzinfo=None))
 

@@ -39,7 +39,7 @@ if TYPE_CHECKING:
 _log = logging.getLogger("synod.jobs._scheduler")
 
 SLEEP_MAX_S: Final = 10.0
-"""Maximum time between two looks at the wall clock, which may have been set."""
+"""Maximum time between two checks of the wall clock, which may have been adjusted."""
 
 CONCURRENCY_MAX: Final = 200
 """Maximum number of records that are read or claimed at a time. Thousands of jobs may be due in one second, and the
@@ -123,7 +123,7 @@ class Scheduler:
         task.add_done_callback(_report)
 
     async def stop(self, grace: float) -> None:
-        """Claim nothing more, and let other processes take over at once; wait for the runs that are under way.
+        """Claim nothing more, and let other processes take over immediately; wait for the active runs.
 
         Args:
             grace: seconds after which they are cancelled.
@@ -155,7 +155,7 @@ class Scheduler:
             if not self._clock.is_known:
                 await self._compare_clocks()
                 self._members.clock_has_moved()
-            # No await from here to `step`: all ticks are judged by a clock that was just compared.
+            # No await from here to `step`: all ticks are evaluated with a clock that was just compared.
             if self._may_claim():
                 now = self._clock.now()
                 for action in self._planner.step(now):
@@ -227,7 +227,7 @@ class Scheduler:
         self._observe(job, known, has_ended=has_ended, pause=pause)
 
     async def _look_after(self, error: SynodError, job: Job) -> None:
-        """Let the planner look at a job again when the cell serves it."""
+        """Have the planner check a job again once the cell is available."""
         await pause_after(self._cell, error, f"the job {job.name}")
         self._observe(job, None)
 

@@ -12,7 +12,7 @@ from synod.client import Claim, clock_here
 from ._schedule import Schedule
 
 COUNTED_MAX: Final = 1_000
-"""Maximum number of ticks that are counted at once: a schedule of seconds may have missed a week."""
+"""Maximum number of ticks that are counted in one step: a schedule of seconds may have missed a week."""
 
 
 @contextlib.contextmanager

@@ -380,7 +380,7 @@ class Settings(Generic[T]):
         if self._on_change is not None:
             try:
                 self._on_change(now)
-            except (Exception, asyncio.CancelledError):  # noqa: BLE001 -- the following must go on
+            except (Exception, asyncio.CancelledError):  # noqa: BLE001 -- following the znode must continue
                 _log.exception("settings: %s: on_change has failed", self._path)
 
     # -- without asyncio -------------------------------------------------------------------------------

@@ -120,7 +120,7 @@ class SettingsInstance:
             pause = min(2 * pause, PAUSE_S_MAX)
 
     async def leave(self) -> None:
-        """Take this process from the list: the client, which may belong to the program, goes on."""
+        """Remove this process from the list: the client, which may belong to the program, stays open."""
         if self._own and self._cell.state == "connected":
             with contextlib.suppress(SynodError):
                 await self._cell.delete(self._own, timeout=REPORT_S)

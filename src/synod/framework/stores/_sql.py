@@ -77,7 +77,7 @@ class Sql:
     returns_ids: bool
     """Whether transactions have ids, which reveal a connection that commits each statement."""
     outlives_errors: bool
-    """Whether a transaction goes on after a failed statement, so that it can create the tables itself."""
+    """Whether a transaction can continue after a failed statement, so that it can create the tables itself."""
 
 
 SQLITE: Final = Sql(
@@ -128,7 +128,7 @@ SQLITE: Final = Sql(
 )
 
 POSTGRES: Final = Sql(
-    # Two instances that create a table at once fail, in spite of IF NOT EXISTS, unless one waits. The number has no meaning.
+    # Two instances that create a table concurrently fail, in spite of IF NOT EXISTS, unless one waits. The number has no meaning.
     tables=(
         "SELECT pg_advisory_xact_lock(8317905224761091441)",
         "CREATE TABLE IF NOT EXISTS synod_fences (resource TEXT PRIMARY KEY, token BIGINT NOT NULL)",

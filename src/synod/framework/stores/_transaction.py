@@ -1,7 +1,7 @@
 """The sequence of a fenced transaction: check the token, look up an earlier answer, run the block, store its answer, commit.
 
 Data that was read before the check may be out of date, and a write that is computed from it would undo the update of
-another owner. In an experiment with two owners at once, checking only at the write lost updates in 37 of 40
+another owner. In an experiment with two concurrent owners, checking only at the write lost updates in 37 of 40
 runs, and this order in none. The answer is stored in the same transaction as the write, so both are stored or neither is.
 
 If an earlier attempt has applied the block, the body runs in a savepoint that is rolled back. The transaction is still
@@ -266,7 +266,7 @@ class Transaction:
         return "this block has written nothing, and an earlier one of the request may have written"
 
     def _check_run(self) -> None:
-        """Refuse a thread that goes on after its request. The next run of the key may have the same token.
+        """Reject a thread that outlives its request. The next run of the key may have the same token.
 
         Called while the key's row is locked, so that the next run reads what this one has written, or this one is refused.
         """
@@ -410,7 +410,7 @@ class Transaction:
         await (settled(self._undo(), self._driver, error) if self._driver.is_async else self._undo())
 
     async def _whole(self, step: Coroutine[Any, Any, object]) -> None:
-        """Run a step that goes on if the caller is cancelled: `_undo` waits for its end."""
+        """Run a step that continues if the caller is cancelled: `_undo` waits for its end."""
         if not self._driver.is_async:
             await step
             return

@@ -239,7 +239,7 @@ class Once(BaseExecutor):
                 self._users.pop(function, None)
 
     def _look_at_new(self, event: Any) -> None:  # noqa: ANN401 -- as above
-        """Tell at once that a job cannot run, and not only when it is due."""
+        """Report immediately that a job cannot run, and not only when it is due."""
         job = self._scheduler.get_job(event.job_id, event.jobstore)
         if job is not None and job.executor == self._alias:
             try:

@@ -120,7 +120,7 @@ class Scheduler(beat.Scheduler):
             election.release()
 
     def close(self) -> None:
-        """Let another beat lead at once; Celery calls this at the end, also from a signal handler."""
+        """Let another beat lead immediately; Celery calls this at the end, also from a signal handler."""
         cell, self._cell, self._sent = self._cell, None, None
         if cell is not None:
             cell.close()
@@ -131,7 +131,7 @@ class Scheduler(beat.Scheduler):
         return str(self.app.conf.get("synod_app") or self.app.main or "celery").replace("/", ".")
 
     def _leads(self) -> bool:
-        """Whether this process leads. If not, wait for it, and return in time for Celery to look whether it must stop."""
+        """Whether this process leads. If not, wait for it, and return in time for Celery to check whether it must stop."""
         by = f"{socket.gethostname()}:{os.getpid()}"
         if self._cell is None:
             self._cell = BlockingCell(session_timeout_ms=self.session_timeout_ms)

@@ -42,12 +42,12 @@ class CellClock:
         return datetime.fromtimestamp(SystemClock().wall_ms() / 1_000, UTC)
 
     def advance(self, *, days: float = 0, hours: float = 0, minutes: float = 0, seconds: float = 0) -> None:
-        """Move the clock forward. Jobs that become due begin at once, unless they are too late; see `move_to`."""
+        """Move the clock forward. Jobs that become due start immediately, unless they are too late; see `move_to`."""
         ahead = timedelta(days=days, hours=hours, minutes=minutes, seconds=seconds)
         self._move(round(ahead.total_seconds() * 1_000))
 
     def move_to(self, at: datetime | time) -> None:
-        """Move the clock to a time at which jobs are due. They begin at once.
+        """Move the clock to a time at which jobs are due. They start immediately.
 
         Args:
             at: with a time zone; a `time` is the next one, and in UTC if it has no zone.
@@ -128,7 +128,7 @@ class CellFixture:
         self.local.expire(None if client is None else _session_of(client))
 
     def cut(self, client: object = None, *, seconds: float = 0.0) -> None:
-        """Cut the connection between the cell and a client, which does not end the session at once.
+        """Cut the connection between the cell and a client, which does not end the session immediately.
 
         A client that is cut off for longer than its session timeout loses the session.
 
@@ -205,7 +205,7 @@ def _session_of(client: object) -> int:
     if isinstance(inner, Cell):
         session_id = inner.session_id
     elif hasattr(inner, "client_id"):  # of kazoo
-        # `client_id` is None while kazoo is not connected, though its session goes on.
+        # `client_id` is None while kazoo is not connected, though its session is still alive.
         session_id = int((inner.client_id or (getattr(inner, "_session_id", 0),))[0] or 0)
     else:
         raise BadArguments(f"`client` is a client of synod or kazoo, not {client!r}; nothing was done")

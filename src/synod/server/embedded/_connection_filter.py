@@ -60,14 +60,14 @@ class _NewConnection:
         self._transport: Any = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        """Register the client at once, as without a filter."""
+        """Register the client immediately, as without a filter."""
         self._transport = transport
         self._client.connection_made(transport)
         if self._filter.is_closed(_ALL):
             self._transport.abort()
 
     def data_received(self, data: bytes) -> None:
-        """Hand the connection over, or close it. Clients send the whole connect request at once."""
+        """Hand the connection over, or close it. Clients send the whole connect request in one write."""
         session_id = int.from_bytes(data[_SESSION], "big", signed=True)
         if self._filter.is_closed(_ALL) or (session_id and self._filter.is_closed(session_id)):
             self._transport.abort()

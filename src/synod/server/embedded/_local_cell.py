@@ -93,14 +93,14 @@ class LocalCell:
         try:
             self._runner.call(starting.run)
         except BaseException:
-            self._runner.call(starting.undo)  # it goes on if this thread was interrupted
+            self._runner.call(starting.undo)  # it continues if this thread was interrupted
             self._stop()
             raise
         if directory is None:
             hosted_here.add(self.hosts)
 
     def _stop(self) -> None:
-        """Stop the server and its thread. If this is interrupted, it goes on, and another call waits for it."""
+        """Stop the server and its thread. If this is interrupted, the shutdown continues, and another call waits for it."""
         self._runner.end(self._end)
         self._runner.wait_ended(None)
 
@@ -127,7 +127,7 @@ class LocalCell:
 
         Args:
             session_id: of the client to cut off; None for all clients.
-            seconds: how long the cell refuses them. With 0 they can connect again at once.
+            seconds: how long the cell refuses them. With 0 they can reconnect immediately.
 
         Raises:
             UserError: the cell was closed, or belongs to the parent process.

@@ -39,7 +39,7 @@ class Callers:
         self._asking: asyncio.Task[None] | None = None
 
     def looked(self, services: Iterable[Document]) -> None:
-        """Note that a user looks at these services."""
+        """Record that a user is viewing these services."""
         names = [service["name"] for service in services if service["instances"]]
         if names and self._asking is None and time.monotonic() >= self._next_at:
             self._next_at = time.monotonic() + AGAIN_S

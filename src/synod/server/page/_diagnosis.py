@@ -25,7 +25,7 @@ FAILED_MAX: Final = 10
 """Failed jobs that are named; the others are in the list of jobs."""
 
 LAG_SLOTS_MAX: Final = 1_000
-"""A replica that is further behind than this cannot take over at once."""
+"""A replica that is further behind than this cannot take over immediately."""
 
 
 def troubles(

@@ -149,7 +149,7 @@ async def settings(view: AuthorizedView, time_slice: TimeSlice) -> list[Document
         is_settings = now is not None or path + b"/trials" in view.tree.nodes
         names = [name for name in view.names(path) if not (is_settings and name in BELOW_SETTINGS)]
         left += [path + b"/" + name for name in reversed(names)]
-        kept = None  # what the instances go on with, if another program has written something else there
+        kept = None  # what the instances keep using, if another program has written something else there
         if is_settings and value is not None and not (value and now):
             numbers = reversed(view.names(path + b"/history"))
             kept = next(filter(None, (_version(view, path + b"/history/" + one) for one in numbers)), None)

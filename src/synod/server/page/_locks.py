@@ -256,7 +256,7 @@ class LockScan:
         return self._views[key]
 
     async def _held(self, view: AuthorizedView, time_slice: TimeSlice) -> int:
-        """Count the locks that a viewer can find. Locks with the same parent and access list are judged together."""
+        """Count the locks that a viewer can find. Locks with the same parent and access list are checked together."""
         if self._alike is None:
             alike: Counter[tuple[bytes, Any]] = Counter()
             for path in self._queues:
@@ -424,7 +424,7 @@ def holder_named(tree: Tree, path: str, name: str) -> str:
 def described(
     queues: Iterable[Queue], view: AuthorizedView, losses: Losses, count: int, contenders: int = QUEUE_MAX
 ) -> list[Document]:
-    """Return the first locks of a list as a page shows them: as they are now, though the look was some time ago."""
+    """Return the first locks of a list for the dashboard, in their current state even if the scan is older."""
     found = []
     for old in queues:
         queue = old.present(view.tree)

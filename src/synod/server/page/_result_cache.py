@@ -22,7 +22,7 @@ REST: Final = 400
 """Seconds of rest for each second of work: a quarter of a per cent of a core. Three viewers' requests take a little more."""
 
 KEPT_S: Final = 1.0
-"""Minimum time for which the results of looks at the whole tree are used."""
+"""Minimum time for which the results of scans of the whole tree are cached."""
 
 IN_USE_S: Final = 3.0
 """Maximum time since the last request for a result that counts as in use: a page asks once a second."""

@@ -52,7 +52,7 @@ CONTENDERS_MAX: Final = 1_000
 """Contenders in the answer about one lock."""
 
 OLD_MS: Final = 5_000
-"""Minimum age of a look at the locks that the page mentions."""
+"""The dashboard shows the time of its last scan of the locks only if the scan is older than this."""
 
 Authorize = Callable[[Request], "AuthorizedView | str"]
 """Returns what the caller of a request may see, or why the request is refused."""
@@ -87,7 +87,7 @@ def page_routes(authorize: Authorize, shared: DashboardState) -> list[Route]:
     """Return the routes.
 
     Args:
-        authorize: judges a request.
+        authorize: decides whether a request is allowed.
         shared: see `DashboardState`.
     """
 

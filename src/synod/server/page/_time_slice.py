@@ -33,5 +33,5 @@ class TimeSlice:
         self.took += time.thread_time() - self._used
 
     def resume(self) -> None:
-        """Go on after a wait, which is no work."""
+        """Resume after a wait, which does not count as work."""
         self._began, self._used = time.perf_counter(), time.thread_time()

@@ -64,7 +64,7 @@ def fetch_page(hosts: str, page: str, timeout: float) -> dict[str, Any]:
 def show(
     fetch: Callable[[], dict[str, Any]], text: Callable[[dict[str, Any]], str], *, as_json: bool, watch: bool
 ) -> None:
-    """Print what a look finds, once or again and again; without a terminal only when more than the times has changed."""
+    """Print the fetched data, once or repeatedly; without a terminal, only when more than the times has changed."""
     before: object = None
     while True:
         try:
@@ -73,7 +73,7 @@ def show(
             if before is None:
                 raise
             print_error(str(away))  # a replica restarts, or the cell elects a leader: that is what many watch
-            time.sleep(WATCH_S)  # until the next look
+            time.sleep(WATCH_S)  # until the next poll
             continue
         notice = "" if found.get("readable", True) else NO_QUORUM_NOTICE
         if watch and not as_json and sys.stdout.isatty():
@@ -86,7 +86,7 @@ def show(
         before = _timeless(found)
         if not watch:
             return
-        time.sleep(WATCH_S)  # until the next look
+        time.sleep(WATCH_S)  # until the next poll
 
 
 def _timeless(found: Any) -> Any:  # noqa: ANN401 -- any value of JSON

@@ -20,7 +20,7 @@ MARKS = "SYNOD_LOCK_RUNS"
 """The environment variable with the ids of the runs of `synod lock` around a process, joined by colons."""
 
 PAUSE_S = 0.02
-"""Between two looks at whether killed processes have ended."""
+"""Interval between checks of whether killed processes have ended."""
 
 KILL_S = 10.0
 """Maximum time for which the guard kills: a process of another user never ends by it."""

@@ -134,7 +134,7 @@ class InstanceProcess:
         return code
 
     async def end_sessions(self, hosts: str) -> None:
-        """End the sessions that a dead instance has left, so that others get its keys at once."""
+        """End the sessions that a dead instance has left, so that others get its keys immediately."""
         await asyncio.gather(*(_end_session(hosts, session) for session in self._sessions.values()))
 
     def tell_leaving(self) -> None:

@@ -153,7 +153,7 @@ def _answers(hosts: str, deadline: Deadline, enough: Callable[[Row], bool] = lam
         half = Deadline(seconds / 2)
         rows = asyncio.run(survey(hosts, seconds, enough=enough))
         answered = [row for row in rows if "id" in row]
-        # If all connections were refused at once, asking again would not help.
+        # If all connections were refused immediately, asking again would not help.
         if answered or deadline.is_over or not half.is_over:
             break
     reasons = [f"{row['address']} {row['state']}" for row in rows if row["state"] != UNREACHABLE]

@@ -138,7 +138,7 @@ def begin_machines(file: str, directory: str, hosts: Sequence[str], *, force: bo
         directory: that `synod init` made.
         hosts: of the new cell's machines; by default all voters of the backup, or all machines of the directory if the
             backup is of an earlier cell.
-        force: whether to go on although a replica of the present cell runs.
+        force: whether to proceed although a replica of the present cell runs.
         as_json: how to print the result.
 
     Raises:

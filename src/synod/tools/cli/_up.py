@@ -523,7 +523,7 @@ class LocalCell:
         """
         if self._members.can_do_without(set(self._ids) - alive):
             return False
-        self._ask_members()  # the members may have changed since the last look
+        self._ask_members()  # the members may have changed since the last check
         return not self._members.can_do_without(set(self._ids) - alive - self._members.connected)
 
     def _needed_elsewhere(self) -> set[int]:

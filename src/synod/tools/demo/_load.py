@@ -22,7 +22,7 @@ from ._stream import LedgerRequest
 CONCURRENCY: Final = 32
 RETRY_S: Final = 0.05  # between two attempts of one request; the cell recovers from a kill within seconds
 GIVE_UP_S: Final = 60.0  # of one request; far beyond any fail-over, so that a broken cell ends the run
-CONNECT_S: Final = 1.0  # loopback answers or refuses at once
+CONNECT_S: Final = 1.0  # loopback accepts or refuses immediately
 RESPONSE_S: Final = 15.0  # longer than a write waits for its item
 REPLAY_EVERY: Final = 500
 """One in this many answered writes is sent again, as by a client that did not get the answer."""

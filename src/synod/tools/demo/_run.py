@@ -82,7 +82,7 @@ class Demo:
         seed: for the balancer.
         json: print the report as JSON.
         broken: the safeguard to turn off.
-        answers: print the answer to each request.
+        answers: print the response to each request.
     """
 
     def __init__(

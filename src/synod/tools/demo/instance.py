@@ -28,7 +28,7 @@ PAUSED_PATH: Final = "/demo-paused"
 """Exists when one of the instances has played the paused one."""
 
 PAUSE_POLL_S: Final = 0.01
-"""Time between two looks at the store during the pause. It blocks the event loop on purpose."""
+"""Time between two polls of the store during the pause. It blocks the event loop on purpose."""
 
 PAUSE_S_MAX: Final = 30.0
 """Maximum length of the pause. If no other instance writes to the item, the token stays valid."""

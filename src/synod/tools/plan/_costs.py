@@ -27,7 +27,7 @@ MEASURED_VALUE_BYTES: Final = 100
 benchmark a write of 10 KB takes three replicas 122 microseconds more than a small one, and the leader has two fifths."""
 
 CORE_SHARE_MAX: Final = 0.6
-"""The share of a core above which a replica has too little room for bursts."""
+"""The share of a core above which a replica has too little headroom for bursts."""
 
 EMPTY_BYTES: Final = 39 << 20
 LOG_BYTES: Final = 36 << 20

@@ -43,7 +43,7 @@ class Requirements:
     """The workload of a cell, its locations, and the failures that it must survive.
 
     Args:
-        sites: the rooms, zones or regions that have clients. Each can host replicas.
+        sites: the server rooms, zones or regions that have clients. Each can host replicas.
         round_trips_ms: the round-trip time between two sites, by the pair of their names in either order.
         readers: additional sites whose clients mostly read.
         survive: the number of simultaneous machine failures to tolerate.

@@ -31,7 +31,7 @@ def as_text(plan: Plan, *, together_s: float = 3_600.0) -> str:
 
     Args:
         plan: to describe.
-        together_s: what hits all machines at once, in seconds a year.
+        together_s: downtime that affects all machines simultaneously, in seconds per year.
     """
     warnings = [f"Warning: {warning}." for warning in plan.warnings]
     parts = (_head(plan), "", *_table(plan), "", *_times(plan), *_failures(plan, together_s), *_sizes(plan), *warnings)

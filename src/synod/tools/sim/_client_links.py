@@ -161,7 +161,7 @@ class ClientLinks:
         self._world.after(1, "conn_gone", machine.id, machine.life, conn)
 
     def on_drained(self, machine_id: int, life: int, conn: int) -> None:
-        """A socket that was full has room again."""
+        """A socket that was full has buffer space again."""
         machine = self._awake("drained", machine_id, life, conn)
         if machine is not None and machine.replica is not None:
             machine.replica.client_flow(conn, False, machine.now())

@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from ._machine import Machine
 
 DISK_FULL_RETRY: Final[Micros] = 500_000
-"""Time until the next look for room on a full disk."""
+"""Time until the next check for free space on a full disk."""
 
 
 class PowerLost(BaseException):
@@ -47,7 +47,7 @@ class DiskThread:
         self._runner = JobRunner(store, self._results, self._results.on_full)
         self._other_syncs = 0  # made by the store, and not told to the core yet
         self.waits_for_room = False
-        """Whether a write had no room, so that nothing is begun until it is tried again."""
+        """Whether a write ran out of disk space, so that nothing starts until it is retried."""
         store.watch_syncs(self._synced)
 
     def _synced(self) -> None:

@@ -26,7 +26,7 @@ _VOTES: Final = frozenset(
 """The first bytes of the messages that must not leave before what they say is durable."""
 
 CHECKED: Final = _VOTES | {_SLOTS}
-"""The first bytes of the messages that `check` looks at."""
+"""The first bytes of the messages that `check` inspects."""
 
 
 class DurabilityChecker:

@@ -100,7 +100,7 @@ class Faults:
         world.after(rng.randrange(20_000, (2 if rng.random() < 0.8 else 9) * SECOND), "restart", id_)
 
     def _black_out(self, _machine: Machine) -> None:
-        """All replicas lose power at once."""
+        """All replicas lose power simultaneously."""
         world, rng = self._world, self._rng
         world.count("blackout")
         longest = rng.choice(BLACKOUTS_MAX)
@@ -108,7 +108,7 @@ class Faults:
             if machine.replica is not None:
                 machine.kill(power_cut=True)
                 world.after(rng.randrange(1_000, longest), "restart", machine.id)
-            if world.plan.slow_disks and rng.random() < 0.5:  # all machines of a room read and write at once then
+            if world.plan.slow_disks and rng.random() < 0.5:  # all machines of a site then do I/O together
                 machine.slow_until = world.now + rng.randrange(3 * SECOND)
 
     def _crash_again_and_again(self, machine: Machine) -> None:
@@ -221,7 +221,7 @@ class Faults:
                 self._world.after(self._rng.randrange(500_000, 6 * SECOND), "room_again", crowded.id)
 
     def on_room_again(self, id_: int) -> None:
-        """The other files on a disk are gone, but for those that leave room for one replica."""
+        """Delete enough of the other files on a disk to free space for one replica."""
         self._world.machines[id_].make_room()
 
     def _rot(self, machine: Machine) -> None:

@@ -55,8 +55,8 @@ SEGMENT_BYTES = 64 * 1024
 READY_TURNS_MAX = 10_000
 
 OWN_SEGMENTS: Final = 16
-"""Segments for which there is always room beside what a replica has: for the log until the next snapshot. Each group takes a
-block of it, and the snapshots follow the bytes of the values, which are small here."""
+"""Disk space, in segments, that is always free beyond what a replica uses: for the log until the next snapshot. Each group
+takes a block of it, and the snapshots follow the bytes of the values, which are small here."""
 
 LEVEL_NEW = 2
 """The feature level of the version to which machines are upgraded."""
@@ -536,7 +536,7 @@ class Machine:
             self._stopped(ready.stop)
             return
         if self.disk_thread is not None and not self.disk_thread.take(ready):
-            return  # the disk failed at once: nothing more leaves
+            return  # the disk failed immediately: nothing more is sent
         for peer, message, _bulk in ready.messages:
             if message[0] in CHECKED:
                 self.durability.check(message)

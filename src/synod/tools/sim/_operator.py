@@ -29,7 +29,7 @@ class Operator:
         self._rng = world.chance
 
     def on_operator(self) -> None:
-        """One operator, or two at once, ask a leader for other members."""
+        """One operator, or two concurrently, ask a leader for other members."""
         world, rng = self._world, self._rng
         if world.now >= world.calm_until:
             leaders = [m for m in world.machines.values() if m.running and m.leads]

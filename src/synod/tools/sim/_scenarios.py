@@ -228,7 +228,7 @@ class Scenarios:
         yield from self._return(side, rest)
 
     def _return(self, side: list[Machine], rest: list[Machine]) -> Steps:
-        """The side of a leader that was cut off comes back, at once or one by one, and may be asked for its log."""
+        """The side of a leader that was cut off comes back, together or one by one, and may be asked for its log."""
         rng = self._rng
         first = side[-1]
         if len(side) > 1 and rng.random() < 0.6:
@@ -278,7 +278,7 @@ class Scenarios:
         yield 200 * MILLISECOND
 
     def _late_snapshot(self) -> Steps:
-        """A replica is so far behind that it needs a snapshot. That takes long, while leaders change and clients go on.
+        """A replica is so far behind that it needs a snapshot. That takes long, while leaders change and clients keep working.
 
         It must catch up.
         """

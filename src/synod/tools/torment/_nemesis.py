@@ -561,7 +561,7 @@ class Nemesis:
                 return False
             i, leads = target
             try:
-                # A replica that is starting would fail: it needs room for the number of this start.
+                # A replica that is starting would fail: it needs disk space for the number of this start.
                 if await self._replicas.status(i) is None or not self._replicas.fill_disk(i):
                     return False
                 self._record(planned, replica=i, leads=leads)

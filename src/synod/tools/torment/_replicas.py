@@ -381,7 +381,7 @@ class Replicas:
         return False
 
     def empty_disk(self, i: int) -> None:
-        """Give its small disk room again."""
+        """Free space on its small disk again."""
         self._resize(self._home(i) / "disk", DISK_BYTES)
 
     def _resize(self, disk: Path, size: int) -> bool:

@@ -130,7 +130,7 @@ class Lifespan:
 
 
 def _has_taken_for_request(error: Exception) -> bool:
-    """Return whether an error shows that the application does not look at the type of its scope."""
+    """Return whether an error shows that the application does not check the type of its scope."""
     return isinstance(error, _NoRequest) or (
         isinstance(error, KeyError) and any(name in _OF_REQUESTS for name in error.args)
     )

@@ -335,7 +335,7 @@ class _EntryWriter(EphemeralNode):
                 await self._cell.sync(self._path)  # after this, the write was applied or never will be
                 self._is_unsure = False
             self._cell.unwatch(self._path, self.invalidate)
-            with contextlib.suppress(BadVersion, NodeExists, NoNode):  # another process was faster: look again
+            with contextlib.suppress(BadVersion, NodeExists, NoNode):  # another process was faster: read again
                 try:
                     value, stat = await self._cell.get(self._path, watch=self.invalidate)
                 except NoNode:

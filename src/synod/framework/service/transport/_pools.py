@@ -124,7 +124,7 @@ class ConnectionPools:
     async def _wait_for_slot(self, pool: _Pool, request: Any) -> None:  # noqa: ANN401 -- httpx's type or httpx2's
         """Wait until a connection is free, up to the request's `pool` timeout."""
         if not pool.slots.locked():
-            await pool.slots.acquire()  # at once
+            await pool.slots.acquire()  # does not block
             return
         seconds = request.extensions.get("timeout", {}).get("pool")
         try:
