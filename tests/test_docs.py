@@ -431,7 +431,7 @@ def test_every_field_of_the_status_is_explained() -> None:
 def errors_below(kind: type[Exception]) -> Iterator[type[Exception]]:
     """The subclasses that a user's program may meet; the commands and the simulator have some of their own."""
     for error in kind.__subclasses__():
-        if re.match(r"synod\.(base|client|recipes|balance|service|settings|stores)\b", error.__module__):
+        if re.match(r"synod\.(base|client|framework\.(balance|service|settings|stores))\b", error.__module__):
             yield error
             yield from errors_below(error)
 
