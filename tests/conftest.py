@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import gc
 import importlib.util
+import logging
 import os
 import shutil
 import signal
@@ -44,6 +45,14 @@ os.environ["XDG_CONFIG_HOME"] = "/nowhere"
 os.environ["SSL_CERT_FILE"] = str(Path(__file__).with_name("authority.pem"))
 
 take_priority()
+
+
+def _is_about_the_test(record: logging.LogRecord) -> bool:
+    """Embedded cells outlive tests, and report a busy machine from their threads into the log of whichever test is running."""
+    return record.threadName == "MainThread" or not record.getMessage().startswith("the event loop stood still")
+
+
+logging.getLogger("synod.server").addFilter(_is_about_the_test)
 
 _peers.Processes.popen = staticmethod(_forks.started)
 
@@ -127,6 +136,12 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 @pytest.hookimpl(optionalhook=True)
 def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> Scheduling:
     return Scheduling(config, log)
+
+
+@pytest.fixture(autouse=True)
+def _default_log_level() -> None:
+    """Litestar sets the root logger to INFO when an application is created, which would fill the `caplog` of later tests."""
+    logging.getLogger().setLevel(logging.WARNING)
 
 
 @pytest.hookimpl(wrapper=True)

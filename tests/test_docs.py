@@ -131,7 +131,8 @@ def empty(hosts: str) -> None:
     """Delete what other examples have left."""
     with synod.BlockingCell(hosts) as cell:
         for name in set(cell.children("/")) - {"zookeeper"}:
-            cell.delete(f"/{name}", recursive=True)
+            with contextlib.suppress(synod.NoNode):  # the cell removes empty containers by itself
+                cell.delete(f"/{name}", recursive=True)
 
 
 def at(hosts: str, example: str) -> str:

@@ -282,7 +282,7 @@ async def test_without_the_cell(relay, client, root, monkeypatch, without_cell, 
 async def test_calls_do_not_each_wait_for_a_cell_that_is_away(relay, client, root, monkeypatch, without_cell):
     """Only the first one finds out. A pause still holds, and so does the limit when the cell is back."""
     monkeypatch.setattr(_limit, "ANSWER_S", 0.3)
-    monkeypatch.setattr(_limit, "FIRST_ANSWER_S", 0.0)
+    monkeypatch.setattr(_limit, "FIRST_REPLY_S", 0.0)
     limit = (await client(relay.hosts)).limit(root, rate=0.001, burst=1, without_cell=without_cell)
 
     async def take(**options):

@@ -44,7 +44,7 @@ def broken(*_: object) -> None:
 @pytest.mark.parametrize("where", ["ready", "step", "client_data", "persisted"])
 async def test_a_bug_stops_the_replica_at_once(host, stopped, monkeypatch, where) -> None:
     """An exception stops the replica. An incomplete turn may have lost chunks of a snapshot or messages to peers."""
-    monkeypatch.setattr(type(host.replica), where, broken)
+    monkeypatch.setattr(host.replica, where, broken)
     match where:
         case "ready":
             host.poke()

@@ -34,8 +34,8 @@ def last_value(directory: Path) -> tuple[str, int, int]:
         draw_nonce=bytes,
         damage=[],
     )
-    slot = max(log._places, default=0)
-    place = log._places.get(slot)
+    slot = max(log._locations, default=0)
+    place = log._locations.get(slot)
     log.close()
     return ("", 0, 0) if place is None else (place.segment.path, place.row.offset + 8, slot)
 

@@ -30,7 +30,7 @@ async def test_a_backlog_lets_others_go_first_and_a_write_does_not(tmp_path, mon
     host = Host(config, on_stop=print)
     try:
         left = iter([ready(more=True) for _ in range(pieces - 1)] + [ready(more=False)])
-        monkeypatch.setattr(type(host.inputs), "ready", lambda _: next(left))
+        monkeypatch.setattr(host.inputs, "ready", lambda: next(left))
         yielded: list[int] = []
         monkeypatch.setattr(os, "sched_yield", lambda: yielded.append(1))
         monkeypatch.setattr("synod.server._host.FLUSH_S", 60.0)

@@ -232,5 +232,5 @@ def test_the_copy_is_of_a_release_and_small() -> None:
         assert path.stat().st_size < 900_000
         with lzma.open(path) as file, tarfile.open(fileobj=file) as archive:
             names = set(archive.getnames())
-        assert {"synod/__main__.py", "synod/core/replica/_replica.py", "synod/server/_run.py"} <= names
+        assert {"synod/__main__.py", "synod/replica/_replica.py", "synod/server/_run.py"} <= names
         assert not any(name.startswith(("synod/tools/sim/", "synod/tools/demo/")) for name in names)

@@ -17,7 +17,11 @@ SECTIONS = dict(re.findall(r"^## (.*?)\n(.*?)(?=^## |\Z)", TEXT, flags=re.DOTALL
 def test_every_recipe_has_its_section():
     """Every public recipe has a section; guards are explained with fencing tokens."""
     guards = {"SqliteGuard", "TokenGuard", "StaleToken"}
-    public = {name for name, room in synod._ROOMS.items() if room == "recipes" and not name.startswith("Blocking")}
+    public = {
+        name
+        for name, package in synod._PACKAGES.items()
+        if package == "client.recipes" and not name.startswith("Blocking")
+    }
     assert public - guards == set(SECTIONS) - {"Fencing tokens", "Without asyncio", "Limits"}
     for name in public - guards:
         assert "```python\n" in SECTIONS[name]

@@ -65,7 +65,7 @@ def what_lives():
     """Count tasks, threads of cells, and objects that only the client's watches could keep."""
     gc.collect()
     kinds = map(type, gc.get_objects())
-    parts = sum(str(kind.__module__).startswith(("synod.service", "synod.recipes")) for kind in kinds)
+    parts = sum(str(kind.__module__).startswith(("synod.framework.service", "synod.client.recipes")) for kind in kinds)
     clients = sum(type(one) is synod.Cell and not one.is_closed for one in gc.get_objects())
     threads = sum(thread.name.startswith("synod") for thread in threading.enumerate())
     return {"tasks": len(asyncio.all_tasks()), "parts": parts, "clients": clients, "threads": threads}

@@ -673,7 +673,7 @@ async def test_a_refused_repeat_does_not_deny_the_first_attempt(launch, monkeypa
     async def breaking(exchange, peer, scope, receive, send, **options) -> None:
         attempts.append(peer)
         if len(attempts) > 1:
-            await Problem(409, "the key is busy").answer(send)
+            await Problem(409, "the key is busy").respond(send)
             return
         await whole(exchange, peer, scope, receive, unheard, **options)
         raise Broken("the owner was lost", is_begun=False)
