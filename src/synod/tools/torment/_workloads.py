@@ -233,7 +233,10 @@ class Ephemerals(Worker):
         if cell.session_id != session:
             return  # it went with its session; a present one belongs to another client
         if dice < 0.8:
+            successes = self.successes
             await self.attempt("delete", key, cell.delete(path), lambda _: {})
+            if self.successes == successes:
+                await cell.close()  # the session may outlive the outage, and would keep the znode forever
         elif dice < 0.95:
             await cell.close()
         else:
