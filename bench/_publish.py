@@ -1,4 +1,4 @@
-"""`python -m bench --report A.json B.json ...`: write the figures of docs/PERFORMANCE.md from reports."""
+"""`python -m bench --report A.json B.json ...`: write the figures of docs/internals/benchmarks.md from reports."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from typing import Any, Final
 from ._plot import curves, ratios
 from ._report import heading, is_over_tls, markdown, merged
 
-DOCS: Final = Path(__file__).parent.parent / "docs"
-DOCUMENT: Final = "PERFORMANCE.md"
+DOCS: Final = Path(__file__).parent.parent / "docs" / "internals"
+DOCUMENT: Final = "benchmarks.md"
 BEGIN: Final = "<!-- {}: written by `python -m bench --report`; do not edit -->"
 END: Final = "<!-- end of {} -->"
 
@@ -54,7 +54,7 @@ def replaced(text: str, name: str, content: str) -> str:
     _, closed, after = rest.partition(end)
     if not found or not closed:
         raise SystemExit(
-            f"docs/{DOCUMENT} has no part between {begin!r} and {end!r}: add the two lines where it belongs"
+            f"docs/internals/{DOCUMENT} has no part between {begin!r} and {end!r}: add the two lines where it belongs"
         )
     return f"{before}{begin}\n\n{content}\n\n{end}{after}"
 

@@ -1,4 +1,4 @@
-"""The source has the structure that docs/ARCHITECTURE.md describes: layers, dependencies, and what is public."""
+"""The source has the structure that docs/internals/architecture.md describes: layers, dependencies, and what is public."""
 
 from __future__ import annotations
 
@@ -34,9 +34,9 @@ PROGRAMS = {
 
 @cache
 def libraries() -> dict[str, set[str]]:
-    """The table of docs/ARCHITECTURE.md: for each package, the third-party libraries that it may import."""
+    """The table of docs/internals/architecture.md: for each package, the third-party libraries that it may import."""
     found = {}
-    for line in (ROOT / "docs" / "ARCHITECTURE.md").read_text().splitlines():
+    for line in (ROOT / "docs" / "internals" / "architecture.md").read_text().splitlines():
         cells = [cell.strip() for cell in line.strip().strip("|").split("|")]
         if len(cells) > 2 and (package := re.fullmatch(r"`([\w.]+)`", cells[0])):
             found[package[1]] = {name.replace("-", "_") for name in re.findall(r"`([\w-]+)`", cells[-1])}

@@ -6,7 +6,7 @@
         async with cell.lock("/locks/report") as lock:
             print(lock.fencing_token)
 
-The packages are loaded when they are first used. Read docs/ARCHITECTURE.md for what is where.
+The packages are loaded when they are first used. Read docs/internals/architecture.md for what is where.
 
 PYTEST_DONT_REWRITE: pytest leaves the asserts of this package as they are; see `synod.testing`.
 """

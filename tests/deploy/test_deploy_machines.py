@@ -138,7 +138,7 @@ while [ $# -gt 1 ]; do podman cp "$1" "${last%%:*}:/var/tmp/${last#*:}"; shift; 
 
 
 class Guide:
-    """Follows docs/guide/deploy.md: runs each command on the machine of its prompt, and compares the output.
+    """Follows docs/operations/deploy.md: runs each command on the machine of its prompt, and compares the output.
 
     Numbers may differ, and so may the leader, times and connections.
     """
@@ -154,7 +154,7 @@ class Guide:
 
     def follow(self, section: str) -> None:
         """Run the commands of a section."""
-        text = (ROOT / "docs" / "guide" / "deploy.md").read_text().partition(f"\n## {section}\n")[2]
+        text = (ROOT / "docs" / "operations" / "deploy.md").read_text().partition(f"\n## {section}\n")[2]
         console = text.partition("```console\n")[2].partition("```")[0]
         steps = re.findall(r"^(\w+)\$ (.*)\n((?:(?!\w+\$ ).*\n)*)", console, flags=re.MULTILINE)
         assert steps, f"the guide has no section {section!r}"

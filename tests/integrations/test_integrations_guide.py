@@ -1,4 +1,4 @@
-"""The examples of docs/guide/integrations.md run when they are pasted, and print what they say."""
+"""The examples of docs/guide/django.md run when they are pasted, and print what they say."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from starlette.testclient import TestClient
 from client.client_systems import PATIENCE_S
 from synod.testing import CellFixture
 
-GUIDE = Path(__file__).parents[2] / "docs" / "guide" / "integrations.md"
+GUIDE = Path(__file__).parents[2] / "docs" / "guide" / "django.md"
 EXAMPLES = re.findall(r"```python\n(.*?)```", GUIDE.read_text(), flags=re.DOTALL)
 
 

@@ -1,4 +1,4 @@
-"""A replica also dials peers with higher ids when it needs them: docs/decisions/peers-look-at-a-disk.md."""
+"""A replica also dials peers with higher ids when it needs them: docs/internals/decisions/peers-look-at-a-disk.md."""
 
 from __future__ import annotations
 

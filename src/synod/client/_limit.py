@@ -124,7 +124,7 @@ class Limit:
         await limit.take()
 
     Together, the processes take at most `rate` permits per second, plus `burst` after an idle period: at most `rate * T
-    + burst` in any T seconds. docs/guide/limits.md describes what is not guaranteed.
+    + burst` in any T seconds. docs/guide/rate-limiting.md describes what is not guaranteed.
 
     Args:
         cell: a started client.

@@ -1,4 +1,4 @@
-"""docs/guide/locks-and-recipes.md: each recipe has a section with its promises and their limits.
+"""docs/guide/locks.md: each recipe has a section with its promises and their limits.
 
 `tests/test_docs.py` runs the examples.
 """
@@ -10,7 +10,7 @@ from pathlib import Path
 
 import synod
 
-TEXT = (Path(__file__).parents[3] / "docs" / "guide" / "locks-and-recipes.md").read_text()
+TEXT = (Path(__file__).parents[3] / "docs" / "guide" / "locks.md").read_text()
 SECTIONS = dict(re.findall(r"^## (.*?)\n(.*?)(?=^## |\Z)", TEXT, flags=re.DOTALL | re.MULTILINE))
 
 

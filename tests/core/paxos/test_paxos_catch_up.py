@@ -1,4 +1,4 @@
-"""Which peer a replica asks for missing slots, and when: docs/GUARANTEES.md, "Catching up". Each run is scripted."""
+"""Which peer a replica asks for missing slots, and when: docs/reference/failure-modes.md, "Catching up". Each run is scripted."""
 
 from __future__ import annotations
 

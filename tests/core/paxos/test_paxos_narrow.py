@@ -1,4 +1,4 @@
-"""A replica behind a narrow link catches up while the others go on writing: docs/GUARANTEES.md, "Catching up"."""
+"""A replica behind a narrow link catches up while the others go on writing: docs/reference/failure-modes.md, "Catching up"."""
 
 from __future__ import annotations
 

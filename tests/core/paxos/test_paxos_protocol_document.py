@@ -1,4 +1,4 @@
-"""docs/PROTOCOL.md names every message between replicas, with the number, the fields and the sizes of the code."""
+"""docs/internals/protocol.md names every message between replicas, with the number, the fields and the sizes of the code."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ from synod.core.replica import _messages as own
 from synod.core.replica._options import ReplicaOptions
 from synod.server import _dialer, _peers
 
-TEXT = (Path(__file__).parents[3] / "docs" / "PROTOCOL.md").read_text()
+TEXT = (Path(__file__).parents[3] / "docs" / "internals" / "protocol.md").read_text()
 B = Ballot(1, 1)
 SMALLEST = [
     Probe(1),
@@ -66,7 +66,7 @@ SMALLEST = [
 
 def section(name: str) -> str:
     found = re.search(rf"^### {name}\n(.*?)(?=^##|\Z)", TEXT, re.MULTILINE | re.DOTALL)
-    assert found is not None, f"docs/PROTOCOL.md does not describe {name}"
+    assert found is not None, f"docs/internals/protocol.md does not describe {name}"
     return found.group(1)
 
 

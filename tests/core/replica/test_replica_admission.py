@@ -1,4 +1,4 @@
-"""A replica votes once its peers have looked at its disk: docs/decisions/peers-look-at-a-disk.md."""
+"""A replica votes once its peers have looked at its disk: docs/internals/decisions/peers-look-at-a-disk.md."""
 
 from __future__ import annotations
 

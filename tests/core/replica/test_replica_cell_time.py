@@ -1,4 +1,4 @@
-"""Cell time never runs ahead of real time, whichever leader proposed a batch: docs/decisions/silence-is-logged.md."""
+"""Cell time never runs ahead of real time, whichever leader proposed a batch: docs/internals/decisions/silence-is-logged.md."""
 
 from __future__ import annotations
 

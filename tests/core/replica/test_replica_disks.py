@@ -1,4 +1,4 @@
-"""How replicas notice each other's wiped or rolled-back disks: docs/decisions/peers-look-at-a-disk.md."""
+"""How replicas notice each other's wiped or rolled-back disks: docs/internals/decisions/peers-look-at-a-disk.md."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sessions of living clients outlive their leaders, and those of dead clients do not: docs/GUARANTEES.md, sessions."""
+"""Sessions of living clients outlive their leaders, and those of dead clients do not: docs/reference/failure-modes.md, sessions."""
 
 from __future__ import annotations
 

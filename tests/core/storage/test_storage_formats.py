@@ -1,4 +1,4 @@
-"""docs/FORMATS.md agrees with the code."""
+"""docs/internals/formats.md agrees with the code."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from synod.base import Ballot, Entry
 from synod.core.storage import _backup, _segment, _snapshots
 
-TEXT = (Path(__file__).parents[3] / "docs" / "FORMATS.md").read_text()
+TEXT = (Path(__file__).parents[3] / "docs" / "internals" / "formats.md").read_text()
 
 TABLES = {
     "segment": _segment._SEGMENT.format,

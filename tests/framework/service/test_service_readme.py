@@ -1,4 +1,4 @@
-"""The examples of docs/guide/requests.md run when they are pasted."""
+"""The examples of docs/guide/keyed-requests.md run when they are pasted."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from bench.peers import free_ports
 import synod
 
 ROOT = Path(__file__).parents[3]
-SERVICES = ROOT / "docs" / "guide" / "requests.md"
+SERVICES = ROOT / "docs" / "guide" / "keyed-requests.md"
 
 
 def python_blocks(document: Path) -> list[str]:

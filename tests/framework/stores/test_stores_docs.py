@@ -1,4 +1,4 @@
-"""docs/guide/stores.md: `tests/test_docs.py` runs the examples; here the application also serves requests."""
+"""docs/guide/database-writes.md: `tests/test_docs.py` runs the examples; here the application also serves requests."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ import httpx2
 import pytest
 import sqlalchemy as sa
 
-TEXT = (Path(__file__).parents[3] / "docs" / "guide" / "stores.md").read_text()
+TEXT = (Path(__file__).parents[3] / "docs" / "guide" / "database-writes.md").read_text()
 
 
 async def test_the_application_creates_and_pays_once(

@@ -62,7 +62,7 @@ def test_a_lock_is_broken_by_keyboard(cell, browser):
 
 
 def test_the_pictures_of_the_guide(cell, browser, tmp_path, monkeypatch):
-    """SYNOD_PICTURES=docs/guide/pictures makes them again; else they are thrown away."""
+    """SYNOD_PICTURES=docs/images makes them again; else they are thrown away."""
     monkeypatch.setattr(socket, "gethostname", lambda: "app1")
     monkeypatch.setattr(sys, "argv", ["inventory.py"])
     url, pictures = f"http://127.0.0.1:{cell.http_ports[0]}/", Path(os.environ.get("SYNOD_PICTURES", tmp_path))

@@ -1,4 +1,4 @@
-"""docs/guide/scripts.md: its examples run as they stand there."""
+"""docs/guide/shell-commands.md: its examples run as they stand there."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ import synod as package
 from _cells import PATIENCE_S, SYNOD, clean_environment, synod
 from synod.tools.cli._crontab import read_crontab
 
-GUIDE = (Path(__file__).parents[3] / "docs" / "guide" / "scripts.md").read_text()
+GUIDE = (Path(__file__).parents[3] / "docs" / "guide" / "shell-commands.md").read_text()
 BLOCKS = re.findall(r"^```(sh|crontab)\n(.*?)^```", GUIDE, flags=re.DOTALL | re.MULTILINE)
 
 

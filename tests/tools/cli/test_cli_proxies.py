@@ -1,4 +1,4 @@
-"""nginx and HAProxy in front of `synod run`, with the configurations of docs/guide/running.md."""
+"""nginx and HAProxy in front of `synod run`, with the configurations of docs/guide/services-in-production.md."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from test_cli_run import Running, refuses, seen_during
 import synod
 from _cells import clean_environment, free_ports, wait_for
 
-GUIDE = Path(__file__).parents[3] / "docs" / "guide" / "running.md"
+GUIDE = Path(__file__).parents[3] / "docs" / "guide" / "services-in-production.md"
 
 APP = """
 import asyncio

@@ -27,7 +27,7 @@ from synod.tools.demo._audit import (
 )
 from synod.tools.demo.audit import check_digests, text_of
 
-PAGE = Path(__file__).parents[3] / "docs" / "guide" / "demo.md"
+PAGE = Path(__file__).parents[3] / "docs" / "start" / "demo.md"
 
 
 def sent(at: int, id_: str, quantity: int = 5) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Leaders that follow each other fast keep no dead holder's lock and end no live session: docs/GUARANTEES.md."""
+"""Leaders that follow each other fast keep no dead holder's lock and end no live session: docs/reference/failure-modes.md."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ pytestmark = pytest.mark.slow
 
 ELECTION = SECOND // 2
 GRACE = 6 * ELECTION
-"""What docs/GUARANTEES.md calls one grace."""
+"""What docs/reference/failure-modes.md calls one grace."""
 
 
 def kill(world: World, leader: Machine) -> None:

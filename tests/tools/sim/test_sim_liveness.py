@@ -1,4 +1,4 @@
-"""The cell works whenever a quorum can talk, and a replica that returns does no harm: docs/GUARANTEES.md, liveness."""
+"""The cell works whenever a quorum can talk, and a replica that returns does no harm: docs/reference/failure-modes.md, liveness."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A user's own code in the simulator: docs/SIMULATION.md, run as it stands, and what it promises of processes."""
+"""A user's own code in the simulator: docs/internals/simulator.md, run as it stands, and what it promises of processes."""
 
 from __future__ import annotations
 
@@ -24,8 +24,10 @@ CALM = Plan.calm()
 def documented() -> dict[str, Callable[..., object]]:
     """Everything that the examples of the document define."""
     names: dict[str, Callable[..., object]] = {}
-    for block in re.findall(r"```python\n(.*?)```", (ROOT / "docs" / "SIMULATION.md").read_text(), re.DOTALL):
-        exec(compile(block, "docs/SIMULATION.md", "exec"), names)
+    for block in re.findall(
+        r"```python\n(.*?)```", (ROOT / "docs" / "internals" / "simulator.md").read_text(), re.DOTALL
+    ):
+        exec(compile(block, "docs/internals/simulator.md", "exec"), names)
     return names
 
 

@@ -49,7 +49,7 @@ and finished disk writes to a `Paxos` object. It then calls `Paxos.ready`, which
 to write and the chosen entries to apply (`_host`).
 
 Read `_acceptor` next, then `_candidate` (phase 1), `_leader` (phase 2) and `_learner`. `_paxos` connects these parts
-and handles the messages, which `_messages` lists. docs/PROTOCOL.md specifies their encoding.
+and handles the messages, which `_messages` lists. docs/internals/protocol.md specifies their encoding.
 
 Ref: Lamport 1998, 2001; van Renesse & Altinbuken 2015; Chandra, Griesemer & Redstone 2007.
 """

@@ -9,7 +9,7 @@ Frequent leader changes must neither expire a live client nor keep a dead client
 when a session has been *silent*: no heartbeat has been acknowledged since then, and none will be until a record that
 clears the silence is chosen. Only logged silence counts for the next leader. A new leader logs every silence promptly,
 because another leader may follow soon. Later it logs only silences of half a timeout. Live clients never reach that, so
-their pings add nothing to the log. See `docs/decisions/silence-is-logged.md`.
+their pings add nothing to the log. See `docs/internals/decisions/silence-is-logged.md`.
 
 Three kinds of session records go through the log independently: for example, a session may become due while the record
 of its silence is in flight. Each kind has its own states, and each state is also the queue for its next step.

@@ -5,7 +5,7 @@ The package stores (slot, ballot, bytes) entries and the promised ballot. It con
 same code on a `MemoryFileSystem` that injects crashes and disk faults.
 
 Read `_store` first, then `_log`, and then `_segment` for the byte layout and for how a torn write is distinguished from
-a corrupted record. docs/FORMATS.md specifies the file formats.
+a corrupted record. docs/internals/formats.md specifies the file formats.
 """
 
 from __future__ import annotations

@@ -1,7 +1,7 @@
 """A workload whose values look like records of a replica's log.
 
 A client may store any bytes, including a copy of a log file. Recovery after a power cut must not mistake them for records. The
-record layout is described in docs/FORMATS.md.
+record layout is described in docs/internals/formats.md.
 """
 
 from __future__ import annotations

@@ -1,0 +1,12 @@
+"""The guide to load balancing agrees with the code."""
+
+from __future__ import annotations
+
+from _docs import ROOT, rows
+from synod.balance import POLICY_NAMES
+
+
+def test_every_policy_is_explained() -> None:
+    """The guide has the names that a user may write."""
+    text = (ROOT / "docs" / "guide" / "keyed-requests.md").read_text()
+    assert {row[0].strip("`") for row in rows(text, "policies")} == set(POLICY_NAMES)

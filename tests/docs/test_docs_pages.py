@@ -1,0 +1,102 @@
+"""What applies to every page: links work, and the commands and tests that it cites exist."""
+
+from __future__ import annotations
+
+import re
+from pathlib import Path
+
+import click
+
+from _cases import in_one_test
+from _docs import DOCUMENTS, README, ROOT, blocks, page, rows
+from synod.tools.cli._app import app
+
+MUTANTS = {patch.stem for patch in (ROOT / "tests" / "mutants").rglob("*.patch")}
+
+
+def anchors(document: Path) -> set[str]:
+    """The places in a page that a link may name, as GitHub makes them of its headings."""
+    text = re.sub(r"^```.*?^```", "", document.read_text(), flags=re.DOTALL | re.MULTILINE)
+    headings = [re.sub(r"\[(.*?)\]\(.*?\)", r"\1", line) for line in re.findall(r"^#+ (.*)$", text, flags=re.MULTILINE)]
+    return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
+
+
+@in_one_test("document", DOCUMENTS)
+def test_links_lead_somewhere(document: Path) -> None:
+    """Every relative link is a file of this repository, and its anchor a heading there."""
+    for target, anchor in re.findall(r"\]\(([^)#\s]*)#?([^)\s]*)\)", document.read_text()):
+        if "://" not in target:
+            page = document.parent / target if target else document
+            assert page.exists(), target
+            assert not anchor or anchor in anchors(page), f"{target}#{anchor}"
+
+
+@in_one_test("document", DOCUMENTS)
+def test_cited_tests_mutants_and_make_targets_exist(document: Path) -> None:
+    """A promise that names its test names one that is there; the same for mutants and for commands of make."""
+    text = " ".join(document.read_text().split())
+    for path, name in re.findall(r"`(tests/[\w./]+?)(?:::(\w+))?`", text):
+        assert (ROOT / path).exists(), path
+        if name:
+            assert re.search(rf"def {name}\(", (ROOT / path).read_text()), f"{path}::{name}"
+    for mutants in re.findall(r"[Mm]utants?:? ((?:`[\w-]+`(?:, )?)+)", text):
+        for mutant in re.findall(r"`([\w-]+)`", mutants):
+            assert mutant in MUTANTS
+    makefile = (ROOT / "Makefile").read_text()
+    for target in re.findall(r"`make ([\w-]+)", text):
+        assert re.search(rf"^{target}:", makefile, flags=re.MULTILINE), target
+
+
+def commands_in(text: str) -> list[list[str]]:
+    """The words of each `synod ...` in a page's blocks for a terminal, without prompts, `sudo` and paths."""
+    lines = [
+        line.split("#")[0]
+        for language in ("sh", "console")
+        for block in blocks(language, text)
+        for line in block.splitlines()
+    ]
+    found = [re.match(r"(?:\w+\$ )?(?:sudo )?(?:\S+/bin/)?synod ([^|;>&]*)", line) for line in lines]
+    return [match[1].split() for match in found if match is not None]
+
+
+@in_one_test("document", DOCUMENTS)
+def test_every_command_exists(document: Path) -> None:
+    """Each `synod COMMAND` that a page shows in a terminal is one, with all of the options."""
+    for words in commands_in(document.read_text()):
+        command: click.Command = app
+        while isinstance(command, click.Group):
+            if command.invoke_without_command and (not words or words[0].startswith("-")):
+                break
+            command = command.commands[words.pop(0)]
+        known = {name for parameter in command.params for name in parameter.opts}
+        given = words[: words.index("--")] if "--" in words else words
+        assert {word for word in given if word.startswith("-")} <= known, command.name
+
+
+def test_no_page_installs_synod_from_pypi() -> None:
+    """It is not there, as the README says: after `pip uninstall synod` the machine would be left without it."""
+    assert "not on PyPI yet" in README
+    for document in DOCUMENTS:
+        assert not re.findall(r"pip\s+install\s+synod(?:-cell)?[`\s]", document.read_text()), document.name
+
+
+def test_examples_for_several_machines_use_a_login() -> None:
+    """A cell beyond loopback has TLS and asks for a login, so its addresses alone do not get a program in."""
+    for document in DOCUMENTS:
+        assert not re.findall(r"SYNOD_CELL=(?!127\.)[\w.-]+:\d+", document.read_text()), document.name
+
+
+def test_examples_ask_for_session_timeouts_that_a_cell_grants() -> None:
+    """A cell raises a shorter timeout to its minimum, so a hand-over would take longer than the page says."""
+    [minimum] = [
+        int(row[1].strip("`")) for row in rows(page("reference/configuration"), "keys") if "timeout_ms_min" in row[0]
+    ]
+    for document in ROOT.glob("docs/guide/*.md"):
+        for asked in re.findall(r"session_timeout_ms ?= ?([\d_]+)", document.read_text()):
+            assert int(asked) >= minimum, document.name
+
+
+def test_examples_keep_out_of_the_records_of_jobs() -> None:
+    """A pasted `synod rm -r /jobs` would let every migration run again, and the live page shows a queue there as jobs."""
+    for document in DOCUMENTS:
+        assert not re.findall(r'(?:synod (?:create|set|rm)(?: -\w+)* |Queue\(cell, ")/jobs\b', document.read_text())
