@@ -24,6 +24,7 @@ if TYPE_CHECKING:
         ConnectionLoss,
         LockLost,
         LockNotAcquired,
+        LoginRequired,
         NodeExists,
         NoNode,
         NotApplied,

@@ -66,17 +66,17 @@ def test_a_removed_member_returns_with_a_higher_incarnation() -> None:
 @in_one_test(
     ("wish", "sentence"),
     [
-        (lambda: FIRST.added(2, "127.0.0.1:7009"), "replica 2 is a member already"),
-        (lambda: FIRST.added(9, "127.0.0.1:7002"), "two replicas cannot have one address"),
+        (lambda: FIRST.added(2, "127.0.0.1:7009"), "replica 2 is already a member"),
+        (lambda: FIRST.added(9, "127.0.0.1:7002"), "two replicas cannot share an address"),
         (lambda: FIRST.added(9, "127.0.0.1:7009", "voter"), "cannot vote before it has caught up"),
         (lambda: FIRST.added(256, "127.0.0.1:7009"), "between 1 and 255"),
-        (lambda: FIRST.promoted(2, 0), "a voter already"),
+        (lambda: FIRST.promoted(2, 0), "already a voter"),
         (lambda: FIRST.promoted(9, 0), "no replica 9 in this cell; its members are 1, 2, 3"),
         (lambda: FIRST.removed(9), "no replica 9 in this cell"),
         (lambda: FIRST.replaced(9, "127.0.0.1:7009"), "no replica 9 in this cell"),
-        (lambda: FIRST.replaced(2, "127.0.0.1:7003"), "two replicas cannot have one address"),
+        (lambda: FIRST.replaced(2, "127.0.0.1:7003"), "two replicas cannot share an address"),
         (lambda: FIRST.moved(9, "127.0.0.1:7009"), "no replica 9 in this cell"),
-        (lambda: FIRST.moved(2, "127.0.0.1:7003"), "two replicas cannot have one address"),
+        (lambda: FIRST.moved(2, "127.0.0.1:7003"), "two replicas cannot share an address"),
         (lambda: FIRST.moved(2, "127.0.0.1:7002"), "replica 2 is at 127.0.0.1:7002 already"),
         (lambda: FIRST.removed(1).removed(2).removed(3), "the only voter"),
         (lambda: FIRST.removed(1).removed(2).replaced(3, "127.0.0.1:7003"), "the only voter"),
@@ -184,7 +184,7 @@ def test_no_configuration_comes_twice() -> None:
 
 def test_a_change_of_a_newer_version_stops_the_replica() -> None:
     """A newer version wrote the change. If the replica skipped it, it would have other members than its peers."""
-    with pytest.raises(ConfigError, match="that this version knows"):
+    with pytest.raises(ConfigError, match="that this version supports"):
         FIRST.after(b"\xfe\x03" + bytes(40))
 
 

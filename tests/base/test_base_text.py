@@ -22,7 +22,7 @@ def test_another_encoding_is_named(encoding):
 
 def test_a_byte_that_is_no_utf_8_is_shown_with_its_line():
     """For example, a comment may be written in Latin-1."""
-    with pytest.raises(ValueError, match="line 2 holds the byte 0xe9, which is not UTF-8"):
+    with pytest.raises(ValueError, match="line 2 contains the byte 0xe9, which is not UTF-8"):
         text_of("id = 1\n# réplica\n".encode("latin-1"))
 
 

@@ -287,5 +287,5 @@ async def test_a_session_that_is_over_is_not_resumed_as_another_one(local_hosts,
     cell = await client(local_hosts)
     info = cell.session
     await cell.close()
-    with pytest.raises(SessionExpired, match="connect without `session`"):
+    with pytest.raises(SessionExpired, match="Connect without `session`"):
         await synod.connect(local_hosts, session=info)

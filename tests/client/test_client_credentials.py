@@ -44,7 +44,7 @@ def test_without_file_and_variables_there_is_no_login() -> None:
     assert (found.hosts, found.tls(), found.auth(has_tls=False)) == ("db1.example.com:2181", None, [])
     assert find_credentials().hosts is None
     with pytest.raises(
-        ConfigError, match=r"no cell is named: give its addresses, .* or set SYNOD_CELL or SYNOD_CONFIG"
+        ConfigError, match=r"no cell is configured. Set SYNOD_CELL or SYNOD_CONFIG, or pass the addresses"
     ):
         synod.connect()
 
@@ -137,9 +137,7 @@ def test_a_token_does_not_cross_the_network_in_plain_text(login: Path, monkeypat
     monkeypatch.setenv("SYNOD_TOKEN_FILE", str(token))
     assert synod.connect()._auth == [("digest", b"app:secret")]
     write(login, cell=PROD)
-    with pytest.raises(
-        ConfigError, match="the token of app would cross the network in plain text, and nothing was sent"
-    ):
+    with pytest.raises(ConfigError, match="refusing to send the token of app over an unencrypted connection"):
         synod.connect()
     write(login, cell="127.0.0.1:4181")
     assert synod.connect()._auth == [("digest", b"app:secret")]
@@ -161,11 +159,11 @@ def test_a_cell_on_this_machine_that_the_login_does_not_name_is_another_one(logi
     ("text", "sentence"),
     [
         ('sell = "x"', "unknown key sell; known are cell, ca, cert, key, user, token"),
-        ("cell = 3", "cell is a string, not 3"),
-        ("cell", "is not TOML"),
-        ('ca = "ca.pem"\ncert = "app.pem"', "`cert` in .*client.toml is given and `key` is not"),
-        ('cert = "app.pem"\nkey = "app.key"', "`cert` in .*client.toml is given and `ca` is not"),
-        ('user = "app"', "`user` in .*client.toml is given and `token` is not"),
+        ("cell = 3", "cell must be a string, got 3"),
+        ("cell", "is not valid TOML"),
+        ('ca = "ca.pem"\ncert = "app.pem"', "`cert` in .*client.toml is set, but `key` is missing"),
+        ('cert = "app.pem"\nkey = "app.key"', "`cert` in .*client.toml is set, but `ca` is missing"),
+        ('user = "app"', "`user` in .*client.toml is set, but `token` is missing"),
         ('ca = "app.key"', "app.key has no certificate"),
     ],
 )

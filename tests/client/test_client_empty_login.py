@@ -14,11 +14,11 @@ from synod.client import credentials_in, find_credentials
 from synod.service import AsyncDistributedSystem
 
 EMPTY = {
-    "no bytes": ("SYNOD_CONFIG", "", "names no cell: add `cell ="),
-    "a comment": ("SYNOD_CONFIG", "\ufeff# filled in by the deployment\r\n\r\n", "names no cell: add `cell ="),
-    "no cell": ("SYNOD_CONFIG", 'user = "app"\ntoken = "t"', "names no cell: add `cell ="),
-    "an empty cell": ("SYNOD_CONFIG", 'cell = ""', "cell is empty: fill it in"),
-    "an empty token": ("SYNOD_TOKEN_FILE", "\n", "is empty: write the token"),
+    "no bytes": ("SYNOD_CONFIG", "", "specifies no cell. Add `cell ="),
+    "a comment": ("SYNOD_CONFIG", "\ufeff# filled in by the deployment\r\n\r\n", "specifies no cell. Add `cell ="),
+    "no cell": ("SYNOD_CONFIG", 'user = "app"\ntoken = "t"', "specifies no cell. Add `cell ="),
+    "an empty cell": ("SYNOD_CONFIG", 'cell = ""', "cell is empty. Fill it in"),
+    "an empty token": ("SYNOD_TOKEN_FILE", "\n", "is empty. Write the token"),
     "an empty CA": ("SYNOD_CA", "", "has no certificate"),
     "an empty SYNOD_CELL": ("SYNOD_CELL", None, "SYNOD_CELL is set, but empty"),
     "an empty SYNOD_CONFIG": ("SYNOD_CONFIG", None, "SYNOD_CONFIG is set, but empty"),

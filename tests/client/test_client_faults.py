@@ -202,7 +202,7 @@ def test_credentials_that_are_too_large_end_the_start_at_once():
 
     async def main(hosts, _):
         began = time_here()
-        with pytest.raises(BadArguments, match="too many for credentials"):
+        with pytest.raises(BadArguments, match="credentials are too large"):
             await synod.connect(hosts, auth=[("digest", "u:" + "x" * 1_100_000)])
         assert time_here() - began < 2
 

@@ -120,9 +120,9 @@ async def test_a_multi_is_applied_as_a_whole_or_not_at_all(hosts, client, root):
     """One refused change refuses all; the error says which one, and that none was applied."""
     cell = await client(hosts)
     await cell.create(root, b"1")
-    with pytest.raises(NodeExists, match=r"operation 2 of 3, none of which was done"):
+    with pytest.raises(NodeExists, match=r"not applied, because operation 2 of 3 failed"):
         await cell.multi([SetData(root, b"2"), Create(root), Delete(root)])
-    with pytest.raises(BadVersion, match="none of which was done"):
+    with pytest.raises(BadVersion, match="the transaction was not applied"):
         await cell.multi([Check(root, 7), Delete(root)])
     assert (await cell.get(root))[0] == b"1"
     async with cell.transaction() as transaction:
@@ -134,7 +134,7 @@ async def test_a_multi_is_applied_as_a_whole_or_not_at_all(hosts, client, root):
 async def test_a_check_that_fails_is_named(hosts, client, root):
     """The error names each change of a multi as its caller knows it."""
     cell = await client(hosts)
-    with pytest.raises(NoNode, match=f"operation 1 of 2, none of which was done: check {root}/none: "):
+    with pytest.raises(NoNode, match=f"not applied, because operation 1 of 2 failed: check {root}/none: "):
         await cell.multi([Check(f"{root}/none"), Create(f"{root}/other")])
 
 
@@ -321,7 +321,7 @@ async def test_a_refused_request_says_that_nothing_was_changed(hosts, client, ro
     """The error names the operation and the path, says that nothing was changed, and what to do."""
     cell = await client(hosts)
     await cell.create(f"{root}/a", makepath=True)
-    with pytest.raises(error, match=rf"{root}.*nothing was changed: ") as raised:
+    with pytest.raises(error, match=rf"{root}.*Nothing was changed\. [A-Z]") as raised:
         await call(cell, root)
     assert isinstance(raised.value, NotApplied)
 
@@ -339,7 +339,7 @@ async def test_a_write_in_flight_on_a_lost_connection_has_an_unknown_outcome(loc
     await wait_until(written, "the write")
     relay.cut()
     relay.mend()
-    with pytest.raises(ConnectionLoss, match="may or may not have happened: read before doing it again") as raised:
+    with pytest.raises(ConnectionLoss, match=r"may or may not have been applied. Read the current state") as raised:
         await write
     assert isinstance(raised.value, OutcomeUnknown)
     assert (await read)[0] == b"2"
@@ -350,9 +350,9 @@ async def test_a_write_that_times_out_has_an_unknown_outcome(local_hosts, relay,
     cell, direct = await client(relay.hosts), await client(local_hosts)
     await direct.create(root, b"1")
     relay.hold_answers()
-    with pytest.raises(OperationTimeout, match="may or may not have happened"):
+    with pytest.raises(OperationTimeout, match="may have been applied"):
         await cell.set(root, b"2", timeout=0.05)
-    with pytest.raises(Unavailable, match="nothing was changed"):
+    with pytest.raises(Unavailable, match="Nothing was changed"):
         await cell.get(root, timeout=0.05)
     relay.let_answers_go()
     assert (await cell.get(root))[0] == b"2"
@@ -364,16 +364,16 @@ async def test_without_a_replica_nothing_was_sent(local_hosts, relay, client, ro
     await direct.create(root, b"1")
     relay.cut()
     await wait_until(lambda: cell.state == "suspended", "the loss")
-    with pytest.raises(Unavailable, match="nothing was changed") as raised:
+    with pytest.raises(Unavailable, match="Nothing was changed") as raised:
         await cell.set(root, b"2", timeout=0.05)
     assert isinstance(raised.value, NotApplied)
     relay.mend()
     await cell.wait_connected(timeout=10)
     assert (await cell.get(root))[0] == b"1"
     relay.cut()
-    with pytest.raises(Unavailable, match="nothing was sent: is the cell running"):
+    with pytest.raises(Unavailable, match=r"Nothing was sent. Check that the cell is running"):
         await synod.connect(relay.hosts, timeout=0.2)
-    with pytest.raises(Unavailable, match="nothing was sent"):
+    with pytest.raises(Unavailable, match="Nothing was sent"):
         await asyncio.to_thread(synod.BlockingCell, relay.hosts, timeout=0.2)
 
 
@@ -393,7 +393,7 @@ async def test_a_write_of_an_expired_session_is_not_sent_in_the_next_one(local_h
     async with synod.connect(local_hosts, session=old):
         pass  # closing this second client ends the session
     relay.mend()
-    with pytest.raises(SessionExpired, match="is over and its ephemerals are gone; it was not sent") as raised:
+    with pytest.raises(SessionExpired, match=r"its ephemeral znodes are gone. The request was not sent") as raised:
         await write
     assert f"{old.id:#x}" in str(raised.value)
     assert (await read)[0] == b"1"
@@ -532,7 +532,7 @@ def test_a_blocking_client_whose_loop_cannot_run_raises(local_hosts, monkeypatch
 
     monkeypatch.setattr(loop, "run_forever", refuse)
     monkeypatch.setattr(asyncio, "new_event_loop", lambda: loop)
-    with pytest.raises(UserError, match="another event loop cannot run here"):
+    with pytest.raises(UserError, match="cannot start another event loop"):
         synod.BlockingCell(local_hosts)
 
 
@@ -552,7 +552,7 @@ def test_a_blocking_client_that_cannot_be_used_says_why(local_hosts, root):
 
         cell.run(block())
         assert heard
-    with pytest.raises(UserError, match="is closed; nothing was sent"):
+    with pytest.raises(UserError, match=r"is closed. Nothing was sent"):
         cell.get(root)
     cell.close()
 

@@ -67,11 +67,11 @@ async def test_recipes_refuse_a_client_that_only_reads(local_hosts: str, root: s
             lambda: Queue(site, f"{root}/q"),
             lambda: Counter(site, f"{root}/c"),
         ):
-            with pytest.raises(synod.UserError, match="this client only reads"):
+            with pytest.raises(synod.UserError, match="this client is read-only"):
                 recipe()
-        with pytest.raises(synod.UserError, match="this client only reads"):
+        with pytest.raises(synod.UserError, match="this client is read-only"):
             await site.claim(f"{root}/job")
-        with pytest.raises(synod.UserError, match=f"set {root}/a: this client only reads; nothing was sent"):
+        with pytest.raises(synod.UserError, match=f"set {root}/a: this client is read-only. Nothing was sent"):
             await site.set(f"{root}/a", b"2")
         async with Cache(site, root) as cache:
             assert cache.view == {"a": b"1"}
@@ -83,7 +83,7 @@ def test_threads_can_read_as_well(local_hosts: str) -> None:
         assert "zookeeper" in site.children("/", max_age=30)
         assert site.exists("/none", max_age=30) is None
         assert site.get("/", max_age=30)[0] == b""
-        with pytest.raises(synod.UserError, match="this client only reads"):
+        with pytest.raises(synod.UserError, match="this client is read-only"):
             site.lock("/locks/a")
 
 
@@ -103,5 +103,5 @@ async def test_it_reads_from_any_server(hosts: str, root: str) -> None:
             assert (await anext(changes)).data == b"1"
             await cell.set(root, b"2")
             assert (await anext(changes)).data == b"2"
-            with pytest.raises(synod.UserError, match="this client only reads"):
+            with pytest.raises(synod.UserError, match="this client is read-only"):
                 await site.delete(root)

@@ -87,7 +87,7 @@ def test_a_replica_that_hangs_is_left_in_time_for_another():
     world.dial()
     world.pass_time(TIMEOUT // 2)
     assert world.session.hang_up
-    assert "did not answer" in world.session.failure
+    assert "did not respond" in world.session.failure
 
 
 def test_a_cell_that_answers_with_another_session_breaks_the_protocol():
@@ -105,7 +105,7 @@ def test_a_cell_that_answers_with_another_session_breaks_the_protocol():
 
 
 def test_answers_come_in_order_and_carry_values_or_errors():
-    """An error code becomes an error whose message says that nothing was changed."""
+    """An error code becomes an error whose message says that Nothing was changed."""
     world = World()
     world.connect()
     world.get(sink="g")
@@ -118,7 +118,7 @@ def test_answers_come_in_order_and_carry_values_or_errors():
     assert answers["g"] == (b"v", STAT)
     assert isinstance(answers["s"], BadVersion)
     assert "set /a" in str(answers["s"])
-    assert "nothing was changed" in str(answers["s"])
+    assert "Nothing was changed" in str(answers["s"])
 
 
 def test_an_answer_out_of_turn_breaks_the_protocol():
@@ -209,7 +209,7 @@ def test_requests_in_flight_and_waiting_are_limited():
         world.set(f"/{i}", str(i))
     sent = world.arrived()
     assert len(sent) == 2
-    with pytest.raises(QuotaExceeded, match="nothing was sent"):
+    with pytest.raises(QuotaExceeded, match="Nothing was sent"):
         world.set("/5", "5")
     world.answer(sent[0][0].xid, STAT.encode())
     assert [request.path for _, request in world.arrived()] == ["/2"]
@@ -219,7 +219,7 @@ def test_a_request_that_is_too_large_is_refused_by_the_client():
     """A replica would close the connection instead."""
     world = World()
     world.connect()
-    with pytest.raises(BadArguments, match="nothing was sent"):
+    with pytest.raises(BadArguments, match="Nothing was sent"):
         world.session.submit(wire.SetData("/a", bytes(wire.FRAME_BYTES_MAX)), path="/a", take=None, sink=0)
     assert world.arrived() == []
 
@@ -642,7 +642,7 @@ def test_a_watch_that_could_not_be_set_again_is_refused():
     world.connect()
     path = "/" + "x" * (wire.FRAME_BYTES_MAX - 20)
     world.get(path)
-    with pytest.raises(BadArguments, match="nothing was sent"):
+    with pytest.raises(BadArguments, match="Nothing was sent"):
         world.get(path, watcher=print)
 
 
@@ -721,7 +721,7 @@ def test_credentials_that_are_too_large_are_refused_and_forgotten(connected):
     world = World()
     if connected:
         world.connect()
-    with pytest.raises(BadArguments, match="nothing was sent"):
+    with pytest.raises(BadArguments, match="Nothing was sent"):
         world.session.add_auth("digest", b"u:" + bytes(wire.FRAME_BYTES_MAX), sink="auth")
     world.cut()
     world.connect()
@@ -826,7 +826,7 @@ def test_an_answer_that_cannot_be_read_fails_its_own_request_only():
     answers = world.answers()
     assert answers.pop("next") == (b"v", STAT)
     assert kinds(answers) == {"read": RemoteProtocolError, "write": OutcomeUnknown}
-    assert "it was done" in str(answers["write"])
+    assert "the operation was applied" in str(answers["write"])
 
 
 def test_credentials_that_a_read_only_replica_refuses_are_kept():
@@ -902,7 +902,7 @@ def test_a_refused_watch_replaces_abandoned_ones():
     assert (removed, asked) == (wire.RemoveWatches("/old", wire.WATCHER_DATA), wire.GetData("/new", True))
     world.answer(removal.xid)
     world.answer(again.xid, err=wire.ERR_QUOTA_EXCEEDED)
-    assert "takes no more watches" in str(world.answers()["new"])
+    assert "limit of watches" in str(world.answers()["new"])
 
 
 def test_the_watcher_of_a_cancelled_read_is_never_called():

@@ -322,7 +322,7 @@ def test_damaged_data_is_named_and_not_changed(tmp_path):
 
 def test_python_without_asserts_is_refused(formatted):
     """`python -O` is refused, because a replica's safety checks are asserts."""
-    assert "python -O drops the checks" in refused(formatted, environment={"PYTHONOPTIMIZE": "1"})
+    assert "python -O disables the assertions" in refused(formatted, environment={"PYTHONOPTIMIZE": "1"})
 
 
 def test_a_data_directory_that_was_deleted_is_a_danger(tmp_path):

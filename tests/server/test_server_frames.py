@@ -216,7 +216,7 @@ def test_a_value_over_the_limit_is_refused_and_one_below_it_is_not(bystander):
     limit = 1_047_552
     bystander.create("/large", b"x" * limit)
     assert len(bystander.get("/large")[0]) == limit
-    with pytest.raises(BadArguments, match="nothing was changed"):
+    with pytest.raises(BadArguments, match="Nothing was changed"):
         bystander.set("/large", b"x" * (limit + 1))
     assert bystander.get("/large")[1].version == 0
     bystander.delete("/large")

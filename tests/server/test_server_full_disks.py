@@ -66,7 +66,7 @@ def test_with_a_majority_full_the_cell_reads_and_says_why_it_does_not_write(tmp_
             assert http(cell.http_ports[number], "/readyz")[0] == 200
             assert four_letter_word(cell.ports[number], b"isro") == "ro"
         assert own.get("/kept")[0] == b"before"
-        with pytest.raises(NotReadOnly, match="can only read at the moment; nothing was changed"):
+        with pytest.raises(NotReadOnly, match=r"read-only at the moment. Nothing was changed"):
             own.set("/kept", b"refused")
         # A new client gets no session, and an error in bounded time.
         done = synod("set", "--cell", cell.hosts, "--timeout", "5", "/kept", "new")

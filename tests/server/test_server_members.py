@@ -398,13 +398,13 @@ def test_a_refused_change_changes_nothing(cell: Cell) -> None:
     before = cell.member("list")
     taken = next(m["address"] for m in before["members"] if m["id"] == 2)
     for arguments, code, said in (
-        (("add", "2", "127.0.0.1:7999"), 1, "replica 2 is a member already"),
-        (("add", "9", taken), 1, f"replica 2 is at {taken}; two replicas cannot have one address"),
+        (("add", "2", "127.0.0.1:7999"), 1, "replica 2 is already a member"),
+        (("add", "9", taken), 1, f"replica 2 is at {taken}; two replicas cannot share an address"),
         (("add", "9", "10.0.0.1:7999"), 2, "is another machine"),
         (("add", "300", "127.0.0.1:7999"), 2, "an id is a whole number from 1 to 255, not 300"),
         (("add", "9", "nowhere"), 2, "HOST:PORT"),
         (("promote", "9"), 1, "there is no replica 9 in this cell; its members are 1, 2, 3"),
-        (("promote", "2"), 1, "replica 2 is a voter already"),
+        (("promote", "2"), 1, "replica 2 is already a voter"),
         (("remove", "9"), 1, "there is no replica 9 in this cell"),
         (("replace", "9"), 1, "there is no replica 9 in this cell"),
     ):

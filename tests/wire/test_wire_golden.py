@@ -170,7 +170,7 @@ def test_values_that_do_not_fit_the_protocol_are_refused():
         wire.pack_long(1 << 63)
     with pytest.raises(LocalProtocolError):
         wire.pack_string("\ud800")
-    with pytest.raises(LocalProtocolError, match="nothing was sent"):
+    with pytest.raises(LocalProtocolError, match="Nothing was sent"):
         wire.encode_request(1, wire.SetData("/a", bytes(wire.FRAME_BYTES_MAX)))
     with pytest.raises(LocalProtocolError):
         wire.framed(bytes(wire.FRAME_BYTES_MAX + 1))

@@ -94,14 +94,16 @@ class Configuration:
         if ids != sorted(set(ids)) or gone != sorted(set(gone)) or not set(ids).isdisjoint(gone):
             raise ConfigError("the ids of a cell's replicas must be unique and in ascending order")
         if any(not 1 <= id_ <= REPLICA_ID_MAX for id_ in (*ids, *gone)):
-            raise ConfigError(f"a replica's id must lie between 1 and {REPLICA_ID_MAX}")
+            raise ConfigError(f"a replica's id must be between 1 and {REPLICA_ID_MAX}")
         if any(member.role not in get_args(Role) or member.incarnation < 1 for member in self.members):
-            raise ConfigError("a member is a voter, a learner or an observer, and its incarnations count from 1")
+            raise ConfigError(
+                "a member must be a voter, a learner or an observer, and its incarnation must be at least 1"
+            )
         if not self.voters:
             raise ConfigError("a cell needs at least one voting replica")
         if len(self.cell_id) != CELL_ID_DIGITS or set(self.cell_id) - set("0123456789abcdef"):
             raise ConfigError(
-                f"a cell_id is {CELL_ID_DIGITS} hexadecimal digits: `synod format --new-cell` prints a fresh one"
+                f"cell_id must be {CELL_ID_DIGITS} hexadecimal digits. Generate one with `synod format --new-cell`."
             )
 
     @property
@@ -152,9 +154,9 @@ class Configuration:
             ConfigError: the id or the address belongs to a member already, or the role is `voter`.
         """
         if self.member(id_) is not None:
-            raise ConfigError(f"replica {id_} is a member already")
+            raise ConfigError(f"replica {id_} is already a member")
         if role == "voter":
-            raise ConfigError(f"replica {id_} cannot vote before it has caught up: it is added as a learner")
+            raise ConfigError(f"replica {id_} cannot vote before it has caught up. Add it as a learner first.")
         self._demand_free(address, id_)
         member = Member(id_, address, dict(self.retired).get(id_, 0) + 1, role)
         return self._next((*self.members, member), tuple(gone for gone in self.retired if gone[0] != id_))
@@ -167,10 +169,13 @@ class Configuration:
         """
         member = self._known(id_)
         if member.role != "learner":
-            article = {"voter": "a voter already", "observer": "an observer, which never votes"}[member.role]
+            article = {"voter": "already a voter", "observer": "an observer, which never votes"}[member.role]
             raise ConfigError(f"replica {id_} is {article}: only a learner can be promoted")
         if len(self.voters) >= VOTERS_MAX:
-            raise ConfigError(f"the cell has {VOTERS_MAX} voters already; more would make it slower, and hardly safer")
+            raise ConfigError(
+                f"the cell already has {VOTERS_MAX} voters, which is the maximum. More voters would make it slower "
+                "and hardly safer."
+            )
         return self._changed(replace(member, role="voter", disk=disk))
 
     def removed(self, id_: ReplicaId) -> Configuration:
@@ -181,7 +186,7 @@ class Configuration:
         """
         member = self._known(id_)
         if self.voters == (id_,):
-            raise ConfigError(f"replica {id_} is the only voter: without it there is no cell")
+            raise ConfigError(f"replica {id_} is the only voter, so it cannot be removed")
         members = tuple(other for other in self.members if other.id != id_)
         return self._next(members, tuple(sorted((*self.retired, (id_, member.incarnation)))))
 
@@ -194,7 +199,7 @@ class Configuration:
         member = self._known(id_)
         if self.voters == (id_,):
             raise ConfigError(
-                f"replica {id_} is the only voter: no other replica has its data; restore it from a backup"
+                f"replica {id_} is the only voter, so no other replica has its data. Restore the cell from a backup."
             )
         self._demand_free(address, id_)
         role: Role = "observer" if member.role == "observer" else "learner"
@@ -208,7 +213,7 @@ class Configuration:
         """
         member = self._known(id_)
         if member.address == address:
-            raise ConfigError(f"replica {id_} is at {address} already")
+            raise ConfigError(f"replica {id_} is already at {address}")
         self._demand_free(address, id_)
         return self._changed(replace(member, address=address))
 
@@ -253,7 +258,7 @@ class Configuration:
     def _demand_free(self, address: str, id_: ReplicaId) -> None:
         for other in self.members:
             if other.address == address and other.id != id_:
-                raise ConfigError(f"replica {other.id} is at {address}; two replicas cannot have one address")
+                raise ConfigError(f"replica {other.id} is at {address}; two replicas cannot share an address")
 
     def _changed(self, member: Member) -> Configuration:
         return self._next(tuple(member if other.id == member.id else other for other in self.members), self.retired)
@@ -325,7 +330,7 @@ class Change:
             ConfigError: the bytes are not a change, or a newer version wrote it.
         """
         if not is_change(data) or data[1:2] not in (bytes((CHANGE_VERSION,)), bytes((MOVE_VERSION,))):
-            raise ConfigError("these bytes are not a change of the members that this version knows")
+            raise ConfigError("these bytes are not a membership change that this version supports")
         replaces, rest = data[2 : 2 + _DIGEST_BYTES], data[2 + _DIGEST_BYTES :]
         moves = data[1] == MOVE_VERSION
         return cls(Configuration.decode(rest[_CHANGE_ID_BYTES:]), replaces, rest[:_CHANGE_ID_BYTES], moves)

@@ -273,7 +273,7 @@ def error_for_code(code: int, detail: str = "") -> SynodError:
     """
     kind = _BY_CODE.get(code)
     if kind is None:
-        return OutcomeUnknown(f"the server answered with the unknown error {code}: {detail}")
+        return OutcomeUnknown(f"the server returned the unknown error {code}: {detail}")
     return kind(detail or (kind.__doc__ or "").partition("\n")[0])
 
 
@@ -285,5 +285,5 @@ def refuse_without_checks() -> None:
     """
     if not __debug__:
         raise UserError(
-            "python -O drops the checks that keep a replica from going on wrongly; nothing was started: run without it"
+            "python -O disables the assertions that keep a replica safe. Nothing was started. Run Python without -O."
         )

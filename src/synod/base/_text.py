@@ -23,7 +23,7 @@ def text_of(data: bytes) -> str:
     except UnicodeDecodeError as wrong:
         line = data.count(b"\n", 0, wrong.start) + 1
         raise ValueError(
-            f"line {line} holds the byte 0x{data[wrong.start]:02x}, which is not UTF-8: save it as UTF-8"
+            f"line {line} contains the byte 0x{data[wrong.start]:02x}, which is not UTF-8: save it as UTF-8"
         ) from wrong
 
 
@@ -53,5 +53,5 @@ def read_json(data: bytes) -> Any:  # noqa: ANN401 -- any value of JSON
 def _finite(text: str) -> float:
     number = float(text)
     if not math.isfinite(number):
-        raise ValueError(f"{text} is no number of JSON")
+        raise ValueError(f"{text} is not a valid JSON number")
     return number

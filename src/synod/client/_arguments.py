@@ -31,7 +31,7 @@ def whole_number(value: object, what: str) -> int:
     try:
         return operator.index(value)  # type: ignore[arg-type]  # the mistake that this is for
     except TypeError:
-        raise BadArguments(f"{what} is a whole number, not {value!r}; nothing was done") from None
+        raise BadArguments(f"{what} must be an integer, got {value!r}") from None
 
 
 def milliseconds(value: object, what: str) -> int:
@@ -43,10 +43,10 @@ def milliseconds(value: object, what: str) -> int:
     try:
         return int(value)  # type: ignore[call-overload, no-any-return]  # the mistake that this is for
     except (TypeError, ValueError, OverflowError):
-        raise BadArguments(f"{what} is a whole number of milliseconds, not {value!r}; nothing was done") from None
+        raise BadArguments(f"{what} must be an integer number of milliseconds, got {value!r}") from None
 
 
-def seconds(value: object, what: str = "a timeout") -> float:
+def seconds(value: object, what: str = "timeout") -> float:
     """Return a duration in seconds.
 
     Raises:
@@ -62,11 +62,11 @@ def seconds(value: object, what: str = "a timeout") -> float:
         except (TypeError, ValueError):
             number = math.nan
     if number != number:  # only NaN differs from itself, and an int may be too large for `isnan`
-        raise BadArguments(f"{what} is a number of seconds, not {value!r}; nothing was done")
+        raise BadArguments(f"{what} must be a number of seconds, got {value!r}")
     return number
 
 
-def seconds_or_none(value: object, what: str = "a timeout") -> float | None:
+def seconds_or_none(value: object, what: str = "timeout") -> float | None:
     """Return a duration in seconds; None, which stands for no limit or for a default, stays None."""
     return None if value is None else seconds(value, what)
 
@@ -78,7 +78,7 @@ def text(value: object, what: str) -> str:
         BadArguments: it is something else.
     """
     if not isinstance(value, str):
-        raise BadArguments(f"{what} is a str, not {value!r}; nothing was done")
+        raise BadArguments(f"{what} must be a str, got {value!r}")
     return value
 
 
@@ -89,10 +89,12 @@ def credential_pairs(auth: Iterable[tuple[str, str | bytes]]) -> list[tuple[str,
         BadArguments: it is something else.
     """
     try:
-        return [(text(scheme, "a scheme"), credentials_bytes(credentials)) for scheme, credentials in auth]
+        return [
+            (text(scheme, "the authentication scheme"), credentials_bytes(credentials)) for scheme, credentials in auth
+        ]
     except (TypeError, ValueError):
         raise BadArguments(
-            "auth holds pairs of a scheme and its credentials, as in auth=[('digest', 'user:password')]; nothing was sent"
+            "auth must be a list of (scheme, credentials) pairs, as in auth=[('digest', 'user:password')]"
         ) from None
 
 
@@ -105,7 +107,7 @@ def credentials_bytes(credentials: str | bytes) -> bytes:
     if isinstance(credentials, str):
         return credentials.encode()
     if not isinstance(credentials, bytes | bytearray):
-        raise BadArguments(f"credentials are a str or bytes, not {type(credentials).__name__}; nothing was sent")
+        raise BadArguments(f"credentials must be a str or bytes, got {type(credentials).__name__}")
     return bytes(credentials)
 
 
@@ -132,12 +134,12 @@ def asyncio_client(cell: Cell, what: str, instead: str, *, only_reads: bool = Fa
     given: object = cell
     if _is_blocking(given):
         raise UserError(
-            f"{what} is for asyncio, and a BlockingCell for threads; nothing was done: use {instead}, or a client made "
-            f"with `async with synod.connect(...)`"
+            f"{what} needs an asyncio client, got a BlockingCell. Use {instead}, or create a client with `async with "
+            "synod.connect(...)`."
         )
     if isinstance(given, str):
         raise UserError(
-            f"{what} needs a client, not the address {cell!r}; nothing was done: `async with synod.connect(...)` gives one"
+            f"{what} needs a client, not the address {cell!r}. Create one with `async with synod.connect(...)`."
         )
     if not only_reads:
         demand_writer(cell, what)
@@ -152,8 +154,8 @@ def demand_writer(cell: Cell, what: str) -> None:
     """
     if getattr(cell, "read_only", False):  # anything else than a client is refused where it is used
         raise UserError(
-            f"{what} writes to the cell, and this client only reads; nothing was done: use a client that was made without "
-            "read_only=True"
+            f"{what} writes to the cell, but this client is read-only. Use a client that was created without "
+            "read_only=True."
         )
 
 
@@ -166,7 +168,7 @@ def blocking_client(cell: BlockingCell, what: str) -> BlockingCell:
     given: object = cell
     if isinstance(given, str) or _is_blocking(given) is False:
         raise UserError(
-            f"{what} is for threads and needs a BlockingCell, not {'an address' if isinstance(given, str) else 'a client for asyncio'}; "
-            f"nothing was done: make one with synod.BlockingCell(...)"
+            f"{what} needs a BlockingCell, not {'an address' if isinstance(given, str) else 'an asyncio client'}. "
+            "Create one with synod.BlockingCell(...)."
         )
     return cell

@@ -47,7 +47,7 @@ _UNDO_S: Final = 2.0
 the background."""
 
 
-_CLOSED: Final = "this client is closed; nothing was sent"
+_CLOSED: Final = "this client is closed. Nothing was sent. Create a new client."
 
 
 async def _release(result: object) -> None:
@@ -135,7 +135,8 @@ class BlockingCell:
         try:
             if self._runner.is_current:
                 raise UserError(
-                    "a watcher or listener must not block on its own client; nothing was sent: use another thread"
+                    "a watcher or listener must not make blocking calls on its own client. Nothing was sent. Make "
+                    "the call from another thread."
                 )
             if self.is_forked_child:
                 raise UserError(_fork.REFUSAL)
@@ -150,7 +151,9 @@ class BlockingCell:
         except LoopEnded as ended:
             if not ended.has_begun:
                 raise UserError(_CLOSED) from None
-            raise ConnectionLoss("the client was closed during this call; it may or may not have happened") from None
+            raise ConnectionLoss(
+                "the client was closed during this call. The operation may or may not have been applied."
+            ) from None
 
     def finish(self, function: Callable[[], Coroutine[Any, Any, object]]) -> None:
         """Call a coroutine function on the client's loop without waiting; for recipes whose thread was interrupted."""

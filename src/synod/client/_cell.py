@@ -221,15 +221,15 @@ class Cell:
                 self._has_token = bool(self._auth)
         if hosts is None:
             raise ConfigError(
-                "no cell is named: give its addresses, as in connect('127.0.0.1:2181'), or set SYNOD_CELL or SYNOD_CONFIG; "
-                "for development in one process, set SYNOD_CELL=local"
+                "no cell is configured. Set SYNOD_CELL or SYNOD_CONFIG, or pass the addresses, as in "
+                "connect('127.0.0.1:2181'). For development in a single process, set SYNOD_CELL=local."
             )
         self.is_in_process = is_local(hosts)
         if self.is_in_process:
             self._login, self._tls = None, None
         if read_only and session is not None:
             raise UserError(
-                "a client that only reads cannot resume a session; nothing was sent: leave one of the two out"
+                "a read-only client cannot resume a session. Pass either read_only=True or session=, not both."
             )
         self.hosts = parse_hosts(hosts)
         _, chroot = split_chroot(hosts)
@@ -240,9 +240,7 @@ class Cell:
         self._session = Session(
             self.hosts,
             options=SessionOptions(
-                session_timeout_ms=min(
-                    milliseconds(session_timeout_ms, "a session's timeout"), _SESSION_TIMEOUT_MS_MAX
-                ),
+                session_timeout_ms=min(milliseconds(session_timeout_ms, "session_timeout_ms"), _SESSION_TIMEOUT_MS_MAX),
                 last_zxid_seen=session.last_zxid if session else 0,
                 read_only=read_only,
                 chroot=chroot,
@@ -338,13 +336,11 @@ class Cell:
             for proof in done:
                 proof.result()
             if waiting:
-                raise Unavailable(
-                    f"the cell {self._addresses} did not answer to the credentials in time: try again later"
-                )
+                raise Unavailable(f"the cell {self._addresses} did not confirm the login in time. Retry later.")
         if self._resumes and self.session_id != self._resumes:
             raise SessionExpired(
-                f"session {self._resumes:#x} cannot be resumed: it has expired and its ephemerals are gone; connect "
-                "without `session` to begin a new one"
+                f"session {self._resumes:#x} cannot be resumed: it has expired, and its ephemeral znodes are gone. "
+                "Connect without `session` to start a new session."
             )
 
     def _renew_login(self) -> None:
@@ -610,19 +606,19 @@ class Cell:
                     finally:
                         self._state_waiters.pop(waiter, None)
         except TimeoutError:
-            why = self._session.failure or f"{self._session.target} has not answered yet"
+            why = self._session.failure or f"{self._session.target} has not responded yet"
             hint = " Does it use TLS? Then set SYNOD_CONFIG to your client.toml." if self._is_hung_up_on(why) else ""
             raise Unavailable(
-                f"no replica of {self._addresses} serves us ({why}); nothing was sent: is the cell running, and has it a "
-                f"majority?{hint}"
+                f"cannot connect to any replica of {self._addresses} ({why}). Nothing was sent. Check that the cell "
+                f"is running and that a majority of its replicas is up.{hint}"
             ) from None
         if self.state == "closed":
             raise self._closed()
 
     def _closed(self) -> Unavailable:
         return Unavailable(
-            f"this client of {self._addresses} was closed, or could not be started; nothing was sent: make another one "
-            "with synod.connect"
+            f"this client of {self._addresses} was closed or failed to start. Nothing was sent. Create a new client "
+            "with synod.connect()."
         )
 
     def _is_hung_up_on(self, why: str) -> bool:
@@ -864,8 +860,8 @@ class Cell:
             raise
         except NotApplied as refusal:
             raise ConfigError(
-                f"the chroot {self.chroot} does not exist, and this client cannot create it: check its spelling, or ask "
-                f"an operator to create it ({refusal})"
+                f"the chroot {self.chroot} does not exist, and this client cannot create it. Check its spelling, or "
+                f"ask an operator to create it. Cause: {refusal}"
             ) from refusal
         if missing:
             _log.info("created the chroot %s", self.chroot)
@@ -970,7 +966,9 @@ class Cell:
                     return await self._multi(changes, timeout=self._remaining(until), give_back=give_back)
                 size = len(getattr(change, "data", None) or b"")
                 error = refused(change.op, change.path, result.err, size=size)
-                raise type(error)(f"operation {index + 1} of {len(changes)}, none of which was done: {error}")
+                raise type(error)(
+                    f"the transaction was not applied, because operation {index + 1} of {len(changes)} failed: {error}"
+                )
         return [_outcome(result) for result in results], zxid
 
     def transaction(self, *, give_back: bool = True) -> Transaction:
@@ -1004,7 +1002,10 @@ class Cell:
         driver, loop = self._started()
         future: asyncio.Future[None] = loop.create_future()
         self._session.add_auth(
-            text(scheme, "a scheme"), credentials_bytes(credentials), sink=future, deadline=self._deadline(timeout)
+            text(scheme, "the authentication scheme"),
+            credentials_bytes(credentials),
+            sink=future,
+            deadline=self._deadline(timeout),
         )
         driver.touched()
         await future
@@ -1067,7 +1068,7 @@ class Cell:
             without_cell: what a process does when the cell has not responded for longer than its share lasts, ten
                 seconds: "share" keeps using the last share, "refuse" raises Unavailable, "allow" stops limiting.
         """
-        demand_writer(self, "a limit")
+        demand_writer(self, "a rate limit")
         return limit_of(self, path, rate=rate, burst=burst, without_cell=without_cell)
 
     async def claim(
@@ -1146,7 +1147,9 @@ class Cell:
         if driver is None or loop is None or _loop_here() is not loop:
             driver, loop = self._started()  # raises the error that says why not
         if self._leaving and (watcher is not None or request.op in _CREATE_OPS):
-            raise UserError("this client is being detached, and begins nothing new; nothing was sent: connect again")
+            raise UserError(
+                "this client is being detached and accepts no new work. Nothing was sent. Create a new client."
+            )
         future: asyncio.Future[T] = loop.create_future()
         if hook.sink is not None:
             future.add_done_callback(partial(_measure, name_of(request.op), time.perf_counter()))
@@ -1159,7 +1162,7 @@ class Cell:
             watcher=watcher,
             kind=kind,
             repeatable=repeatable,
-            max_age=None if max_age is None else _micros(seconds(max_age, "a maximum age")),
+            max_age=None if max_age is None else _micros(seconds(max_age, "max_age")),
             in_chroot=in_chroot,
         )
         driver.touched()
@@ -1167,7 +1170,9 @@ class Cell:
 
     def _started(self) -> tuple[Driver, asyncio.AbstractEventLoop]:
         if self._driver is None or self._loop is None:
-            raise UserError("this client was not started: use `async with synod.connect(...)`; nothing was sent")
+            raise UserError(
+                "this client was not started. Use `async with synod.connect(...)` or `await synod.connect(...)`."
+            )
         self.check_owner()
         return self._driver, self._loop
 
@@ -1185,7 +1190,9 @@ class Cell:
             UserError: `close` or `detach` was called; the caller must release what it got.
         """
         if self.is_closed:
-            raise UserError(f"this client was closed when it got {what}, which is given back: connect again")
+            raise UserError(
+                f"this client was closed just as it got {what}, which is being released. Create a new client."
+            )
 
     def check_owner(self) -> None:
         """Check that the call comes from the process and the event loop that started the client.
@@ -1199,8 +1206,8 @@ class Cell:
             raise UserError(_fork.REFUSAL)
         if self._loop is not None and _loop_here() is not self._loop:
             raise UserError(
-                "this client belongs to the event loop that started it, and this is another one; nothing was sent: "
-                "connect here as well, or use synod.BlockingCell from threads"
+                "this client belongs to the event loop that started it, and was called from another loop or thread. "
+                "Nothing was sent. Create a client in each event loop, or use synod.BlockingCell from threads."
             )
 
     async def _call(
@@ -1299,7 +1306,7 @@ class Cell:
         _, late = await asyncio.wait(tasks, timeout=timeout)
         if late:
             raise Unavailable(
-                f"{path}: nothing was changed, since what a cancelled call has left there could not be deleted in time: try again"
+                f"{path}: timed out cleaning up after a cancelled call. Nothing was changed; it is safe to retry."
             )
         return True
 
@@ -1433,10 +1440,10 @@ def _is_gone(future: asyncio.Future[Any] | None) -> bool:
 
 def _flags(*, ephemeral: bool, sequential: bool, container: bool, ttl_ms: int | None) -> int:
     if container and (ephemeral or sequential or ttl_ms is not None):
-        raise BadArguments("a container is neither ephemeral nor sequential, and has no time to live; nothing was sent")
+        raise BadArguments("container=True cannot be combined with ephemeral, sequential or ttl_ms")
     if ttl_ms is not None:
         if ephemeral:
-            raise BadArguments("an ephemeral znode has no time to live of its own; nothing was sent")
+            raise BadArguments("ephemeral=True cannot be combined with ttl_ms")
         return CREATE_TTL_SEQUENTIAL if sequential else CREATE_TTL
     if container:
         return CREATE_CONTAINER

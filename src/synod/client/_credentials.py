@@ -97,7 +97,9 @@ class Credentials:
         self._read_from: object = None
         for one, other in (("cert", "key"), ("key", "cert"), ("cert", "ca"), ("user", "token"), ("token", "user")):
             if one in settings and other not in settings:
-                raise ConfigError(f"{settings[one].source} is given and `{other}` is not: the login needs both")
+                raise ConfigError(
+                    f"{settings[one].source} is set, but `{other}` is missing. The credentials need both."
+                )
         self.tls()
 
     @property
@@ -196,7 +198,8 @@ class Credentials:
         user, token = self._settings["user"].value, self._settings["token"].value
         if not has_tls and self.hosts is not None and not all(is_loopback(at.host) for at in parse_hosts(self.hosts)):
             raise ConfigError(
-                f"the token of {user} would cross the network in plain text, and nothing was sent: name the cell's `ca` too"
+                f"refusing to send the token of {user} over an unencrypted connection. Set `ca` in client.toml, or "
+                "SYNOD_CA, to enable TLS."
             )
         return [("digest", f"{user}:{token}")]
 
@@ -242,20 +245,26 @@ def _refuse_empty_sources(path: Path | None) -> None:
     """Refuse a file or variable that was meant to name the cell: a default cell would split the processes silently."""
     if path is not None:
         raise ConfigError(
-            f'the login {path} names no cell: add `cell = "host:port,..."` to it, or set SYNOD_CELL; if a template or '
-            "a secret should have filled the file, check that"
+            f'the client config file {path} specifies no cell. Add `cell = "host:port,..."` to the file, or set '
+            "SYNOD_CELL. If a template or a secret should have filled the file, check that it did."
         )
     for name in (_VARIABLES["cell"], CONFIG):
         if os.environ.get(name) == "":
             what = (
-                "the path of a login file" if name == CONFIG else "the cell's addresses, or to `local` for development"
+                "the path of a client config file"
+                if name == CONFIG
+                else "the cell's addresses, or to `local` for development"
             )
-            raise ConfigError(f"{name} is set, but empty, so no cell is named: set it to {what}")
+            raise ConfigError(f"{name} is set, but empty, so no cell is configured. Set it to {what}.")
 
 
 @cache  # once for each file
 def _warn_of_empty_file(path: Path) -> None:
-    _log.warning("the login %s is empty, so only the SYNOD_ variables apply: fill the file, or unset %s", path, CONFIG)
+    _log.warning(
+        "the client config file %s is empty, so only the SYNOD_ variables apply. Fill the file, or unset %s.",
+        path,
+        CONFIG,
+    )
 
 
 def credentials_in(path: Path) -> Credentials:
@@ -265,7 +274,9 @@ def credentials_in(path: Path) -> Credentials:
         ConfigError: it cannot be used.
     """
     if not _settings_in(path):
-        raise ConfigError(f"the login {path} is empty: copy it again, or write a new one with `synod user renew`")
+        raise ConfigError(
+            f"the client config file {path} is empty. Copy it again, or create a new one with `synod user renew`."
+        )
     return Credentials(None, path, lambda: _settings_in(path))
 
 
@@ -301,21 +312,21 @@ def _settings_in(path: Path) -> dict[str, _Setting]:
             status = os.fstat(file.fileno())
             document = tomllib.loads(text_of(file.read()))
     except OSError as failure:
-        raise ConfigError(f"the login {path} cannot be read: {failure.strerror}") from failure
+        raise ConfigError(f"the client config file {path} cannot be read: {failure.strerror}") from failure
     except ValueError as broken:
-        raise ConfigError(f"the login {path} is not TOML: {broken}") from broken
+        raise ConfigError(f"the client config file {path} is not valid TOML: {broken}") from broken
     for key, value in document.items():
         if key not in _KEYS:
-            raise ConfigError(f"{path}: unknown key {key}; known are {', '.join(_KEYS)}")
+            raise ConfigError(f"{path}: unknown key {key}. Valid keys are {', '.join(_KEYS)}.")
         if not isinstance(value, str) or not value:
-            what = "is empty: fill it in, or delete the line" if value == "" else f"is a string, not {value!r}"
+            what = "is empty. Fill it in, or delete the line." if value == "" else f"must be a string, got {value!r}"
             raise ConfigError(f"{path}: {key} {what}")
     if is_world_readable(status) and ("token" in document or _PEM in document.get("key", "")):
         from synod.certs import closing
 
         raise ConfigError(
-            f"every user can read {path}: run `{closing(path, status)}`; for a Kubernetes Secret, set "
-            "`defaultMode: 0440` on its volume and `fsGroup` on the pod"
+            f"every user can read {path}, which contains a secret. Run `{closing(path, status)}`. For a Kubernetes "
+            "Secret, set `defaultMode: 0440` on its volume and `fsGroup` on the pod."
         )
     return {key: _Setting(value, path.parent, f"`{key}` in {path}") for key, value in document.items()}
 
@@ -326,10 +337,13 @@ def _variables() -> dict[str, _Setting]:
         from synod.certs import read_pem
 
         if not {"/", "."} & {*named} and not os.access(named, os.F_OK):  # it may be the token, which must not be shown
-            raise ConfigError(f"{TOKEN_FILE} names no file: write the token into one, and name that")
+            raise ConfigError(
+                f"{TOKEN_FILE} must be the path of an existing file. Write the token to a file, and set the variable "
+                "to its path."
+            )
         token = read_pem(Path(named), is_secret=True).text.strip()
         if not token:
-            raise ConfigError(f"{named}, which {TOKEN_FILE} names, is empty: write the token into it")
+            raise ConfigError(f"the token file {named} ({TOKEN_FILE}) is empty. Write the token to it.")
         found["token"] = _Setting(token, Path(), TOKEN_FILE)
     return found
 

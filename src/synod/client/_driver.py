@@ -228,7 +228,7 @@ class Driver:
                 # Connecting took too long, so the session has given up this address.
                 if protocol.transport is not None:
                     protocol.transport.abort()
-                self.session.lost(f"{address}: closed at once")
+                self.session.lost(f"{address}: the connection was closed immediately")
             else:
                 self._protocol = protocol
                 self.session.dialled(self.now())
@@ -240,7 +240,7 @@ class Driver:
         `create_connection` could do both, but uvloop's logs a traceback when it is cancelled at the wrong moment.
         """
         if protocol.transport is None or protocol.transport.is_closing():
-            raise ConnectionResetError("it closed the connection at once")
+            raise ConnectionResetError("it closed the connection immediately")
         protocol.transport = await self._loop.start_tls(protocol.transport, protocol, tls, server_hostname=host)
 
     async def _resolve(self, name: Address) -> list[Address]:

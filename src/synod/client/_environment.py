@@ -51,11 +51,11 @@ def wrong_environment(what: str, *, owner: str, own: str, takeover: str) -> Wron
         takeover: how an operator transfers the name to this environment.
     """
     return WrongEnvironment(
-        f"{what} belongs to processes {_described(owner)}, but this process runs {_described(own)}; nothing was started, "
-        "because each environment would take the other's work. Move one of them to its own chroot, as in "
-        "SYNOD_CELL=host:2181/staging; a new chroot starts empty, so leave production where it is. "
-        f"If the other environment has moved or was renamed, {takeover}. To share the "
-        f"work on purpose, as a canary does, set SYNOD_ENV_GROUP={owner!r}"
+        f"{what} belongs to processes {_described(owner)}, but this process runs {_described(own)}. Nothing was "
+        "started, because each environment would take the other's work. Move one of them to its own chroot, as in "
+        "SYNOD_CELL=host:2181/staging. A new chroot starts empty, so leave production where it is. If the other "
+        f"environment has moved or was renamed, {takeover}. To share the work on purpose, as a canary does, set "
+        f"SYNOD_ENV_GROUP={owner!r}"
     )
 
 
@@ -80,7 +80,7 @@ async def check_environment(cell: Cell, directory: str, what: str) -> None:
         async with asyncio.timeout(cell.timeout):
             owner = await _owner(cell, path, own)
     except TimeoutError:
-        raise Unavailable(f"{what}: the cell did not respond in time; nothing was started: try again later") from None
+        raise Unavailable(f"{what}: the cell did not respond in time. Nothing was started; retry later.") from None
     if owner != own:
         raise wrong_environment(what, owner=owner, own=own, takeover=f"run `synod rm {path}`")
 

@@ -72,33 +72,51 @@ _NAMES: Final = {
 _CREATES: Final = (OP_CREATE, OP_CREATE2, OP_CREATE_CONTAINER, OP_CREATE_TTL)
 
 _KEEP_ELSEWHERE: Final = (
-    f"a value has at most {VALUE_BYTES_MAX} bytes, so keep large things elsewhere and their address here"
+    f"A value can have at most {VALUE_BYTES_MAX} bytes. Store large data elsewhere, and keep only a reference in the "
+    "znode."
 )
 
 _SENTENCES: Final = {
-    ERR_RUNTIME_INCONSISTENCY: "not tried, because an earlier operation of the same multi was refused",
-    ERR_MARSHALLING: "the replica could not parse the request; nothing was changed: report this as a bug",
-    ERR_UNIMPLEMENTED: "this server does not know the operation; nothing was changed: use another, or a newer server",
-    ERR_BAD_ARGUMENTS: "the cell refused the arguments; nothing was changed: correct the path, flags or value",
-    ERR_NO_NODE: "there is no such znode; nothing was changed: create it first",
-    ERR_NO_AUTH: "the ACL does not permit it; nothing was changed: add_auth with an identity that may",
-    ERR_BAD_VERSION: "the znode has another version by now; nothing was changed: read it again, then decide",
-    ERR_NO_CHILDREN_FOR_EPHEMERALS: "an ephemeral znode cannot have children; nothing was changed: choose another parent",
-    ERR_NODE_EXISTS: "there is such a znode already; nothing was changed: set it, or choose another path",
-    ERR_NOT_EMPTY: "the znode has children; nothing was changed: delete them first, or delete recursively",
-    ERR_SESSION_EXPIRED: "the session is over and its ephemerals are gone; this was not done: begin again in a new one",
-    ERR_INVALID_ACL: "the ACL is empty, names no identity or is too long; nothing was changed: correct the ACL",
-    ERR_AUTH_FAILED: "the credentials were refused; nothing was changed: correct scheme and credentials, or ask an "
-    "operator for a new client.toml",
-    ERR_SESSION_CLOSED_REQUIRES_SASL_AUTH: "the cell requires a login; nothing was changed: set SYNOD_CONFIG to your "
-    "client.toml, or ask an operator to run `synod user add`",
-    ERR_SESSION_MOVED: "the session is attached elsewhere now; this was not done: one process may use a session",
-    ERR_NOT_READ_ONLY: "the replica can only read at the moment; nothing was changed: try again later",
-    ERR_TOO_OLD: "the state here is older than `max_age` allows, and this replica hears no leader or is far behind; "
-    "nothing was read: allow more, or try again when the replica is connected",
-    ERR_THROTTLED_OP: "the server is overloaded and refused the request; nothing was changed: try again later",
+    ERR_RUNTIME_INCONSISTENCY: "skipped, because an earlier operation of the same transaction was rejected",
+    ERR_MARSHALLING: "the replica could not parse the request. Nothing was changed. Please report this as a bug.",
+    ERR_UNIMPLEMENTED: (
+        "this server does not support the operation. Nothing was changed. Use another operation, or upgrade the server."
+    ),
+    ERR_BAD_ARGUMENTS: "the cell rejected the arguments. Nothing was changed. Check the path, flags and value.",
+    ERR_NO_NODE: "there is no such znode. Nothing was changed. Check the path, or create the znode first.",
+    ERR_NO_AUTH: "the ACL does not permit this operation. Nothing was changed. Log in as a user that the ACL allows.",
+    ERR_BAD_VERSION: "the znode does not have the expected version. Nothing was changed. Read the znode again before you retry.",
+    ERR_NO_CHILDREN_FOR_EPHEMERALS: "an ephemeral znode cannot have children. Nothing was changed. Choose another parent.",
+    ERR_NODE_EXISTS: "the znode already exists. Nothing was changed. Update it with set, or choose another path.",
+    ERR_NOT_EMPTY: "the znode has children. Nothing was changed. Delete the children first, or delete recursively.",
+    ERR_SESSION_EXPIRED: (
+        "the session has expired, and its ephemeral znodes are gone. The request was not applied. Retry in the new "
+        "session."
+    ),
+    ERR_INVALID_ACL: "the ACL is empty, too long, or contains no valid identity. Nothing was changed. Correct the ACL.",
+    ERR_AUTH_FAILED: (
+        "the credentials were rejected. Nothing was changed. Check the scheme and the credentials, or ask an "
+        "operator for a new client.toml."
+    ),
+    ERR_SESSION_CLOSED_REQUIRES_SASL_AUTH: (
+        "the cell requires a login. Nothing was changed. Set SYNOD_CONFIG to your client.toml, or ask an operator to "
+        "run `synod user add`."
+    ),
+    ERR_SESSION_MOVED: (
+        "the session has moved to another connection. The request was not applied. Only one process may use a "
+        "session at a time."
+    ),
+    ERR_NOT_READ_ONLY: "the replica is read-only at the moment. Nothing was changed. Retry later.",
+    ERR_TOO_OLD: (
+        "the replica's data is older than `max_age` allows, because the replica has no contact with a leader or is "
+        "far behind. Increase `max_age`, or retry when the replica has caught up."
+    ),
+    ERR_THROTTLED_OP: "the server is overloaded and rejected the request. Nothing was changed. Retry later.",
     ERR_NO_WATCHER: "there is no such watch on this connection",
-    ERR_QUOTA_EXCEEDED: "a limit of the cell would be exceeded; nothing was changed: store less, or raise the limit",
+    ERR_QUOTA_EXCEEDED: (
+        "the request would exceed a quota or limit of the cell. Nothing was changed. Store less data, or raise the "
+        "quota."
+    ),
 }
 
 
@@ -115,16 +133,19 @@ def describe(op: int, path: str) -> str:
 
 def too_large(op: int, path: str, size: int) -> str:
     """Return the message for a request that is larger than any server accepts."""
-    what = "send fewer changes at once" if op == OP_MULTI else _KEEP_ELSEWHERE
-    return f"{describe(op, path)}: {size} bytes are too many for one request; nothing was sent: {what}"
+    what = "Split the transaction into smaller ones." if op == OP_MULTI else _KEEP_ELSEWHERE
+    return f"{describe(op, path)}: the request is too large ({size} bytes). Nothing was sent. {what}"
 
 
 def too_old(op: int, path: str, age_ms: int) -> TooOld:
     """Return the error for a read that demands a younger state; the age is -1 if it is unknown."""
     is_known = age_ms >= 0
-    state = f"the state here is {age_ms / 1000:.0f} s old" if is_known else "the age of the state here is unknown"
+    state = (
+        f"the replica's data is {age_ms / 1000:.0f} s old" if is_known else "the age of the replica's data is unknown"
+    )
     error = TooOld(
-        f"{describe(op, path)}: {state}, and this replica hears no leader or is far behind; nothing was read"
+        f"{describe(op, path)}: {state}, because the replica has no contact with a leader or is far behind. Increase "
+        "`max_age`, or retry later."
     )
     error.age = age_ms / 1000 if is_known else None
     return error
@@ -141,19 +162,21 @@ def refused(op: int, path: str, code: int, *, watching: bool = False, size: int 
         size: of the request, in bytes.
         user: the name with which the client has logged in, if any.
     """
-    sentence = _SENTENCES.get(code, f"the server answered with error {code}")
+    sentence = _SENTENCES.get(code, f"the server returned error {code}")
     if code == ERR_QUOTA_EXCEEDED and watching:
-        sentence = "the replica takes no more watches of one client; nothing was changed: watch fewer znodes"
+        sentence = "this client has reached the replica's limit of watches. Nothing was changed. Watch fewer znodes."
     elif code == ERR_BAD_ARGUMENTS and size > VALUE_BYTES_MAX:
-        sentence = f"the cell refused {size} bytes; nothing was changed: {_KEEP_ELSEWHERE}"
+        sentence = f"the request is too large ({size} bytes). Nothing was changed. {_KEEP_ELSEWHERE}"
     elif code == ERR_SESSION_CLOSED_REQUIRES_SASL_AUTH and user:
         sentence = (
-            f"the cell requires a login, and has no user {printable(user)}; nothing was changed: ask an operator to run "
-            f"`synod user add`, and take the new client.toml"
+            f"the cell requires a login, and has no user {printable(user)}. Nothing was changed. Ask an operator to "
+            "run `synod user add`, and use the new client.toml."
         )
     elif code == ERR_NO_NODE and op == OP_DELETE:
-        sentence = "there is no such znode; nothing was changed: perhaps it was deleted already"
+        sentence = "there is no such znode. Nothing was changed. It may have been deleted already."
     elif code == ERR_NO_NODE and op in _CREATES and path.count("/") > 1:
         parent = path.rpartition("/")[0]
-        sentence = f"the parent {parent} does not exist; nothing was changed: create that first, or use makepath=True"
+        sentence = (
+            f"the parent {parent} does not exist. Nothing was changed. Create the parent first, or use makepath=True."
+        )
     return error_for_code(code, f"{describe(op, path)}: {sentence}")

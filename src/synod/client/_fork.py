@@ -41,8 +41,8 @@ class ForkGuard:
         """Raise `UserError` in a forked child."""
         if self._pid != os.getpid():
             raise UserError(
-                f"{self._what} was started before a fork and belongs to the parent process; nothing was done: "
-                f"make a new one in the child"
+                f"{self._what} was started before a fork and belongs to the parent process. Create a new one in the "
+                "child process."
             )
 
 
@@ -54,7 +54,10 @@ class Owned(Protocol):
         ...
 
 
-REFUSAL: Final = "this client was started before a fork and belongs to the parent process; nothing was sent: make a new one in the child"
+REFUSAL: Final = (
+    "this client was started before a fork and belongs to the parent process. Nothing was sent. Create a new client "
+    "in the child process, or use synod.process_cell()."
+)
 
 _started: Final[weakref.WeakSet[Owned]] = weakref.WeakSet()
 

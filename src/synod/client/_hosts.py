@@ -32,9 +32,9 @@ def split_chroot(hosts: str) -> tuple[str, str]:
         ConfigError: the chroot is malformed.
     """
     if not isinstance(hosts, str):
-        raise ConfigError(f"the addresses of a cell are one str, 'host:port,host:port', and not {hosts!r}")
+        raise ConfigError(f"the addresses of a cell must be a single str, 'host:port,host:port', got {hosts!r}")
     if "://" in hosts:
-        raise ConfigError(f"{hosts!r} is a URL: a cell's address is host:port, without a scheme")
+        raise ConfigError(f"{hosts!r} is a URL. Write a cell's address as host:port, without a scheme.")
     addresses, slash, rest = hosts.strip().partition("/")
     chroot = (slash + rest).removesuffix("/")
     if "," in chroot:
@@ -67,31 +67,35 @@ def parse_hosts(hosts: str) -> tuple[Address, ...]:
     listed, _ = split_chroot(hosts)
     addresses = tuple(_parse_host(part.strip()) for part in listed.split(",") if part.strip())
     if not addresses:
-        raise ConfigError(f"no address of a cell in {hosts!r}: give host:port, several of them separated by commas")
+        raise ConfigError(
+            f"{hosts!r} contains no address. Expected host:port, or several addresses separated by commas."
+        )
     return addresses
 
 
 def _parse_host(text: str) -> Address:
     if any(character.isspace() or character == ";" for character in text):
-        raise ConfigError(f"{text!r} is no address: several of them are separated by commas, as in host:port,host:port")
+        raise ConfigError(
+            f"{text!r} is not a valid address. Separate addresses with commas, as in host:port,host:port."
+        )
     if text.startswith("["):
         host, bracket, tail = text[1:].partition("]")
         if not bracket or (tail and not tail.startswith(":")):
-            raise ConfigError(f"{text!r} is no address: an IPv6 address is written [::1]:2181")
+            raise ConfigError(f"{text!r} is not a valid address. Write an IPv6 address as [::1]:2181.")
         port = tail[1:]
     else:
         host, _, port = text.partition(":")
         if ":" in port:
             raise ConfigError(
-                f"{text!r} is no address: give host:port, several of them separated by commas; an IPv6 address is written "
-                f"[::1]:2181"
+                f"{text!r} is not a valid address. Expected host:port, or several addresses separated by commas. "
+                "Write an IPv6 address as [::1]:2181."
             )
     if not host:
-        raise ConfigError(f"{text!r} has no host: give host:port")
+        raise ConfigError(f"{text!r} has no host. Expected host:port.")
     if not port:
         return Address(host, PORT_DEFAULT)
     if not (port.isascii() and port.isdigit() and 0 < int(port) < 65_536):
-        raise ConfigError(f"{text!r} has no usable port: give host:port with a port from 1 to 65535")
+        raise ConfigError(f"{text!r} has an invalid port. Expected host:port, with a port from 1 to 65535.")
     return Address(host, int(port))
 
 
@@ -104,7 +108,7 @@ class Hosts:
 
     def __init__(self, addresses: Sequence[Address], rng: Rng) -> None:
         if not addresses:
-            raise ConfigError("a cell has at least one address")
+            raise ConfigError("a cell needs at least one address")
         self.addresses = tuple(dict.fromkeys(addresses))
         self._rng = rng
         self._round: list[Address] = []

@@ -68,8 +68,8 @@ class _Shared:
         gevent = sys.modules.get("gevent.monkey")
         if gevent is not None and gevent.is_module_patched("threading"):
             raise UserError(
-                "no cell can run in this process, because gevent has replaced Python's threads; nothing was started: "
-                "run `synod up`, and name its cell by SYNOD_CELL or the argument `cell`"
+                "an in-process cell cannot run, because gevent has replaced Python's threads. Run `synod up`, and "
+                "set SYNOD_CELL or the `cell` argument to its address."
             )
         # Imported by name: a client depends on the server only if it asks for this cell.
         embedded = importlib.import_module("synod.server.embedded")

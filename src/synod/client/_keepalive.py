@@ -76,7 +76,7 @@ class Keepalive:
             RemoteProtocolError: no ping is outstanding.
         """
         if not self.pings:
-            raise RemoteProtocolError("an answer to a ping that was never sent")
+            raise RemoteProtocolError("received a response to a ping that was never sent")
         return self.pings.popleft()
 
     def prolong(self, since: Micros) -> None:

@@ -22,7 +22,7 @@ class CellHandle:
         if given is not None and not isinstance(given, str | Cell):
             hosts: object = getattr(given, "hosts", None)
             if not isinstance(hosts, str):
-                raise BadArguments(f"cell is a cell's address or a client for asyncio, not {given!r}; nothing was done")
+                raise BadArguments(f"cell must be a cell's address or an asyncio client, got {given!r}")
             given = hosts
         self._given = given
         self._is_owned = True

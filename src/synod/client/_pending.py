@@ -65,8 +65,8 @@ class Pending:
     def unreadable(self, kind: type[SynodError], what: str) -> SynodError:
         """Return the error for a response that cannot be read: a write was done nevertheless."""
         if self.repeatable:
-            return kind(f"{self.name}: {what}; nothing was changed: ask for less at once")
-        return OutcomeUnknown(f"{self.name}: {what}, but it was done: read the result")
+            return kind(f"{self.name}: {what}. Nothing was changed. Request less data at a time.")
+        return OutcomeUnknown(f"{self.name}: {what}, but the operation was applied. Read the znode to get the result.")
 
 
 def makes_ephemerals(request: Request) -> bool:

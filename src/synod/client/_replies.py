@@ -83,7 +83,7 @@ class ReplyBuffer:
                 replies.append(data[at + 4 : at + 4 + length])
             elif not 0 <= length <= self._claim_max:
                 raise RemoteProtocolError(
-                    f"a reply claims {length} bytes, so this is no server of ZooKeeper's protocol"
+                    f"a reply claims {length} bytes, so this server does not speak the ZooKeeper protocol"
                 )
             elif size - at < 4 + _HEADER_BYTES:
                 wanted = 4 + _HEADER_BYTES

@@ -347,11 +347,13 @@ class Session:
             self._refuse(op, path)
         if self.options.read_only and op in WRITE_OPS:
             raise UserError(
-                f"{describe(op, path)}: this client only reads; nothing was sent: use one that was made without read_only=True"
+                f"{describe(op, path)}: this client is read-only. Nothing was sent. Use a client that was created "
+                "without read_only=True."
             )
         if len(self.waiting) >= self.options.waiting_requests_max:
             raise QuotaExceeded(
-                f"{describe(op, path)}: {len(self.waiting)} requests wait already; nothing was sent: send fewer at once"
+                f"{describe(op, path)}: {len(self.waiting)} requests are already queued. Nothing was sent. Send fewer "
+                "requests concurrently."
             )
         try:
             if self._chroot is not None and in_chroot:
@@ -359,8 +361,8 @@ class Session:
             record = request.encode()
         except (TypeError, AttributeError) as wrong:
             raise TypeError(
-                f"{describe(op, path)}: an argument has the wrong type ({wrong}); nothing was sent: data is bytes, "
-                "so encode text"
+                f"{describe(op, path)}: an argument has the wrong type ({wrong}). Nothing was sent. Data must be "
+                "bytes, so encode strings first."
             ) from wrong
         if max_age is not None:
             bound = (TAG_MAX_AGE, pack_long(max(0, max_age) // MILLISECOND))
@@ -378,7 +380,7 @@ class Session:
 
     def _refuse(self, op: int, path: str) -> NoReturn:
         why = f" ({self.refusal})" if self.refusal else ""
-        raise UserError(f"{describe(op, path)}: this client was closed{why}; nothing was sent: connect again")
+        raise UserError(f"{describe(op, path)}: this client was closed{why}. Nothing was sent. Create a new client.")
 
     def cancel(self, pending: Pending) -> None:
         """Forget a request whose caller has gone away: it is not sent if it still waits, and its response is dropped."""
@@ -403,7 +405,7 @@ class Session:
         record = request.encode()
         if len(record) > RECORD_BYTES_MAX:
             raise BadArguments(
-                f"{describe(OP_AUTH, scheme)}: {len(record)} bytes are too many for credentials; nothing was sent: correct them"
+                f"{describe(OP_AUTH, scheme)}: the credentials are too large ({len(record)} bytes). Nothing was sent."
             )
         pending = Pending(OP_AUTH, scheme, record, None, sink, deadline, None, DATA, repeatable=True)
         self._credentials.append((request, pending))
@@ -462,7 +464,7 @@ class Session:
             self._events.append(Answer(sink, None, None))
             return
         for pending in self._take_waiting():
-            self._fail(pending, NotApplied(f"{pending.name}: the client was closed; nothing was sent"))
+            self._fail(pending, NotApplied(f"{pending.name}: the client was closed. Nothing was sent."))
         closing = Pending(OP_CLOSE_SESSION, "", b"", None, sink, now + CLOSE_TIME, None, DATA, repeatable=False)
         self._closing = closing
         over = not self.session_id or now >= self.lease_deadline  # never opened, or about to expire at the cell
@@ -470,7 +472,9 @@ class Session:
         if self._phase == _OPEN:
             self._send(closing)
         elif over:
-            self._finish("the session was closed without a connection: it ends at the cell by its timeout")
+            self._finish(
+                "the client was closed while disconnected, so its session will expire after the session timeout"
+            )
             return
         self._watch_deadline(now + CLOSE_TIME)
 
@@ -507,7 +511,10 @@ class Session:
         self._overdue_at = None
         for pending in self.in_flight:
             self._fail(
-                pending, ConnectionLoss(f"{pending.name}: the client was detached; it may or may not have happened")
+                pending,
+                ConnectionLoss(
+                    f"{pending.name}: the client was detached. The operation may or may not have been applied."
+                ),
             )
         self.in_flight.clear()
         self._fail_waiting("the client was detached")
@@ -554,7 +561,7 @@ class Session:
                     self._replies.greeted()
                     self._on_handshake(body if isinstance(body, bytes) else body.header, now)
         except RemoteProtocolError as broken:
-            self._drop(f"{self.target} broke the protocol: {broken}")
+            self._drop(f"{self.target} violated the protocol: {broken}")
         if self._phase == _OPEN:
             self._send_waiting()
         # Last, because the bytes may contain the response to a ping that renews the lease of a process that was paused.
@@ -567,11 +574,11 @@ class Session:
         if self._phase == _OPEN:
             if now >= self._alive.deadline:
                 if self._alive.pings:
-                    self._drop(f"{self.target} does not answer any more")
+                    self._drop(f"{self.target} stopped responding")
                 else:
                     self._send_ping(now)
         elif self._phase != _IDLE and now >= self._attempt_deadline:
-            self._drop(f"{self.target} did not answer in time")
+            self._drop(f"{self.target} did not respond in time")
         if self._overdue_at is not None and now >= self._overdue_at:
             self._fail_overdue(now)
 
@@ -625,7 +632,7 @@ class Session:
             if self._closing is not None:
                 self._finish("the session was closed")
             elif self.session_id:
-                self._expire("the cell says that the session is over")
+                self._expire("the cell reports that the session has expired")
             else:
                 self._drop(f"{self.target} refused to open a session")
             return
@@ -689,11 +696,11 @@ class Session:
             if header.err != OK:
                 self._end_watches(STATE_DISCONNECTED)  # their callers read again, and get the error
         else:
-            raise RemoteProtocolError(f"a reply with xid {header.xid}, which no request has")
+            raise RemoteProtocolError(f"received a reply with the unknown xid {header.xid}")
 
     def _on_response(self, xid: int, err: int, reader: Reader, now: Micros) -> None:
         if not self.in_flight or self.in_flight[0].xid != xid:
-            raise RemoteProtocolError(f"a reply to request {xid}, which is not the next one")
+            raise RemoteProtocolError(f"received the reply to request {xid} out of order")
         pending = self.in_flight.popleft()
         if pending is self._closing:
             if err in (OK, ERR_SESSION_EXPIRED):
@@ -718,7 +725,9 @@ class Session:
             try:
                 value = None if pending.take is None else pending.take(reader)
             except RemoteProtocolError as broken:
-                self._fail(pending, pending.unreadable(RemoteProtocolError, f"the answer cannot be read ({broken})"))
+                self._fail(
+                    pending, pending.unreadable(RemoteProtocolError, f"the response cannot be parsed ({broken})")
+                )
             else:
                 pending.done = True
                 self._events.append(Answer(pending.sink, value, None))
@@ -733,7 +742,7 @@ class Session:
         size, user = len(pending.record), self._user()
         self._fail(pending, refused(pending.op, pending.path, err, watching=pending.sets_watch, size=size, user=user))
         if err == ERR_SESSION_EXPIRED:
-            self._expire("the cell says that the session is over")
+            self._expire("the cell reports that the session has expired")
         elif err == ERR_SESSION_CLOSED_REQUIRES_SASL_AUTH:
             while self.in_flight:  # the replica closes the connection without reading the later requests
                 behind = self.in_flight.popleft()
@@ -756,7 +765,7 @@ class Session:
         header, reader = decode_reply(reply.header)
         if self.in_flight and self.in_flight[0].xid == header.xid:
             pending = self.in_flight[0]
-            what = f"the answer has {reply.length} bytes, this client accepts up to {REPLY_BYTES_MAX}"
+            what = f"the response has {reply.length} bytes, but this client accepts at most {REPLY_BYTES_MAX}"
             failure = pending.unreadable(QuotaExceeded, what)
             if isinstance(failure, QuotaExceeded):
                 failure.passes = False
@@ -773,7 +782,7 @@ class Session:
 
     def _on_auth_response(self, err: int) -> None:
         if not self._auths:
-            raise RemoteProtocolError("an answer to an authentication that was never sent")
+            raise RemoteProtocolError("received a response to an authentication request that was never sent")
         pending = self._auths.popleft()
         if err == OK:
             if not pending.done:
@@ -783,16 +792,16 @@ class Session:
         if pending.done and all(known is not pending for _, known in self._credentials):
             return  # its caller has given up before, and the next connection does without them
         if err != ERR_AUTH_FAILED and pending.done:
-            self._drop(f"{self.target} cannot take the {pending.path} credentials now (error {err})")
+            self._drop(f"{self.target} cannot verify the {pending.path} credentials at the moment (error {err})")
             return
         self._credentials = [c for c in self._credentials if c[1] is not pending]
         if not pending.done:
             self._fail(pending, refused(OP_AUTH, pending.path, err))
             return
         # They were accepted once. Without them the cell would apply other permissions than the caller expects.
-        self.refusal = "the cell refuses its login now"
-        self._drop("credentials that were accepted before are refused now")
-        self._finish(f"the cell refuses the {pending.path} credentials now: connect again with valid ones")
+        self.refusal = "the cell no longer accepts its credentials"
+        self._drop("the cell no longer accepts the credentials")
+        self._finish(f"the cell no longer accepts the {pending.path} credentials, so the client needs new ones")
 
     # -- disconnection and expiry ---------------------------------------------------------------------
 
@@ -824,21 +833,25 @@ class Session:
                 self._fail(
                     pending,
                     ConnectionLoss(
-                        f"{pending.name}: the connection broke before the answer ({reason}); it may or may not "
-                        "have happened: read before doing it again"
+                        f"{pending.name}: the connection was lost before the response arrived ({reason}). The "
+                        "operation may or may not have been applied. Read the current state before you retry."
                     ),
                 )
         for pending in behind:
             self._fail(
                 pending,
                 Unavailable(
-                    f"{pending.name}: the connection broke before the answer to an earlier write ({reason}), so this "
-                    "one was not sent: find out whether the earlier one was applied, then repeat this one"
+                    f"{pending.name}: this request was not sent, because the connection was lost before the response "
+                    f"to an earlier write arrived ({reason}). Check whether the earlier write was applied, then retry "
+                    "this request."
                 ),
             )
         if self._closing is not None:
             if self.hosts.round_is_over:
-                self._finish(f"no replica confirmed the end of the session ({reason}): it ends by its timeout")
+                self._finish(
+                    f"no replica confirmed that the session was closed ({reason}), so it will expire after the "
+                    "session timeout"
+                )
         elif self.state == "connected":
             self._set_state("suspended", reason)
 
@@ -862,14 +875,14 @@ class Session:
                 self._fail(
                     pending,
                     SessionExpired(
-                        f"{pending.name}: session {ended:#x} is over and its ephemerals are gone; it was not sent: begin "
-                        "again in the new session"
+                        f"{pending.name}: session {ended:#x} has expired, and its ephemeral znodes are gone. The "
+                        "request was not sent. Retry in the new session."
                     ),
                 )
         self.waiting.extend(kept)
         self._set_state("expired", reason)
         self._end_watches(STATE_EXPIRED)
-        self._set_state("connecting", "a new session is opened")
+        self._set_state("connecting", "opening a new session")
 
     def _finish(self, reason: str) -> None:
         """Close the session permanently, without opening a new one."""
@@ -882,7 +895,10 @@ class Session:
         self._set_state("closed", reason)
         for pending in self.in_flight:
             if pending is not self._closing:
-                self._fail(pending, ConnectionLoss(f"{pending.name}: {reason}; it may or may not have happened"))
+                self._fail(
+                    pending,
+                    ConnectionLoss(f"{pending.name}: {reason}. The operation may or may not have been applied."),
+                )
         self.in_flight.clear()
         self._fail_waiting(reason)
         self._end_watches(STATE_CLOSED)
@@ -891,7 +907,7 @@ class Session:
 
     def _fail_waiting(self, reason: str) -> None:
         for pending in (*self._take_waiting(), *(pending for _, pending in self._credentials)):
-            self._fail(pending, Unavailable(f"{pending.name}: {reason}; nothing was changed: connect again"))
+            self._fail(pending, Unavailable(f"{pending.name}: {reason}. Nothing was changed. Create a new client."))
 
     def _end_watches(self, state: int) -> None:
         for path, watcher in self.watches.clear():
@@ -909,7 +925,10 @@ class Session:
     def _fail_overdue(self, now: Micros) -> None:
         soonest: Micros | None = None
         if self._closing is not None and self._closing.deadline is not None and now >= self._closing.deadline:
-            self._finish("the cell did not confirm the end of the session in time: it ends by its timeout")
+            self._finish(
+                "the cell did not confirm in time that the session was closed, so it will expire after the session "
+                "timeout"
+            )
             return
         auths = [pending for _, pending in self._credentials]
         given_up: list[Pending] = []
@@ -922,17 +941,18 @@ class Session:
                 self._fail(
                     pending,
                     OperationTimeout(
-                        f"{pending.name}: no answer in time; it may or may not have happened, or still happen: read before "
-                        "doing it again"
+                        f"{pending.name}: timed out waiting for the response. The operation may have been applied, or "
+                        "may still be applied. Read the current state before you retry."
                     ),
                 )
             else:
                 given_up.append(pending)
-                why = f"; the last attempt: {self.failure}" if self.failure else ""
+                why = f" (last attempt: {self.failure})" if self.failure else ""
                 self._fail(
                     pending,
                     Unavailable(
-                        f"{pending.name}: no replica answered in time, nothing was changed{why}: check the cell, then try again"
+                        f"{pending.name}: no replica responded in time{why}. Nothing was changed. Check that the cell "
+                        "is running, then retry."
                     ),
                 )
         self._credentials = [c for c in self._credentials if c[1] not in given_up]

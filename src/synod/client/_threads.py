@@ -208,8 +208,8 @@ class LoopThread:
             raise
         if self._failure is not None:
             raise UserError(
-                f"another event loop cannot run here ({self._failure}); nothing was sent: where gevent or eventlet has replaced "
-                f"Python's threads, one client can run in a process: share it"
+                f"cannot start another event loop ({self._failure}). Nothing was sent. If gevent or eventlet has "
+                "replaced Python's threads, only one client can run in a process, so share that client."
             ) from self._failure
 
     @property

@@ -60,7 +60,7 @@ class Transaction:
 
     def _add(self, change: Change) -> Transaction:
         if self._done:
-            raise LocalProtocolError("this transaction was committed already: begin another one")
+            raise LocalProtocolError("this transaction was already committed. Start a new one with cell.transaction().")
         self._changes.append(change)
         return self
 
@@ -72,7 +72,7 @@ class Transaction:
             OutcomeUnknown: either all or none of the changes were applied.
         """
         if self._done:
-            raise LocalProtocolError("this transaction was committed already: begin another one")
+            raise LocalProtocolError("this transaction was already committed. Start a new one with cell.transaction().")
         self._done = True
         try:
             self.results = await self._commit(self._changes)

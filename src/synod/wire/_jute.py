@@ -28,7 +28,7 @@ def pack_int(value: int) -> bytes:
     try:
         return _INT.pack(value)
     except struct.error as broken:
-        raise LocalProtocolError(f"{value} does not fit the protocol's 32 bits; nothing was sent") from broken
+        raise LocalProtocolError(f"{value} does not fit the protocol's 32 bits. Nothing was sent.") from broken
 
 
 def pack_long(value: int) -> bytes:
@@ -40,7 +40,7 @@ def pack_long(value: int) -> bytes:
     try:
         return _LONG.pack(value)
     except struct.error as broken:
-        raise LocalProtocolError(f"{value} does not fit the protocol's 64 bits; nothing was sent") from broken
+        raise LocalProtocolError(f"{value} does not fit the protocol's 64 bits. Nothing was sent.") from broken
 
 
 def pack_bool(value: bool) -> bytes:
@@ -64,7 +64,7 @@ def pack_string(value: str | None) -> bytes:
     try:
         data = value.encode()
     except UnicodeEncodeError as broken:
-        raise LocalProtocolError(f"a string cannot be encoded: {broken}; nothing was sent") from broken
+        raise LocalProtocolError(f"a string cannot be encoded: {broken}. Nothing was sent.") from broken
     return _INT.pack(len(data)) + data
 
 

@@ -15,18 +15,18 @@ def path_problem(path: str, *, sequential: bool = False) -> str | None:
     if sequential:
         path += "1"
     if not path:
-        return "a path is not empty"
+        return "a path must not be empty"
     if path[0] != "/":
-        return "a path begins with a slash"
+        return "a path must start with a slash"
     if path == "/":
         return None
     if path[-1] == "/":
-        return "a path does not end with a slash"
+        return "a path must not end with a slash"
     for part in path[1:].split("/"):
         if not part:
-            return "a path has no empty names"
+            return "a path must not contain two slashes in a row"
         if part in (".", ".."):
-            return "a path has no relative names"
+            return "a path must not contain a . or .. component"
     if not path.isprintable() or not path.isascii():
         return _character_problem(path)
     return None
@@ -41,7 +41,7 @@ def _character_problem(path: str) -> str | None:
             or "\ud800" <= character <= "\uf8ff"
             or character >= "\ufff0"
         ):
-            return f"a path does not hold the character U+{ord(character):04X}"
+            return f"a path must not contain the character U+{ord(character):04X}"
     return None
 
 
@@ -51,6 +51,6 @@ def validate_path(path: str, *, sequential: bool = False) -> None:
     Raises:
         BadArguments: it cannot, and the message says why; nothing was sent.
     """
-    problem = path_problem(path, sequential=sequential) if isinstance(path, str) else "a path is a str"
+    problem = path_problem(path, sequential=sequential) if isinstance(path, str) else "a path must be a str"
     if problem is not None:
-        raise BadArguments(f"{problem}: {path!r}; nothing was sent, correct the path")
+        raise BadArguments(f"{problem}, got {path!r}")

@@ -85,7 +85,8 @@ def frame(xid: int, op: int, record: bytes = b"") -> bytes:
     length = 8 + len(record)
     if length > FRAME_BYTES_MAX:
         raise LocalProtocolError(
-            f"a request of {length} bytes is over the limit of {FRAME_BYTES_MAX}; nothing was sent: send less at once"
+            f"a request of {length} bytes exceeds the limit of {FRAME_BYTES_MAX}. Nothing was sent. Send less data "
+            "per request."
         )
     return _HEADER.pack(length, xid, op) + record
 

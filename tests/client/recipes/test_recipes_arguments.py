@@ -88,7 +88,7 @@ async def test_a_timeout_is_a_number_of_seconds(local_hosts, client, root, wrong
     calls = [getattr(one, name) for one in made for name in methods_with(type(one), "timeout") if name != "submit"]
     assert len(calls) >= 25
     for call in calls:
-        assert f"a number of seconds, not {wrong!r}" in await refused(call, timeout=wrong), call
+        assert f"a number of seconds, got {wrong!r}" in await refused(call, timeout=wrong), call
     for kind in (Lock, Election):
         with pytest.raises(BadArguments, match="number of seconds"):
             kind(cell, root, timeout=wrong)
@@ -111,10 +111,10 @@ async def test_a_text_or_fraction_is_no_whole_number(local_hosts, client, root, 
         lambda: Cache(cell, root, depth=wrong or 0.5),
         lambda: Cell("x", session_timeout_ms="soon"),
     ):
-        with pytest.raises(BadArguments, match="is a whole number"):
+        with pytest.raises(BadArguments, match="must be an integer"):
             await done(call)
     for call in (lambda: cell.set("/", b"", version=wrong), lambda: cell.delete(root, version=wrong)):
-        with pytest.raises(SynodError, match="nothing was sent"):
+        with pytest.raises(SynodError, match="Nothing was sent"):
             await call()
     assert await cell.exists(root) is None
     assert [await Counter(cell, root).add(amount) for amount in (2, True, -1)] == [2, 3, 2]
@@ -136,7 +136,7 @@ async def test_a_path_and_an_identifier_are_texts(local_hosts, client):
 @pytest.mark.parametrize("auth", [("digest", "a:b"), [("digest",)], [("digest", 5)], 5], ids=repr)
 def test_credentials_come_in_pairs(auth):
     """The usual mistake is a single pair without a list around it."""
-    with pytest.raises(BadArguments, match="nothing was sent"):
+    with pytest.raises(BadArguments, match="must be a"):
         synod.connect("x", auth=auth)
 
 
@@ -144,16 +144,16 @@ def test_a_client_of_the_wrong_kind_is_refused(local_hosts):
     """Recipes for asyncio and for threads need different clients; the error names the right one."""
     with BlockingCell(local_hosts) as cell:
         for make in MADE.values():
-            with pytest.raises(UserError, match=r"for asyncio, and a BlockingCell for threads.*use "):
+            with pytest.raises(UserError, match=r"needs an asyncio client, got a BlockingCell. Use "):
                 make(cell)
             with pytest.raises(UserError, match="not the address"):
                 make(local_hosts)
         for kind in THREADS:
             more = (2,) if kind is synod.BlockingDoubleBarrier else ()
             for wrong in (cell.cell, local_hosts):
-                with pytest.raises(UserError, match="is for threads and needs a BlockingCell"):
+                with pytest.raises(UserError, match="needs a BlockingCell"):
                     kind(wrong, "/x", *more)
-        with pytest.raises(UserError, match="is for threads"):
+        with pytest.raises(UserError, match="needs a BlockingCell"):
             BlockingLock(cell.cell, cell.cell.lock("/x"))
 
 
@@ -172,12 +172,12 @@ def test_a_local_cell_is_a_client_for_threads():
 @pytest.mark.parametrize(
     ("hosts", "why"),
     [
-        (["a:1", "b:2"], "one str"),
-        (b"a:1", "one str"),
-        (None, "no cell is named"),
-        ("a:1 b:2", "separated by commas"),
-        ("a:1;b:2", "separated by commas"),
-        ("a:1:b:2", "separated by commas"),
+        (["a:1", "b:2"], "a single str"),
+        (b"a:1", "a single str"),
+        (None, "no cell is configured"),
+        ("a:1 b:2", "commas"),
+        ("a:1;b:2", "commas"),
+        ("a:1:b:2", "commas"),
         ("http://a:1", "is a URL"),
     ],
 )
@@ -197,9 +197,9 @@ async def test_the_maximum_size_of_a_value_is_the_same_everywhere(local_hosts, c
             await cell.create(root, b"x" * size)
     with pytest.raises(BadArguments, match=limit):
         await cell.multi([Create(root, b"x" * (VALUE_BYTES_MAX + 1))])
-    with pytest.raises(BadArguments, match="send fewer changes at once"):
+    with pytest.raises(BadArguments, match="Split the transaction"):
         await cell.multi([Create(root, b"x" * VALUE_BYTES_MAX)] * 2)
     await cell.create(root, b"x" * VALUE_BYTES_MAX)
     assert len((await cell.get(root))[0]) == VALUE_BYTES_MAX
-    readme = Path(__file__).parents[3] / "README.md"
-    assert f"a value has at most {VALUE_BYTES_MAX:,} bytes" in readme.read_text()
+    limits = Path(__file__).parents[3] / "docs" / "reference" / "limits.md"
+    assert f"{VALUE_BYTES_MAX:,} bytes" in limits.read_text()

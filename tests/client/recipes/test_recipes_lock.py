@@ -537,7 +537,7 @@ async def test_another_event_loop_is_refused_and_the_lock_stays_held(local_hosts
     lock = cell.lock(root)
     await lock.acquire()
     for end in (lock.release, barrier.leave):
-        with pytest.raises(UserError, match="this is another one"):
+        with pytest.raises(UserError, match="called from another loop"):
             await asyncio.to_thread(lambda end=end: asyncio.run(end()))
     assert lock.held
     assert barrier.inside

@@ -431,7 +431,7 @@ async def test_a_queue_that_is_too_long_to_be_listed_says_so(local_hosts, client
     queue = Queue(await client(local_hosts), root)
     await queue.put_all([b""] * 1_000)
     monkeypatch.setattr(_session, "REPLY_BYTES_MAX", 10_000)
-    with pytest.raises(QuotaExceeded, match="ask for less"):
+    with pytest.raises(QuotaExceeded, match="Request less"):
         await Queue(await client(local_hosts), root).take()
 
 

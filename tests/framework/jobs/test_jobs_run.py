@@ -128,7 +128,7 @@ async def test_a_client_that_the_first_block_has_closed_is_refused(hosts, app):
     jobs = synod.Jobs(app, synod.every(1, name="a")(lambda: None), cell=synod.connect(hosts))
     async with jobs:
         pass
-    with pytest.raises(synod.Unavailable, match="make another one"):
+    with pytest.raises(synod.Unavailable, match="Create a new client"):
         await jobs.__aenter__()
 
 
@@ -536,7 +536,7 @@ async def test_without_a_cell_nothing_starts(monkeypatch, app, tmp_path):
     monkeypatch.delenv("SYNOD_CELL", raising=False)
     monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))
     jobs = synod.Jobs(app, synod.every(5, name="a")(lambda: None))
-    with pytest.raises(synod.UserError, match="no cell is named"):
+    with pytest.raises(synod.UserError, match="no cell is configured"):
         await jobs.__aenter__()
 
 

@@ -166,7 +166,7 @@ async def test_starting_a_registration_whose_client_was_closed_raises(hosts, uni
         registration = Registration(cell, unique, "http://10.0.0.1:80")
         await registration.start()
     for call in (registration.set_weight(50), registration.start()):
-        with pytest.raises(Unavailable, match=r"was closed; .* is not registered"):
+        with pytest.raises(Unavailable, match=r"was closed.* is not registered"):
             await call
     await registration.close()
 

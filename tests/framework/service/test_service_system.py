@@ -645,7 +645,7 @@ def test_wrong_arguments_are_refused_at_once(system):
                 DistributedSystem([one], **{name: wrong})
         with pytest.raises(BadArguments, match="number of seconds"):
             KeyedRequests(one, None, key=str, namespace="x", lock_timeout=wrong)
-    with pytest.raises(UserError, match="one str"):
+    with pytest.raises(UserError, match="a single str"):
         DistributedSystem([one], cell=["127.0.0.1:1"])
 
 
@@ -1037,7 +1037,7 @@ async def test_a_local_cell_is_a_client():
     """The result of `synod.local()` can be used like that of `synod.connect()`. A client for threads is refused with a reason."""
     async with synod.local() as cell, AsyncDistributedSystem([one], cell=cell) as system:
         assert await system.get_lock("x")
-        with pytest.raises(UserError, match="one str"):
+        with pytest.raises(UserError, match="a single str"):
             await AsyncDistributedSystem([one], cell=[cell.hosts]).start()
 
 

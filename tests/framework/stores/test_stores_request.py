@@ -335,7 +335,7 @@ async def test_the_longest_keys_can_be_stored(store: Store) -> None:
 
 def test_an_invalid_token_is_refused(connection: sqlite3.Connection) -> None:
     """As the other guards do it."""
-    with pytest.raises(BadArguments, match="a fencing token is a whole number"):
+    with pytest.raises(BadArguments, match="token must be an integer"):
         synod.fenced(connection, key="a", token="5.0")
 
 

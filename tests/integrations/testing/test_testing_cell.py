@@ -164,7 +164,7 @@ def test_mistakes_are_told(synod_cell: CellFixture) -> None:
         synod_cell.cut(KazooClient(synod_cell.hosts))
     with pytest.raises(BadArguments, match="a datetime with a time zone"):
         synod_cell.clock.move_to(dt.datetime(2030, 1, 1))  # noqa: DTZ001 -- the mistake
-    with pytest.raises(BadArguments, match="`seconds` is a number"):
+    with pytest.raises(BadArguments, match="`seconds` must be a number"):
         synod_cell.cut(seconds="2")
 
 

@@ -1065,7 +1065,7 @@ def test_install_refuses_an_incomplete_file(run: Run, made: Path, tmp_path: Path
         file.write_bytes(whole[:700] if how == "cut" else b"no tar at all")
     code, _, err = run("install", file, "--no-service", "--root", tmp_path / "machine")
     assert code == 2
-    assert re.search("copy it again|cannot be read|has no replica.key", sentence(err))
+    assert re.search("[Cc]opy it again|cannot be read|has no replica.key", sentence(err))
     assert not (tmp_path / "machine").exists()
 
 

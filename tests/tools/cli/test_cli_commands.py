@@ -291,7 +291,7 @@ def test_an_invalid_path_is_refused_before_connecting(run, words):
     command, *rest = words.split()
     done = run(command, "--cell", "127.0.0.1:1", *rest)
     assert (done.code, done.out) == (2, b"")
-    assert "a path begins with a slash: 'a'; nothing was sent" in sentence(done.err)
+    assert "a path must start with a slash, got 'a'" in sentence(done.err)
 
 
 def test_the_keys_of_a_config_are_listed_with_their_defaults(run, tmp_path):
@@ -453,18 +453,18 @@ def test_an_ephemeral_lives_until_ctrl_c(hosts, root):
     [
         (
             ["rm", "ROOT/nothing"],
-            "rm ROOT/nothing: there is no such znode; nothing was changed: perhaps it was deleted already",
+            "rm ROOT/nothing: there is no such znode. Nothing was changed. It may have been deleted already",
         ),
-        (["get", "ROOT/nothing"], "get ROOT/nothing: there is no such znode; nothing was changed: create it first"),
+        (["get", "ROOT/nothing"], "get ROOT/nothing: there is no such znode. Nothing was changed. Check the path"),
         (["set", "ROOT/nothing", "x"], "there is no such znode"),
         (["rm", "ROOT/nothing"], "there is no such znode"),
         (["rm", "-r", "ROOT/nothing"], "there is no such znode"),
         (["rm", "ROOT/nothing"], "rm ROOT/nothing: there"),
         (["ls", "ROOT/nothing"], "ls ROOT/nothing: there is no such znode"),
         (["create", "ROOT/nothing/below"], "does not exist"),
-        (["create", "ROOT"], "there is such a znode already"),
-        (["set", "ROOT", "x", "--version", "7"], "the znode has another version by now"),
-        (["rm", "ROOT", "--version", "7"], "the znode has another version by now"),
+        (["create", "ROOT"], "the znode already exists"),
+        (["set", "ROOT", "x", "--version", "7"], "does not have the expected version"),
+        (["rm", "ROOT", "--version", "7"], "does not have the expected version"),
     ],
 )
 def test_what_the_cell_refuses_ends_with_1(run, root, arguments, why):
@@ -490,10 +490,10 @@ def test_what_the_cell_refuses_ends_with_1(run, root, arguments, why):
         (["set", "/a", "x", "--file", "y"], "give a VALUE or --file, not both"),
         (["set", "/a", "--file", "/nowhere/y"], "/nowhere/y cannot be read: No such file"),
         (["set", "/a", "xyz", "--hex"], "--hex wants hexadecimal digits"),
-        (["get", "/a", "--cell", "127.0.0.1:port"], "has no usable port"),
-        (["get", "/a", "--cell", ""], "no address of a cell"),
+        (["get", "/a", "--cell", "127.0.0.1:port"], "has an invalid port"),
+        (["get", "/a", "--cell", ""], "contains no address"),
         (["get", "/a", "--cell", "127.0.0.1:2181//chroot"], "invalid chroot"),
-        (["status", "--cell", "127.0.0.1:99999"], "has no usable port"),
+        (["status", "--cell", "127.0.0.1:99999"], "has an invalid port"),
         (["format"], "format wants a CONFIG, or --new-cell"),
         (["sim"], "give --seeds N"),
         (["sim", "--seed", "1", "--seeds", "3"], "not both"),
@@ -530,7 +530,7 @@ def test_an_unreachable_cell_ends_with_3(run, command):
     began = time.monotonic()
     done = run(*command, "--timeout", "0.2", cell=nobody)
     assert (done.code, done.out) == (3, b"")
-    assert f"no replica of {nobody} serves us" in sentence(done.err)
+    assert f"cannot connect to any replica of {nobody}" in sentence(done.err)
     assert "--cell or SYNOD_CELL" in done.err
     assert time.monotonic() - began < 8  # the default is 10 s
 
@@ -981,7 +981,7 @@ def test_python_without_assertions_is_refused(python):
     """With -O, a replica would continue where it must stop, and the simulator would find nothing."""
     done = subprocess.run([sys.executable, "-O", *python], capture_output=True, text=True, timeout=60, check=False)
     assert done.returncode != 0
-    assert "python -O drops the checks" in sentence(done.stderr)
+    assert "python -O disables the assertions" in sentence(done.stderr)
 
 
 def test_up_does_not_format_a_replica_that_lost_its_data(tmp_path):

@@ -147,7 +147,7 @@ async def test_a_refused_new_member_changes_nothing(tmp_path) -> None:
         before = contents(made)
         done = await machine.types("admin", *add)
         assert done.returncode == 1
-        assert sentence(done.stderr) == "replica 1 is a member already"
+        assert sentence(done.stderr) == "replica 1 is already a member"
         assert contents(made) == before
 
 

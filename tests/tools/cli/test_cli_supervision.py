@@ -195,8 +195,8 @@ def test_a_request_that_outlasts_the_drain_leaves_no_traceback(run):  # noqa: F8
     [
         (["--instances", "3", "--internal-ports", "7200-7201"], None, "such as 7200-7205"),
         (["--internal-ports", "7210-7200"], None, "lower port first"),
-        ([], "", "names no cell"),
-        ([], "cell = ", "not TOML"),
+        ([], "", "specifies no cell"),
+        ([], "cell = ", "not valid TOML"),
     ],
 )
 def test_settings_that_cannot_work_are_usage_errors(tmp_path, flags, credentials, message):

@@ -198,11 +198,11 @@ class LocalCell:
     def _run(self, work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Run a coroutine function on the cell's event loop."""
         if self._guard.is_forked_child:
-            raise UserError("this cell belongs to the parent process; nothing was done: use it there")
+            raise UserError("this cell belongs to the parent process, and cannot be controlled from a forked child")
         try:
             self._runner.call(work)
         except threads.LoopEnded:
-            raise UserError("this cell is closed; nothing was done") from None
+            raise UserError("this cell is closed") from None
 
     def __getattr__(self, name: str) -> Any:  # noqa: ANN401 -- what a client has
         """Return the attribute of this cell's client."""
@@ -217,7 +217,8 @@ class LocalCell:
         except RuntimeError:
             return getattr(call_locked(self._mutex, self._shared), name)
         raise AttributeError(
-            f"{name} would block the event loop: write `async with synod.local() as cell`, or connect() to it"
+            f"{name} would block the event loop. Use `async with synod.local() as cell`, or create an asyncio client "
+            "with connect()."
         )
 
     def _shared(self) -> BlockingCell:
