@@ -333,7 +333,7 @@ async def test_an_application_that_requests_its_own_lock_is_refused_at_once(cell
     caller.says()
     with DistributedSystem([len], local_hosts, lock_timeout=600, namespace=unique) as blocking:
         await caller.asks(KeyedRequests(app, cell, key=sku_of, namespace=unique))
-        assert [reason.partition(" holds")[0] for reason in reasons] == ["the caller itself"] * 2
+        assert [reason.partition(" holds")[0] for reason in reasons] == ["the caller already"] * 2
         assert (await asyncio.to_thread(lambda: blocking.get_lock("x", timeout=60))) is not None
 
 

@@ -113,7 +113,7 @@ async def test_a_response_that_trickles_ends_with_the_timeout(http, cell, unique
         instance_of(drip) as one,
         AsyncDistributedSystem([one.url], cell, http=http, request_timeout=0.3) as system,
     ):
-        with pytest.raises(NodeLost, match=r"nothing within 0\.3 s"):
+        with pytest.raises(NodeLost, match=r"timed out after 0\.3 s"):
             await asyncio.wait_for(system.process_request(Request("write", unique)), 60)
 
 
@@ -321,7 +321,7 @@ async def test_a_redirect_to_no_url_is_an_answer(status, method, to, http, cell)
         if status == 303:
             assert (await write).value == b"done"
         else:
-            with pytest.raises(NodeFailed if status == 302 else NodeRefused, match=f"answered {status}"):
+            with pytest.raises(NodeFailed if status == 302 else NodeRefused, match=f"returned {status}"):
                 await write
         assert len(one.seen + two.seen) == 1
         assert set(states(system)) == {HealthState.HEALTHY}
@@ -389,7 +389,7 @@ async def test_an_address_that_cannot_be_used_hides_no_other(http, cell, unique)
         async with AsyncDistributedSystem(nodes, cell, http=http) as system:
             for _ in range(14):
                 assert (await system.process_request(Request("write", unique))).node == one.url
-            with pytest.raises(BadArguments, match="no URL can carry"):
+            with pytest.raises(BadArguments, match="not valid in a URL"):
                 await system.process_request(Request("write", unique, path="/a\0b"))
             assert (await system.process_request(Request("write", unique))).node == one.url
 

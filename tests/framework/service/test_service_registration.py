@@ -199,7 +199,7 @@ async def test_an_invalid_entry_hides_no_other(cell, unique, caplog):
             await cell.create(f"{service_path(unique)}/bad{number}", value, makepath=True)
         async with Registration(cell, unique, "http://10.0.0.7:80"):
             await wait_until(lambda: len(discovery.view) == 1, "the good one")
-    said = [record.getMessage() for record in caplog.records if "describes no instance" in record.getMessage()]
+    said = [record.getMessage() for record in caplog.records if "not a valid registry entry" in record.getMessage()]
     assert len(said) == len(set(said)) == len(values)
 
 
@@ -253,7 +253,7 @@ async def test_an_invalid_address_is_not_registered(cell, unique, address):
 @pytest.mark.parametrize("weight", [-1, 0.5, "1", None])
 async def test_a_weight_is_a_whole_number(cell, unique, weight):
     """Other weights are refused by the constructor and by `set_weight`."""
-    with pytest.raises(BadArguments, match="a whole number between 0"):
+    with pytest.raises(BadArguments, match="an integer between 0"):
         Registration(cell, unique, "http://10.0.0.7:80", weight=weight)
-    with pytest.raises(BadArguments, match="a whole number between 0"):
+    with pytest.raises(BadArguments, match="an integer between 0"):
         await Registration(cell, unique, "http://10.0.0.7:80").set_weight(weight)

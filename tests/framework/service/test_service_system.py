@@ -418,7 +418,7 @@ def test_a_request_for_the_callers_own_lock_fails_at_once(system, unique, caplog
     """The wait could only end with the timeout. This also holds for a handler that sends a write for its own key."""
     assert system.get_lock(unique)
     assert system.get_lock(unique, timeout=600) is None
-    assert "the caller itself holds the lock" in caplog.text
+    assert "the caller already holds the lock" in caplog.text
     system.release_lock(unique)
 
     def handler(request):
@@ -429,7 +429,7 @@ def test_a_request_for_the_callers_own_lock_fails_at_once(system, unique, caplog
     system._nodes._handlers.update(dict.fromkeys(system._nodes._handlers, handler))
     inner, lock, released = system.process_request(Request("write", unique, value=1)).value
     assert not inner
-    assert "the caller itself holds the lock" in inner.reason
+    assert "the caller already holds the lock" in inner.reason
     assert (lock, released) == (None, False)
 
 
@@ -633,9 +633,9 @@ def test_wrong_arguments_are_refused_at_once(system):
         DistributedSystem([one, "ftp://x"])
     with pytest.raises(UserError, match="no policy"):
         DistributedSystem([one], policy="best")
-    with pytest.raises(UserError, match="a policy is a name"):
+    with pytest.raises(UserError, match="policy must be a name"):
         DistributedSystem([one], policy=5)
-    with pytest.raises(BadArguments, match="number of seconds from 0"):
+    with pytest.raises(BadArguments, match="non-negative number of seconds"):
         system.get_lock("x", timeout=-1)
     for wrong in ("1", [1], float("nan")):
         with pytest.raises(BadArguments, match="number of seconds"):
@@ -658,7 +658,7 @@ def test_a_closed_system_raises(hosts):
         lambda: system.release_lock("x"),
         lambda: system.process_request(Request("write", "x")),
     ):
-        with pytest.raises(NotApplied, match="this system is closed; nothing was done: make a new one"):
+        with pytest.raises(NotApplied, match=r"this system is closed\. Create a new one"):
             call()
 
 
@@ -862,7 +862,7 @@ def test_urls_are_nodes(local_hosts, instances, unique):
         assert next(i for i in instances if i is not instance).seen == [("POST", "/other", b"", None)]
         for each in instances:
             each.answer = JSONResponse({"why": "no"}, status_code=409)
-        with pytest.raises(NodeError, match="answered 409") as caught:
+        with pytest.raises(NodeError, match="returned 409") as caught:
             system.process_request(Request("write", unique))
         assert (caught.value.status, caught.value.value) == (409, {"why": "no"})
 
@@ -1093,7 +1093,7 @@ def test_a_write_is_not_repeated_because_its_own_request_reached_no_node(local_h
             DistributedSystem(nodes, local_hosts, namespace=f"{unique}-mail") as mail,
             DistributedSystem([reserve] * 3, local_hosts, namespace=unique) as system,
         ):
-            with pytest.raises(NodeLost, match="the function has run"):
+            with pytest.raises(NodeLost, match="function has run"):
                 system.process_request(Request("write", "writes"))
             with pytest.raises(NodeUnreachable):
                 system.process_request(Request("write", "refuses"))

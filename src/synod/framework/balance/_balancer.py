@@ -26,19 +26,26 @@ SLOW_START_PERCENT_MIN = 10  # Envoy SlowStartConfig.min_weight_percent
 
 
 class NoEndpoint(NotApplied):
-    """No endpoint exists, or all of them have been tried. This attempt sent nothing."""
+    """The service has no registered instance, or all instances have been tried. This attempt sent nothing."""
 
 
 @dataclass(frozen=True, slots=True)
 class BalancerOptions:
-    """Options that apply to every rule.
+    """Options of a `Balancer` that apply to every rule. Times are in microseconds.
 
-    Args:
-        health: when endpoints are ejected.
-        slow_start: time in which the share of a new or restored endpoint rises from a tenth to its full weight, for
-            rules that use weights; 0 turns this off [Envoy and HAProxy have the same default].
-        in_flight_max: most requests in flight at one endpoint while another one has capacity, so that an endpoint that
-            hangs cannot take all requests [HAProxy maxconn, Envoy max_requests]; None for no limit.
+    Attributes:
+        health: When endpoints are ejected, and for how long.
+        slow_start: The time over which a new or recovered endpoint ramps up from a tenth of its weight to its full
+            weight. It affects only rules that use weights. The default, 0, turns this off, as in Envoy and HAProxy.
+        in_flight_max: The maximum number of requests in flight at one endpoint while another endpoint has capacity,
+            like HAProxy's `maxconn`. It keeps a hung endpoint from absorbing all requests. By default, there is no
+            limit.
+
+    Example:
+        ```python
+        options = BalancerOptions(slow_start=30_000_000, in_flight_max=100)
+        balancer = make_policy("weighted", rng=random.Random(), options=options)
+        ```
     """
 
     health: HealthOptions = field(default_factory=HealthOptions)
@@ -67,9 +74,16 @@ _FAILURES: Final = frozenset({Outcome.ERROR, Outcome.REFUSED, Outcome.TIMEOUT, O
 
 
 class Member:
-    """An endpoint with its state. Rules read it; only the balancer changes it.
+    """An endpoint together with its load and health, as a `Rule` sees it. Rules must not change it.
 
-    Invariant: `in_flight` is the number of picks that are not done.
+    Attributes:
+        endpoint: The instance's name, address, weight and zone.
+        in_flight: The number of requests that were sent to the endpoint and have not finished.
+
+    Example:
+        ```python
+        least_busy = min(candidates, key=lambda member: member.load(now))
+        ```
     """
 
     __slots__ = (
@@ -109,16 +123,25 @@ class Member:
         return round(self._recent(now)) if self._failed else 0
 
     def load(self, now: Micros) -> int:
-        """Return the requests in flight plus recent failures: an endpoint that fails fast must not seem idle."""
+        """Return the number of requests in flight plus the number of failures in about the last second.
+
+        Failures count so that an endpoint that fails fast does not look idle.
+
+        Args:
+            now: The current time, in microseconds.
+        """
         return self.in_flight + self.failures(now)
 
     def _recent(self, now: Micros) -> float:
         return self._failed * math.exp(min(0, self._failed_at - now) / FAILURE_COUNTS)
 
     def share(self, now: Micros) -> int:
-        """Return 100 times the weight, less during slow start.
+        """Return 100 times the endpoint's weight, or less during slow start.
 
-        Ref: Envoy slow start with aggression 1: w * max(10 %, elapsed / window).
+        As in Envoy, the share rises linearly during slow start, and is never below a tenth.
+
+        Args:
+            now: The current time, in microseconds.
         """
         weight = self.endpoint.weight
         if self.warm_since is None:
@@ -132,7 +155,21 @@ class Member:
 
 @dataclass(frozen=True, slots=True)
 class MemberStatistics:
-    """The state of one endpoint, from `Balancer.statistics`."""
+    """The state of one endpoint, as returned by `Balancer.statistics`.
+
+    Attributes:
+        endpoint: The instance's name, address, weight and zone.
+        state: Whether the endpoint is healthy, ejected or on trial.
+        in_flight: The number of requests that have not finished.
+        picks: How often the endpoint has been chosen.
+        ejected_until: When its latest ejection ends, in microseconds on the balancer's clock.
+
+    Example:
+        ```python
+        for member in balancer.statistics():
+            print(member.endpoint.address, member.state.value, member.in_flight)
+        ```
+    """
 
     endpoint: Endpoint
     state: HealthState
@@ -142,14 +179,24 @@ class MemberStatistics:
 
 
 class Pick:
-    """A request's claim on an endpoint, from the pick until `done`.
-
-    Invariant: it counts as in flight until the first call of `done`.
+    """The endpoint that `Balancer.pick` chose for one request. The request counts as in flight until you call `done`.
 
     Attributes:
-        endpoint: the target of the request.
-        reason: why it could be picked.
-        is_last: whether the request was tried at all other endpoints.
+        endpoint: Where to send the request.
+        reason: `"healthy"` normally. `"trial"` if this request tests an endpoint whose ejection has ended. `"panic"`
+            if all remaining endpoints are ejected or draining.
+        is_last: Whether the request has already been tried on all other endpoints.
+
+    Example:
+        ```python
+        pick = balancer.pick(now())
+        try:
+            send(pick.endpoint.address)
+        except ConnectionRefusedError:
+            pick.done(Outcome.REFUSED, now())
+        else:
+            pick.done(Outcome.SUCCESS, now())
+        ```
     """
 
     __slots__ = (
@@ -178,13 +225,13 @@ class Pick:
     def heard(
         self, outcome: Outcome, now: Micros, latency: Micros | None = None, report: LoadReport | None = None
     ) -> None:
-        """Report that the answer has begun, so that the balancer need not wait for the end of a long body.
+        """Report that the response has started, so that a long body is not mistaken for a stalled endpoint.
 
         Args:
-            outcome: what happened.
-            now: when.
-            latency: from the request to its answer, measured in the same way for every endpoint; None if unknown.
-            report: the endpoint's load report, if the answer contained one.
+            outcome: The result so far.
+            now: The current time, in microseconds.
+            latency: The time from the request to the start of its response, in microseconds, if you measured it.
+            report: The endpoint's load report, if the response contained one.
         """
         if not (self._is_heard or self._is_done):
             self._is_heard = True
@@ -194,15 +241,15 @@ class Pick:
     def done(
         self, outcome: Outcome, now: Micros, latency: Micros | None = None, report: LoadReport | None = None
     ) -> None:
-        """Report the end of the request. Only the first call counts, because several code paths may close a stream.
+        """Report that the request has finished. Only the first call has an effect.
 
-        After `heard`, only a failure is evaluated.
+        If you have called `heard`, the outcome is evaluated only if it is a failure.
 
         Args:
-            outcome: what happened.
-            now: when.
-            latency: as in `heard`.
-            report: as in `heard`.
+            outcome: The result of the request.
+            now: The current time, in microseconds.
+            latency: The time from the request to the start of its response, in microseconds, if you measured it.
+            report: The endpoint's load report, if the response contained one.
         """
         if self._is_done:
             return
@@ -236,12 +283,24 @@ class Policy(Protocol):
 
 
 class Balancer:
-    """A policy that combines a rule with health and in-flight counts.
+    """Choose an endpoint for each request, using a rule, passive health checks and in-flight counts.
+
+    `Transport` and `DistributedSystem` create their own balancers. Use this class to balance another kind of client. It
+    does no I/O and reads no clock: you pass the time, in microseconds of a monotonic clock. It is not thread-safe.
 
     Args:
-        rule: chooses among the open endpoints. Each balancer needs its own.
-        rng: seeded by the caller.
-        options: that apply to every rule.
+        rule: Chooses among the healthy endpoints. Each balancer needs a separate rule object.
+        rng: The source of random choices, such as `random.Random()`.
+        options: Health checks, slow start and the in-flight limit.
+
+    Example:
+        ```python
+        balancer = Balancer(make_rule("two_choices"), rng=random.Random())
+        balancer.update(View.of([Endpoint("a", "http://10.0.0.7:8000")]))
+        pick = balancer.pick(time.monotonic_ns() // 1000)
+        print(pick.endpoint.address)  # http://10.0.0.7:8000
+        pick.done(Outcome.SUCCESS, time.monotonic_ns() // 1000)
+        ```
     """
 
     __slots__ = ("_asleep_until", "_members", "_open", "_options", "_rng", "_usual", "rule")
@@ -256,9 +315,13 @@ class Balancer:
         self._usual = 0.0  # moving average of the answer time; 0 before the first one
 
     def update(self, view: View, now: Micros = 0) -> None:
-        """Replace the view.
+        """Replace the list of endpoints.
 
-        An endpoint with the same name and address keeps its state; a new weight applies at once.
+        An endpoint with the same name and address keeps its state. A new weight applies immediately.
+
+        Args:
+            view: The new endpoints.
+            now: The current time, in microseconds. Only slow start needs it.
         """
         known = self._members
         self._members = {}
@@ -277,12 +340,15 @@ class Balancer:
         """Choose an endpoint for one request.
 
         Args:
-            now: the present time.
-            key: of the request, for rules that send equal keys to the same endpoint.
-            tried: names of the endpoints to which this request was already sent.
+            now: The current time, in microseconds.
+            key: The request's key, for rules that send the same key to the same endpoint.
+            tried: The names of the endpoints on which this request has already been tried.
+
+        Returns:
+            The choice. Call its `done` method when the request has finished.
 
         Raises:
-            NoEndpoint: the view is empty or everything was tried; nothing was sent by this pick.
+            NoEndpoint: There are no endpoints, or all of them are in `tried`.
         """
         if self._asleep_until is not None and now >= self._asleep_until:
             self._wake(now)

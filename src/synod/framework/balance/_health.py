@@ -47,7 +47,13 @@ _SILENT: Final = frozenset({Outcome.TIMEOUT, Outcome.CANCELLED})
 
 
 class HealthState(Enum):
-    """Whether an endpoint gets requests."""
+    """Whether an endpoint receives requests.
+
+    Attributes:
+        HEALTHY: The endpoint receives its normal share.
+        EJECTED: The endpoint has failed, and receives requests only if no other endpoint is left.
+        ON_TRIAL: The ejection has ended, and one request at a time tests the endpoint.
+    """
 
     HEALTHY = "healthy"
     EJECTED = "ejected"
@@ -56,22 +62,28 @@ class HealthState(Enum):
 
 @dataclass(frozen=True, slots=True)
 class HealthOptions:
-    """The numbers of the table above, with the systems from which they are taken.
+    """The thresholds of passive health checks. Times are in microseconds.
 
-    Args:
-        ejection: length of the first ejection [Finagle FailFast: 1 s]. Each ejection lasts between half of its length
-            and all of it (equal jitter), so that many clients do not try an endpoint at the same time.
-        ejection_max: longest ejection [Finagle FailFast: 32 s]. After this time without an ejection, the backoff starts
-            again.
-        consecutive_errors: failures in a row that eject, for kinds of failures of which one is not enough [Envoy
-            consecutive_5xx: 5].
-        errors_ejected_percent_max: largest share of endpoints that errors and timeouts may eject, but at least one
-            [Envoy max_ejection_percent: 10].
-        given_up: shortest wait after which a cancelled request counts as a failure: longer than typical response
-            times, shorter than typical deadlines.
-        silence: time without a response to repeated requests after which an endpoint is ejected, regardless of how many
-            others are ejected.
-        trial: longest time that an unanswered trial blocks the next one [httpx's read timeout: 5 s].
+    The defaults follow Finagle's fail-fast module, Envoy's outlier detection and httpx's read timeout.
+
+    Attributes:
+        ejection: The length of the first ejection. The default is 1 second. Each ejection is shortened at random by up
+            to half, so that clients do not all retry an endpoint at the same moment.
+        ejection_max: The length of the longest ejection. The default is 32 seconds. The backoff resets after an
+            endpoint has been healthy for this long.
+        consecutive_errors: How many error responses or abandoned requests in a row eject an endpoint. The default is 5.
+        errors_ejected_percent_max: The largest percentage of endpoints that errors and timeouts may eject. The default
+            is 10. One endpoint may always be ejected.
+        given_up: How long a caller must have waited for a canceled request to count as a failure. The default is 0.1
+            seconds. Choose more than a typical response time, and less than a typical deadline.
+        silence: How long an endpoint may leave repeated requests without a response before it is ejected regardless of
+            `errors_ejected_percent_max`. The default is 10 seconds.
+        trial: How long a trial request without a response delays the next trial. The default is 5 seconds.
+
+    Example:
+        ```python
+        options = BalancerOptions(health=HealthOptions(consecutive_errors=3))
+        ```
     """
 
     ejection: Micros = SECOND

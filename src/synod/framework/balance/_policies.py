@@ -25,14 +25,20 @@ _RULES: Final[dict[str, type[Rule]]] = {
 }
 
 POLICY_NAMES: Final = tuple(_RULES)
-"""The names that `make_policy` knows, sorted."""
+"""The names of the built-in policies, in alphabetical order."""
 
 
 def make_rule(name: str) -> Rule:
-    """Create a rule by its name.
+    """Create a built-in rule.
+
+    Args:
+        name: One of `POLICY_NAMES`.
+
+    Returns:
+        A new rule, for use by one balancer.
 
     Raises:
-        UserError: there is no rule of that name; nothing was made.
+        UserError: There is no policy with that name.
     """
     rule = _RULES.get(name)
     if rule is None:
@@ -41,9 +47,17 @@ def make_rule(name: str) -> Rule:
 
 
 def make_policy(policy: str | Rule, *, rng: Rng, options: BalancerOptions | None = None) -> Balancer:
-    """Create a policy from the name of its rule, or from your own rule.
+    """Create a balancer.
+
+    Args:
+        policy: One of `POLICY_NAMES`, or your own rule.
+        rng: The source of random choices, such as `random.Random()`.
+        options: Health checks, slow start and the in-flight limit.
+
+    Returns:
+        A balancer without endpoints. Call its `update` method to add them.
 
     Raises:
-        UserError: there is no rule of that name; nothing was made.
+        UserError: There is no policy with that name.
     """
     return Balancer(make_rule(policy) if isinstance(policy, str) else policy, rng=rng, options=options)

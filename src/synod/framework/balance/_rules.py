@@ -19,23 +19,61 @@ from ._view import LoadReport, Outcome
 
 
 class Rule:
-    """Chooses among candidates. For your own rule, make a subclass and pass an object of it to `make_policy`."""
+    """The base class of load balancing rules. Subclass it and implement `choose` to write a custom policy.
+
+    Pass the class, or another function that returns a new rule, as the `policy` of a `Transport` or
+    `DistributedSystem`. The balancer handles health checks, draining and retries.
+
+    Example:
+        ```python
+        class SameZone(Rule):
+            def choose(self, candidates, now, key, rng):
+                near = [member for member in candidates if member.endpoint.zone == "eu-1a"]
+                return min(near or candidates, key=lambda member: member.load(now))
+
+
+        transport = synod.Transport(cell, policy=SameZone)
+        ```
+    """
 
     name: ClassVar[str] = "rule"
     patience: ClassVar[Micros] = 100 * MILLISECOND
-    """Shortest silence after which an endpoint with requests in flight may be passed over."""
+    """The minimum time without a response, in microseconds, before an endpoint can be considered stalled."""
 
     def update(self, members: Sequence[Member], rng: Rng) -> None:
-        """Replace the members."""
+        """Called when the endpoints change. Override it if your rule keeps state for each endpoint.
+
+        Args:
+            members: All current endpoints, including those that are ejected or draining.
+            rng: The balancer's source of random choices.
+        """
 
     def choose(self, candidates: Sequence[Member], now: Micros, key: bytes | None, rng: Rng) -> Member:
-        """Return one of `candidates`. There are at least two, in the order of the view."""
+        """Choose the endpoint for one request.
+
+        Args:
+            candidates: The endpoints that may receive the request, sorted by name. There are at least two.
+            now: The current time, in microseconds.
+            key: The request's key, if it has one.
+            rng: The balancer's source of random choices.
+
+        Returns:
+            One of `candidates`.
+        """
         raise NotImplementedError
 
     def observe(
         self, member: Member, outcome: Outcome, now: Micros, latency: Micros | None, report: LoadReport | None
     ) -> None:
-        """Evaluate the outcome of a request to `member`."""
+        """Called with the result of each request. Override it if your rule measures endpoints.
+
+        Args:
+            member: The endpoint that received the request.
+            outcome: The result of the request.
+            now: The current time, in microseconds.
+            latency: The time until the response started, in microseconds, if it is known.
+            report: The endpoint's load report, if the response contained one.
+        """
 
 
 class Random(Rule):

@@ -20,14 +20,20 @@ WEIGHT_MAX: Final = 1_000_000  # keeps every sum of shares far below 64 bits
 class Endpoint:
     """One instance of a service.
 
-    Args:
-        name: unique in a view, and constant while the instance runs.
-        address: such as `http://host:port`; the balancer does not interpret it.
-        weight: capacity relative to the others, 0 to `WEIGHT_MAX`; 0 means that the instance is draining.
-        zone: where it runs, as free text; no rule uses it.
+    Attributes:
+        name: A name that is unique within the service, and constant while the instance runs.
+        address: Where to reach the instance, such as `http://10.0.0.7:8000`. The balancer does not interpret it.
+        weight: The instance's capacity relative to the others, from 0 to 1,000,000. The default is 100. A weight of 0
+            means that the instance is draining.
+        zone: A free-text label for where the instance runs. No built-in rule uses it.
 
     Raises:
-        BadArguments: the name is empty or the weight out of bounds.
+        BadArguments: The name is empty, or the weight is out of range.
+
+    Example:
+        ```python
+        Endpoint("large", "http://10.0.0.7:8000", weight=200)
+        ```
     """
 
     name: str
@@ -40,18 +46,25 @@ class Endpoint:
             raise BadArguments("an endpoint needs a name")
         if not isinstance(self.weight, int) or not 0 <= self.weight <= WEIGHT_MAX:
             raise BadArguments(
-                f"the weight of endpoint {self.name} is a whole number between 0 and {WEIGHT_MAX}, not {self.weight!r}"
+                f"the weight of endpoint {self.name} must be an integer between 0 and {WEIGHT_MAX}, got {self.weight!r}"
             )
 
 
 @dataclass(frozen=True, slots=True)
 class View:
-    """All endpoints of a service at one moment.
+    """All endpoints of a service at one moment. A view is immutable, and supports iteration and `len`.
 
-    Invariant: sorted by name, names are unique. `View.of` sorts.
+    Attributes:
+        endpoints: The endpoints, sorted by name. `View.of` sorts them for you.
 
     Raises:
-        BadArguments: the invariant does not hold.
+        BadArguments: The endpoints are not sorted, or two have the same name.
+
+    Example:
+        ```python
+        view = View.of([Endpoint("b", "http://10.0.0.8:8000"), Endpoint("a", "http://10.0.0.7:8000")])
+        print([endpoint.name for endpoint in view])  # ['a', 'b']
+        ```
     """
 
     endpoints: tuple[Endpoint, ...] = ()
@@ -63,7 +76,7 @@ class View:
 
     @classmethod
     def of(cls, endpoints: Iterable[Endpoint]) -> View:
-        """Return the view of endpoints that are given in any order."""
+        """Create a view from endpoints in any order."""
         return cls(tuple(sorted(endpoints, key=lambda endpoint: endpoint.name)))
 
     def __iter__(self) -> Iterator[Endpoint]:
@@ -74,7 +87,17 @@ class View:
 
 
 class Outcome(Enum):
-    """The outcome of a request, as evidence about the endpoint."""
+    """How a request ended, for the purpose of health checks.
+
+    Attributes:
+        SUCCESS: The endpoint responded normally.
+        ERROR: The endpoint responded with a failure of its own, such as HTTP 5xx.
+        REFUSED: No connection could be opened, so the endpoint did not receive the request.
+        TIMEOUT: No response arrived in time.
+        BROKEN: The connection was lost during the request.
+        CANCELLED: The caller stopped waiting. By default, this is a failure only after 0.1 seconds or more.
+        UNRELATED: The endpoint is not at fault: the connection pool was full, for example.
+    """
 
     SUCCESS = "success"  # answered, with an HTTP status below 500
     ERROR = "error"  # answered, with a failure of the endpoint (HTTP 5xx)
@@ -87,14 +110,17 @@ class Outcome(Enum):
 
 @dataclass(frozen=True, slots=True)
 class LoadReport:
-    """An endpoint's report of its own load, in the terms of ORCA.
+    """An endpoint's report of its own load, in the terms of ORCA (gRPC proposals A51 and A58).
 
-    Args:
-        utilization: of the resource that limits the application; 1.0 is fully used, and more is possible.
-        requests_per_second: all requests, including failed ones.
-        errors_per_second: the failed ones.
+    Attributes:
+        utilization: How busy the limiting resource is. 1.0 means fully used, and higher values are allowed.
+        requests_per_second: The rate of all requests, including failed ones.
+        errors_per_second: The rate of failed requests.
 
-    Ref: xds.data.orca.v3.OrcaLoadReport; gRPC A51, A58.
+    Example:
+        ```python
+        pick.done(Outcome.SUCCESS, now, report=LoadReport(utilization=0.3, requests_per_second=120))
+        ```
     """
 
     utilization: float

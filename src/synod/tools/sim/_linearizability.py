@@ -32,7 +32,7 @@ State = tuple[int, str]
 class Attempt:
     """One operation on one register.
 
-    Args:
+    Attributes:
         id: identifies the attempt.
         client: the client that sent it.
         kind: a `cas` writes only if the register's version is `expected`.
@@ -43,6 +43,12 @@ class Attempt:
         called: when the request was sent, in microseconds.
         returned: when the response arrived, in microseconds; NEVER if none did.
         refused: a `cas` was rejected because of its version, and changed nothing.
+
+    Example:
+        ```python
+        write = Attempt(1, 1, "write", "a", version=1, zxid=5, expected=-1, called=0, returned=10)
+        assert linearizable([write])
+        ```
     """
 
     id: int
@@ -68,19 +74,35 @@ class Attempt:
 
 
 def linearizable(attempts: Sequence[Attempt], initial: State = (0, ""), *, steps_max: int = STEPS_MAX) -> bool:
-    """Return whether some order of the operations on one register explains every response.
+    """Check whether the history of one register is linearizable.
+
+    Args:
+        attempts: All operations on the register.
+        initial: The register's initial version and value.
+        steps_max: The maximum number of search steps. The default is 3,000,000.
+
+    Returns:
+        Whether some order of the operations explains every response.
 
     Raises:
-        TimeoutError: `steps_max` was reached without a verdict.
+        TimeoutError: The search reached `steps_max` without a result.
     """
     return _Search(attempts, initial, steps_max).run() is None
 
 
 def explain(attempts: Sequence[Attempt], initial: State = (0, ""), *, steps_max: int = STEPS_MAX) -> str | None:
-    """Like `linearizable`, but describe the operation at which every order fails. Returns None if one order succeeds.
+    """Check whether the history of one register is linearizable, and describe the problem if it is not.
+
+    Args:
+        attempts: All operations on the register.
+        initial: The register's initial version and value.
+        steps_max: The maximum number of search steps. The default is 3,000,000.
+
+    Returns:
+        A description of the operation at which every order fails, or `None` if the history is linearizable.
 
     Raises:
-        TimeoutError: `steps_max` was reached without a verdict.
+        TimeoutError: The search reached `steps_max` without a result.
     """
     stuck = _Search(attempts, initial, steps_max).run()
     if stuck is None:
@@ -205,7 +227,15 @@ class _Search:
 
 
 def witnessed(attempts: Sequence[Attempt], initial: State = (0, "")) -> str | None:
-    """Check that the order of the zxids agrees with real time and with every response. Returns the violation, or None."""
+    """Check that the order given by the zxids agrees with real time and with every response.
+
+    Args:
+        attempts: All operations on one register.
+        initial: The register's initial version and value.
+
+    Returns:
+        A description of the violation, or `None`.
+    """
     return _Witness(attempts, initial).run()
 
 

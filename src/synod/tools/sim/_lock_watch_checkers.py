@@ -17,7 +17,20 @@ from synod.wire import EVENT_CHILDREN_CHANGED, EVENT_DATA_CHANGED
 
 @dataclass(frozen=True, slots=True)
 class Holding:
-    """An interval during which a client was entitled to believe that it held a lock."""
+    """An interval during which a client was entitled to believe that it held a lock.
+
+    Attributes:
+        lock: The name of the lock.
+        client: The client that held the lock.
+        token: The fencing token.
+        since: The start of the interval, in microseconds.
+        until: The end of the interval, in microseconds.
+
+    Example:
+        ```python
+        assert exclusive([Holding("/a", 1, 7, since=0, until=10), Holding("/a", 2, 9, since=10, until=20)]) is None
+        ```
+    """
 
     lock: str
     client: int
@@ -27,7 +40,14 @@ class Holding:
 
 
 def exclusive(holdings: Sequence[Holding]) -> str | None:
-    """Check that no two clients held a lock concurrently, and that fencing tokens increase. Returns the violation, or None."""
+    """Check that no two clients held a lock concurrently, and that fencing tokens increased.
+
+    Args:
+        holdings: The intervals, in any order.
+
+    Returns:
+        A description of the violation, or `None`.
+    """
     by_lock: dict[str, list[Holding]] = {}
     for holding in holdings:
         by_lock.setdefault(holding.lock, []).append(holding)
@@ -48,7 +68,18 @@ def exclusive(holdings: Sequence[Holding]) -> str | None:
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """One observation of a connection: a watch event with its zxid, or a response that shows a znode's mzxid."""
+    """One thing that a connection observed.
+
+    Attributes:
+        kind: `"armed"` if a watch was set, `"event"` for a watch event, or `"reply"` for a response.
+        path: The path of the znode.
+        zxid: The zxid of the event, or the znode's `mzxid` in a response.
+
+    Example:
+        ```python
+        assert watches_ordered([Seen("armed", "/a", 1), Seen("event", "/a", 2), Seen("reply", "/a", 2)]) is None
+        ```
+    """
 
     kind: Literal["armed", "event", "reply"]
     path: str
@@ -56,7 +87,14 @@ class Seen:
 
 
 def watches_ordered(seen: Sequence[Seen]) -> str | None:
-    """Check that each watch event arrived before any response that shows its change. Returns the violation, or None."""
+    """Check that each watch event arrived before any response that shows its change.
+
+    Args:
+        seen: The observations of one connection, in order.
+
+    Returns:
+        A description of the violation, or `None`.
+    """
     armed: dict[str, int] = {}
     for item in seen:
         if item.kind == "armed":

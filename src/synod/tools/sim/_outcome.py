@@ -8,21 +8,28 @@ from synod.base import Micros
 
 
 class Violation(Exception):
-    """A checker found that the system broke a guarantee."""
+    """A checker, or a call of `Simulation.violated`, found that a guarantee was broken."""
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
     """The result of running one seed.
 
-    Args:
-        violation: what went wrong, or None.
-        trace: a hash of all events, in order.
-        faults: how often each fault, and each other counted event, occurred.
-        virtual: the simulated time, in microseconds.
-        seconds: the CPU time of the run.
-        operations: the number of client operations that got a response.
-        slots: the number of log slots that were applied.
+    Attributes:
+        seed: The seed of the run.
+        violation: What went wrong, or `None` if the run passed.
+        trace: A hash of all events, in order. Two runs with the same trace were identical.
+        faults: How often each fault, and each other counted event, occurred.
+        virtual: The simulated time, in microseconds.
+        seconds: The CPU time of the run.
+        operations: The number of client operations that got a response.
+        slots: The number of log slots that were applied.
+
+    Example:
+        ```python
+        outcome = run(scenario, seed=7)
+        print(outcome.violation, outcome.faults)
+        ```
     """
 
     seed: int

@@ -104,9 +104,9 @@ DISK_SHARES: Final = (0.005, 0.02, 0.1)
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """The faults of one seed. A disabled class is False or 0. Times are in microseconds.
+    """The faults to inject in a run. `False` or 0 disables a fault. Times are in microseconds.
 
-    Args:
+    Attributes:
         crashes: processes die.
         power_cuts: the share of crashes that are power cuts: unsynced sectors are torn, lost and reordered.
         pauses: a process freezes while its clock keeps running.
@@ -147,7 +147,7 @@ class Plan:
         restores: the cell starts from the backup of an earlier one. A wiped initial member is restored from it again.
         looks: the handshakes in which peers check a disk use separate connections, and they and their responses are delayed.
         one_sided: nearly all clients connect to one replica.
-        stories: scripted sequences of faults; see `_scenarios`.
+        stories: scripted sequences of faults.
         turns: the maximum pause between two turns of a busy replica, during which messages may arrive.
         bulk: the maximum additional delay of a snapshot chunk.
         crowded_disks: other files fill nearly all of a disk for a while, and then leave only what the replica needs for its
@@ -162,6 +162,12 @@ class Plan:
         narrow: after this share of responses the client's socket is full, and replicas accept only a few requests at a time.
         heartbeat: the leader's heartbeat interval; the election timeout is `election_beats` intervals.
         small: batches, caches and files are so small that every limit is reached.
+
+    Example:
+        ```python
+        pauses_only = dataclasses.replace(Plan.calm(), client_pauses=True)
+        check(scenario, plan=pauses_only)
+        ```
     """
 
     replicas: int
@@ -227,7 +233,11 @@ class Plan:
 
     @classmethod
     def draw(cls, rng: random.Random) -> Plan:
-        """A plan from chance."""
+        """Create a plan with a random mix of faults.
+
+        Args:
+            rng: The source of the random choices.
+        """
 
         def on(share: float = 0.5) -> bool:
             return rng.random() < share
@@ -372,7 +382,13 @@ class Plan:
 
     @classmethod
     def calm(cls, *, replicas: int = 3, clients: int = 3, keys: int = 2) -> Plan:
-        """Nothing goes wrong; `dataclasses.replace` switches classes on."""
+        """Create a plan without faults. Enable the faults that you want with `dataclasses.replace`.
+
+        Args:
+            replicas: The number of replicas in the cell.
+            clients: The number of the simulator's built-in clients. `run` and `check` start none.
+            keys: The number of registers that the built-in clients use.
+        """
         nothing: dict[str, Any] = {f.name: False if f.type in ("bool", bool) else 0 for f in fields(cls)}
         sizes = {"replicas": replicas, "clients": clients, "keys": keys, "in_flight": 1, "election_beats": 5}
         times = {"delay": 500, "session_timeout_ms": 4_000, "fault_every": 500 * MILLISECOND}

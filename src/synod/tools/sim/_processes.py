@@ -43,10 +43,23 @@ Main = Callable[..., Coroutine[Any, Any, object]]
 
 
 class Process:
-    """A simulated process that runs one coroutine. Create it with `Simulation.process`.
+    """A simulated process that runs one coroutine function. `Simulation.process` creates it.
 
-    If it is killed, or raises one of synod's errors (its lock was lost, the cell was unavailable), it restarts after a moment, as it
-    would under a supervisor. Any other exception is a violation.
+    If the process is killed, or raises one of synod's errors such as `LockLost`, it restarts after a moment, as it
+    would under a supervisor. Any other exception fails the run. Use the methods to inject a fault at a moment that you
+    choose.
+
+    Example:
+        ```python
+        def scenario(world):
+            victim = world.process(worker, world.hosts)
+
+            async def saboteur():
+                await asyncio.sleep(2)
+                victim.pause(5)
+
+            world.process(saboteur)
+        ```
     """
 
     def __init__(self, world: World, id_: int, name: str, main: Main, args: tuple[Any, ...], *, waited: bool) -> None:
@@ -66,7 +79,7 @@ class Process:
 
     @property
     def alive(self) -> bool:
-        """Whether it runs now, paused or not."""
+        """Whether the process is running. A paused process is still alive."""
         return bool(self._loops) and not self._loops[-1].is_closed()
 
     def start(self) -> None:
@@ -105,26 +118,42 @@ class Process:
         self._loops[-1].turn()
 
     def kill(self) -> None:
-        """Kill the process wherever it is; it restarts after a moment."""
+        """Kill the process immediately. It restarts after a moment."""
         if self.alive:
             self._end_life()
             self._world.after(self._rng.randrange(RESTART_AFTER // 3, RESTART_AFTER * 3), "process", self.id)
 
     def pause(self, seconds: float) -> None:
-        """Pause it for this time, as a garbage collection or a suspended machine does."""
+        """Freeze the process, as a long garbage collection or a suspended VM would.
+
+        Args:
+            seconds: The length of the pause, in simulated time.
+        """
         self.paused_until = max(self.paused_until, self._world.now + round(seconds * SECOND))
 
     def cut(self, seconds: float) -> None:
-        """Partition the process from all replicas for this time."""
+        """Partition the process from all replicas.
+
+        Args:
+            seconds: The length of the partition, in simulated time.
+        """
         for machine in self._world.machines:
             self._world.links.cut(self.id, machine, round(seconds * SECOND))
 
     def isolate(self, seconds: float) -> None:
-        """Partition the process from all other simulated processes for this time. It still reaches the replicas: see `cut`."""
+        """Partition the process from all other simulated processes. It can still reach the replicas.
+
+        Args:
+            seconds: The length of the partition, in simulated time.
+        """
         self.isolated_until = max(self.isolated_until, self._world.now + round(seconds * SECOND))
 
     def set_wall_clock(self, seconds: float) -> None:
-        """Set its wall clock to this number of seconds ahead of the world's time, as an administrator or NTP may do."""
+        """Change the process's wall clock, as an administrator or NTP might.
+
+        Args:
+            seconds: How far the clock is ahead of the true time. Use a negative number for a clock that is behind.
+        """
         self.wall_offset_ms = round(seconds * 1_000)
 
     def bury(self) -> None:
@@ -134,29 +163,43 @@ class Process:
 
 
 class Simulation:
-    """One simulation run, as your scenario sees it."""
+    """One simulation run. Your scenario function receives it, and uses it to start processes and register checks.
+
+    Example:
+        ```python
+        def scenario(world: Simulation) -> None:
+            counter = Counter()
+            for name in ("one", "two", "three"):
+                world.process(worker, world.hosts, counter, name=name)
+            world.at_end(counter.check)
+        ```
+    """
 
     def __init__(self, world: World) -> None:
         self._world = world
         self.seed = world.seed
         self.rng = world.stream("scenario")
-        """Chance for your own code; never use another, or the same seed is another run."""
+        """The random generator for your code. Using any other generator makes the run unrepeatable."""
         self.hosts = ",".join(f"replica-{id_}:2181" for id_ in world.machines)
-        """For `synod.connect`."""
+        """The addresses of the simulated cell, for `synod.connect`."""
 
     @property
     def now(self) -> float:
-        """Seconds since the world began."""
+        """The simulated time since the start of the run, in seconds."""
         return self._world.now / SECOND
 
     def process(self, main: Main, *args: object, name: str = "", forever: bool = False) -> Process:
-        """Run a coroutine function in a process of its own.
+        """Run a coroutine function in a new simulated process.
 
         Args:
-            main: called with `args`, at the start and after every restart.
-            args: handed over by reference: what they hold is outside of the process, like a store on another machine.
-            name: for messages.
-            forever: it never finishes, and the end of the run does not wait for it.
+            main: The coroutine function. It is called at the start, and again after every restart.
+            args: The arguments for `main`. They are passed by reference, so their state survives a crash, like a
+                database on another machine.
+            name: The name of the process in failure messages.
+            forever: Set this if the process never finishes, so that the run does not wait for it.
+
+        Returns:
+            The process, on which you can inject faults.
         """
         id_ = PROCESS_FIRST + len(self._world.processes)
         process = Process(self._world, id_, name or f"{main.__name__}-{id_}", main, args, waited=not forever)
@@ -165,25 +208,32 @@ class Simulation:
         return process
 
     def sleep(self, seconds: float) -> None:
-        """Let simulated time pass in a function that runs in `asyncio.to_thread`, in place of `time.sleep`.
+        """Let simulated time pass in a thread. Use this instead of `time.sleep` in code that `asyncio.to_thread` runs.
 
         Args:
-            seconds: how long the thread is busy. The event loop and the other processes run in the meantime.
+            seconds: How long the thread is busy. The event loop and the other processes run in the meantime.
 
         Raises:
-            UserError: the caller is not a thread of a simulated process.
+            UserError: The caller is not a thread of a simulated process.
         """
         sleep(seconds)
 
     def at_end(self, check: Callable[[], None]) -> None:
-        """Register a check to call at the end of the run. The check raises if something is wrong."""
+        """Register a check that runs after all processes have finished.
+
+        Args:
+            check: A function without arguments. It fails the run by raising, for example with `assert`.
+        """
         self._world.checks.append(check)
 
     def violated(self, text: str) -> None:
-        """Report a violation.
+        """Fail the run immediately.
+
+        Args:
+            text: What went wrong. This becomes `Outcome.violation`.
 
         Raises:
-            Violation: always; the run ends here.
+            Violation: Always.
         """
         self._world.report(text)
         raise Violation(text)
@@ -193,12 +243,23 @@ Scenario = Callable[[Simulation], None]
 
 
 class Found(AssertionError):
-    """Raised by `check` for a seed with which the scenario fails."""
+    """The `AssertionError` that `check` raises for the first seed that fails.
+
+    Attributes:
+        outcome: The failed run, with its `seed`, `violation` and `trace`.
+
+    Example:
+        ```python
+        with pytest.raises(Found) as found:
+            check(buggy_scenario)
+        print(found.value.outcome.seed)
+        ```
+    """
 
     def __init__(self, outcome: Outcome) -> None:
         self.outcome = outcome
         super().__init__(
-            f"seed {outcome.seed}: {outcome.violation}; synod.sim.run with this seed does the same again "
+            f"seed {outcome.seed}: {outcome.violation}. To reproduce it, call synod.sim.run with this seed "
             f"(trace {outcome.trace})"
         )
 
@@ -210,14 +271,17 @@ class Found(AssertionError):
 def run(
     scenario: Scenario, *, seed: int, plan: Plan | None = None, seconds: float = 15.0, patience: float = 60.0
 ) -> Outcome:
-    """Run a scenario once: first with faults, then on a healed cell until its processes finish.
+    """Run a scenario with one seed: first with faults, then on a healed cell until its processes finish.
 
     Args:
-        scenario: creates the processes and registers the checks.
-        seed: the same seed gives the same run, in every process and on every machine.
-        plan: the faults; drawn from the seed if None.
-        seconds: how long faults are injected, in simulated time.
-        patience: after the faults have healed, all processes must finish within this many simulated seconds.
+        scenario: A function that takes a `Simulation`, starts the processes and registers the checks.
+        seed: Determines every delay and fault. The same seed gives the same run on every machine.
+        plan: The faults to inject. By default, the seed selects them.
+        seconds: How long faults are injected, in simulated seconds.
+        patience: How long the processes may take to finish after the faults have healed, in simulated seconds.
+
+    Returns:
+        The result. A failure is reported in its `violation`, and is not raised.
     """
     from ._world import World, run_world
 
@@ -237,10 +301,20 @@ def check(
     seconds: float = 15.0,
     patience: float = 60.0,
 ) -> list[Outcome]:
-    """Run a scenario with many seeds.
+    """Run a scenario with many seeds, and stop at the first failure.
+
+    Args:
+        scenario: A function that takes a `Simulation`, starts the processes and registers the checks.
+        seeds: The seeds to run.
+        plan: The faults to inject. By default, each seed selects a different mix.
+        seconds: How long faults are injected in each run, in simulated seconds.
+        patience: How long the processes may take to finish after the faults have healed, in simulated seconds.
+
+    Returns:
+        The results of all runs.
 
     Raises:
-        Found: with the first seed for which it goes wrong.
+        Found: A check failed, your code raised an exception, the cell broke a guarantee, or a process did not finish.
     """
     outcomes = []
     for seed in seeds:

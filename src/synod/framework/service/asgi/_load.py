@@ -143,10 +143,21 @@ def _json_fields(text: str) -> dict[str, float]:
 
 
 class LoadReports:
-    """Counts requests in flight and adds the load report to every response.
+    """ASGI middleware that reports this instance's load to clients that use the `weighted` policy.
+
+    It adds the header `endpoint-load-metrics` to responses, with the CPU utilization, request rate and error rate of
+    the last measurement window, which lasts at least one second. The format is ORCA, which Envoy also reads.
 
     Args:
-        app: the application. Make this the outermost middleware, so that requests that wait for a lock are in flight too.
+        app: The ASGI application to wrap. Make `LoadReports` the outermost middleware, so that it also counts requests
+            that are waiting for a lock.
+
+    Example:
+        ```python
+        from synod.service import LoadReports
+
+        app = LoadReports(app)
+        ```
     """
 
     def __init__(self, app: App) -> None:

@@ -33,15 +33,24 @@ FOREVER_S: Final = 1e9  # maximum timeout: a huge int would overflow a float
 
 @dataclass(frozen=True, slots=True)
 class Request:
-    """A request for a DistributedSystem. Any other object with `type` and `key` can be used, too.
+    """A request for `DistributedSystem.process_request`.
 
-    Args:
-        type: "write" or "read".
-        key: the key that the request reads or writes.
-        value: any value for the handler. It is sent to a URL if there is no `body`.
-        body: the body for a URL: bytes, or a value that JSON can represent.
-        method: the HTTP method; None is PUT for a write and GET for a read.
-        path: the path below the URL; None is "/" and the quoted key.
+    You can pass any other object that has `type` and `key` instead. If that object has a `headers` attribute, HTTP
+    nodes receive those headers.
+
+    Attributes:
+        type: `"write"` or `"read"`. A write runs under the lock on its key.
+        key: The key that the request reads or writes.
+        value: Any value for the node function. An HTTP node receives it as the body, unless `body` is set.
+        body: The body for an HTTP node. Bytes are sent unchanged, and any other value is sent as JSON.
+        method: The HTTP method. The default is PUT for a write and GET for a read.
+        path: The path, relative to the node's URL. The default is the percent-encoded key.
+
+    Example:
+        ```python
+        Request("read", "sku-17")
+        Request("write", "sku-17", {"count": 2}, method="POST", path="/items/sku-17/reserve")
+        ```
     """
 
     type: str
@@ -54,14 +63,24 @@ class Request:
 
 @dataclass(frozen=True, slots=True)
 class RequestOutcome:
-    """The outcome of a request; true if a node handled it.
+    """The result of `DistributedSystem.process_request`. It is true if a node handled the request.
 
-    Args:
-        handled: whether a node handled the request. If not, no node saw it.
-        value: the return value of the node.
-        node: the function or address that handled the request.
-        fencing_token: the token of the lock that a write ran under.
-        reason: why the request was not handled, or that the lock was lost while the node ran.
+    Attributes:
+        handled: Whether a node handled the request. If this is false, no node received the request.
+        value: What the node function returned, or the body of the HTTP response: decoded if it is JSON, else bytes.
+        node: The function or address that handled the request.
+        fencing_token: The token of the lock that a write ran under. It is `None` for a read.
+        reason: Why the request was not handled. If `handled` is true, `reason` is empty unless the lock was lost while
+            the node ran. Another write to the key may then have run concurrently.
+
+    Example:
+        ```python
+        outcome = system.process_request(Request("write", "sku-17", 2))
+        if not outcome:
+            print("not applied:", outcome.reason)
+        elif outcome.reason:
+            print("applied, but the lock was lost")
+        ```
     """
 
     handled: bool
@@ -75,7 +94,7 @@ class RequestOutcome:
 
 
 LOST_BEFORE: Final = "the lock was lost before a node was reached"
-LOST_MEANWHILE: Final = "the lock was lost while the node ran; what it wrote is fenced by its token"
+LOST_MEANWHILE: Final = "the lock was lost while the node ran; only the fencing token protects its writes"
 
 
 class RequestDeadline:
@@ -222,8 +241,8 @@ class Dispatcher:
             if not self._is_write or _given_up.get(error, 0) < began:
                 raise
             raise NodeLost(
-                f"the function has run, and its own request reached no node ({error}); the write "
-                f"may have been applied in part",
+                f"the node function has run, but a request that it sent reached no node ({error}). "
+                f"The write may be partly applied.",
                 Outcome.ERROR,
             ) from error
 

@@ -43,32 +43,44 @@ SENDERS_OWN: Final = 409
 
 
 class KeyedRequests:
-    """Runs each request that writes under the cluster-wide fenced lock on its key; reads pass through.
+    """ASGI middleware that runs each write under a distributed lock on its key. Reads take no lock.
 
-    The application finds `{"key": ..., "fencing_token": ...}` as `scope["synod"]`, and the token alone as
-    `request.state.fencing_token` in Starlette and FastAPI. It must pass the token to every store that it writes to, and
-    the store must refuse a token lower than the highest it has seen: the lock alone cannot stop a holder that was
-    paused. If the lock is lost while the application runs, the application is not interrupted; the token fences it.
+    The middleware reads the request body, acquires the lock, calls your application, and releases the lock when the
+    application returns. That includes background tasks and transactions that commit after the response. If the client
+    disconnects while it waits for the lock, the request is dropped.
 
-    The lock is held until the application returns, because its background tasks, and transactions that commit after the
-    response, may still write. Move long work that needs no lock into a task of its own.
+    Your application is not interrupted if the lock is lost. Pass the fencing token to every database that you write to,
+    and have the database reject a token lower than the highest it has seen. The token is `request.state.fencing_token`
+    in Starlette and FastAPI. In any ASGI application, `scope["synod"]` is `{"key": ..., "fencing_token": ...}`. The
+    response carries the token in the header `synod-fencing-token`.
 
-    The body of a write is read before the lock is requested, so that a slow upload does not keep the key locked. If the
-    client disconnects while it waits for the lock, the request is dropped.
+    The middleware sends these responses itself, without calling your application:
 
-    The application was not called, and nothing was applied, when a write gets 423 (the lock was not acquired
-    in time; with Retry-After), 503 (the cell could not be reached), 408 (the upload stopped), 413 (it is too large), or 409 (the sender itself
-    holds this lock, see `namespace`). Responses to writes carry `synod-fencing-token`.
+    | Status | Cause |
+    |---|---|
+    | 408 | The upload stalled. |
+    | 409 | The caller already holds this lock; see `namespace`. |
+    | 413 | The body is too large. |
+    | 423 | The lock was not acquired in time. The response has `Retry-After`. |
+    | 503 | The cell could not be reached. The response has `Retry-After`. |
 
     Args:
-        app: the application.
-        cell: a client, started before the first request (in the lifespan, for example).
-        key: returns the key of a request from its scope; None lets a write pass without a lock.
-        writes: returns whether a request writes; by default, every method but GET, HEAD, OPTIONS and TRACE does.
-        namespace: the namespace of the keys, for example the name of the service. It must differ from that of a
-            DistributedSystem that sends requests here, because that one already holds the lock on the same key.
-        lock_timeout: seconds to wait for a lock; choose less than the clients' request timeout.
-        max_body_bytes: the largest body of a write; None is the application's own limit, else 1 GiB.
+        app: The ASGI application to wrap.
+        cell: A client of the cell. Start it before the first request, for example in the lifespan.
+        key: A function that returns the key for an ASGI scope, or `None` to let the write run without a lock.
+        writes: A function that returns whether an ASGI scope is a write. By default, every method except GET, HEAD,
+            OPTIONS and TRACE is a write.
+        namespace: A prefix for the keys, such as the name of your service. If a `DistributedSystem` sends requests to
+            this application, give the two different namespaces, because the sender already holds its own lock.
+        lock_timeout: How long to wait for a lock, in seconds. The default is 4. Keep it below your clients' timeout.
+        max_body_bytes: The maximum body size of a write. The default is the application's own limit, or else 1 GiB.
+
+    Example:
+        ```python
+        from synod.service import KeyedRequests
+
+        app = KeyedRequests(app, cell, key=lambda scope: scope["path"], namespace="inventory")
+        ```
     """
 
     def __init__(
@@ -110,7 +122,7 @@ class KeyedRequests:
         if await self._is_senders(path, scope):
             raise _Refused(
                 SENDERS_OWN,
-                f"the sender holds the lock {path} itself, and both would wait for each other: give KeyedRequests and "
+                f"the caller already holds the lock {path}, so waiting for it would deadlock. Give KeyedRequests and "
                 f"DistributedSystem different namespaces",
             )
         lock = Lock(self._cell, path)
@@ -143,7 +155,7 @@ class KeyedRequests:
                     looking.cancel()
                     upload.when_abandoned(None)
         except TimeoutError:
-            raise _Refused(LEFT, "the caller has left") from None
+            raise _Refused(LEFT, "the caller disconnected") from None
         except SynodError as failure:
             raise _Refused(UNAVAILABLE, f"the lock on the key could not be requested: {failure}") from failure
         if self._cell.state != "connected" or (self._lock_timeout > 0 and not lock.has_waited):

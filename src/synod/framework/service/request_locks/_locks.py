@@ -81,13 +81,22 @@ def running_under(lock: Lock) -> Iterator[None]:
 
 
 class KeyLock(WithBlock):
-    """A lock on a key, as returned by `get_lock`. Release it with `release_lock`, or use it in a `with` block.
+    """A held lock on a key, as returned by `get_lock`.
 
-    The locks of an `AsyncDistributedSystem` need `async with`.
+    Release it with `release_lock`, or use it in a `with` block. The locks of an `AsyncDistributedSystem` need
+    `async with`. Your code is not interrupted if the lock is lost, so pass the fencing token to your database.
 
     Attributes:
-        key: the key, as the caller passed it.
-        fencing_token: increases with every holder of the key. Your database must reject writes with a lower token.
+        key: The key, as you passed it.
+        fencing_token: A number that increases with every holder of the key. Your database must reject a write whose
+            token is lower than the highest it has seen.
+
+    Example:
+        ```python
+        if lock := system.get_lock("sku-17", timeout=1):
+            with lock:
+                update_stock("sku-17", lock.fencing_token)
+        ```
     """
 
     IS_HELD_BEFORE: ClassVar[bool] = True
@@ -111,7 +120,7 @@ class KeyLock(WithBlock):
     def __enter__(self) -> Self:
         if self.leave is None:
             self._lock.leave_soon()
-            raise UserError("the lock of an AsyncDistributedSystem needs `async with`; it was released")
+            raise UserError("the lock of an AsyncDistributedSystem needs `async with`. The lock was released.")
         try:
             self._begin_block(self.dues[-1:])
         except BaseException:  # a signal handler raised
@@ -185,12 +194,12 @@ class KeyLock(WithBlock):
 
     @property
     def is_held(self) -> bool:
-        """Whether the lock was neither released nor reported as lost."""
+        """Whether the lock has been neither released nor reported as lost."""
         return not self._fork_guard.is_forked_child and self._lock.held
 
     @property
     def is_valid(self) -> bool:
-        """Whether, by this machine's clock, no other client can hold the lock at this moment."""
+        """Whether the lease is still valid by this machine's clock, so that no other client can hold the lock."""
         return not self._fork_guard.is_forked_child and self._lock.is_valid
 
     async def release(self) -> None:
@@ -270,11 +279,11 @@ class Locks:
         path = lock_path(key, self._namespace)
         seconds = arguments.seconds(seconds, "a lock's timeout")
         if seconds < 0:
-            raise BadArguments(f"a lock's timeout is a number of seconds from 0, not {seconds!r}; nothing was locked")
+            raise BadArguments(f"a lock's timeout must be a non-negative number of seconds, got {seconds!r}")
         if self._of(key, owner) is not None or await self._is_requests(path, owner):
             reason = (
-                f"the caller itself holds the lock on {key!r}, and would wait for itself: use that lock, or give "
-                f"KeyedRequests another namespace"
+                f"the caller already holds the lock on {key!r}, so waiting for it would deadlock. Use the lock that "
+                f"you hold. If KeyedRequests acquired it, give KeyedRequests a different namespace."
             )
             _log.warning("%s", reason)
             return reason
@@ -345,7 +354,7 @@ class Locks:
             # Without this warning the mistake goes unnoticed, and the key stays locked until the program ends.
             whose = "a request" if _may_release(owner, others[0], generators) else "another thread or task"
             _log.warning(
-                "release_lock(%r) released nothing: %s holds that lock; pass on what get_lock returned, and release that",
+                "release_lock(%r) released nothing: %s holds that lock. Release the object that get_lock returned instead.",
                 key,
                 whose,
             )

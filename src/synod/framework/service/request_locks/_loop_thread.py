@@ -50,7 +50,7 @@ class SystemLoop:
             self.home.check()
             if self.is_current:
                 raise UserError(
-                    "a coroutine must not block the event loop that runs it; nothing was done: use AsyncDistributedSystem"
+                    "a blocking call from a coroutine would block its event loop. Use AsyncDistributedSystem."
                 )
         except UserError:
             work.close()
@@ -62,7 +62,7 @@ class SystemLoop:
                 raise OutcomeUnknown(
                     "this system was closed during the call, which may or may not have been applied"
                 ) from None
-            raise NotApplied("this system is closed; nothing was done") from None
+            raise NotApplied("this system is closed. Create a new one.") from None
 
     def finish(self, function: Callable[[], Coroutine[Any, Any, object]]) -> None:
         """Call a coroutine function on the loop without waiting, to release what an interrupted thread held."""

@@ -47,8 +47,8 @@ class SignalSafeMutex:
     def _call(self, function: Callable[..., T], *args: object) -> T:
         if self._is_taken:
             raise UserError(
-                "a signal handler sent a request while the interrupted code was picking a node; nothing was sent: let the "
-                "handler set an event, and send the request from the program"
+                "a signal handler sent a request while the interrupted code was picking a node. Nothing was sent. "
+                "Set an event in the signal handler, and send the request from your main code."
             )
         self._is_taken = True
         try:
@@ -95,7 +95,7 @@ class Nodes:
         if isinstance(node, str) and node.startswith(URL_SCHEMES):
             return Endpoint(name, node)
         raise UserError(
-            f"{node!r} is not a node: give a function that takes a request, or the URL of an instance, as in http://host:port"
+            f"{node!r} is not a node. Pass a function that takes a request, or a URL such as http://host:port"
         )
 
     def take_view(self, view: View) -> None:
@@ -153,8 +153,8 @@ def check_request(request: Any) -> tuple[bool, str | bytes]:  # noqa: ANN401 - a
     """
     kind = getattr(request, "type", None)
     if kind not in ("write", "read"):
-        raise ValueError(f'a request\'s type is "write" or "read", not {kind!r}; nothing was done')
+        raise ValueError(f'a request\'s type must be "write" or "read", got {kind!r}')
     key = getattr(request, "key", None)
     if not isinstance(key, str | bytes):
-        raise BadArguments(f"a request's key is a str or bytes, not {type(key).__name__}; nothing was done")
+        raise BadArguments(f"a request's key must be str or bytes, got {type(key).__name__}")
     return kind == "write", key

@@ -73,26 +73,37 @@ HAND_OVER_S: Final = 0.25
 
 
 class Registration:
-    """The entry of one instance below `/services/NAME/`, kept there while this object is open.
+    """Register an instance of a service, so that clients can discover it.
 
-    `async with Registration(cell, "orders", "http://10.0.0.7:8000") as registration:` registers the instance, and deletes
-    the entry at the end. Before the instance stops listening, call `drain` and give the clients a moment.
+    The registration is an ephemeral znode below `/services/NAME/`. It is deleted when you close the registration or the
+    session expires, and it is recreated automatically for a new session. Before the instance stops listening, call
+    `drain` and give clients a moment to notice.
 
-    The entry is named after the address. So an instance that restarts after a crash replaces the entry of its old session
-    immediately, and is not listed twice until that session ends. If a *newer* process registers the same name, this one
-    yields: it changes nothing until that one drains or is gone, and then takes the entry over, unless it drains itself.
-    So each of several workers that serve one address can register it.
+    The znode is named after the address, so an instance that restarts after a crash replaces its old entry immediately.
+    Several worker processes can register the same address. The newest worker holds the entry, and another worker takes
+    over when that worker drains or exits.
 
     Args:
-        cell: a started client; the entry belongs to its session.
-        service: the name under which clients find the service.
-        address: the URL at which clients reach this instance, such as `http://host:port`.
-        weight: capacity relative to the other instances.
-        zone: where it runs; free text.
-        instance: the entry's name, if not the address.
+        cell: A started client of the cell.
+        service: The name under which clients find the service. Use letters, digits, dots and dashes.
+        address: The URL at which clients reach this instance, such as `http://10.0.0.7:8000`.
+        weight: This instance's capacity relative to the others, from 0 to 1,000,000. The default is 100. The policies
+            `round_robin` and `random` ignore weights, except that 0 always means draining.
+        zone: A free-text label for where the instance runs. No built-in policy uses it.
+        instance: The name of the entry. By default, it is derived from the address.
 
     Raises:
-        UserError: the name of the service, the address or the weight cannot be used; nothing was registered.
+        UserError: The service name, the address or the weight is not valid.
+
+    Example:
+        ```python
+        from synod.service import Registration
+
+        async with Registration(cell, "orders", "http://10.0.0.7:8000", weight=200) as registration:
+            await serve_until_sigterm()
+            await registration.drain()
+            await asyncio.sleep(2)
+        ```
     """
 
     def __init__(
@@ -109,13 +120,13 @@ class Registration:
         self._service_path = new_service_path(service)
         if not is_address(address):
             raise UserError(
-                f"{address!r} is not the address of an instance; nothing was registered: give the URL at which clients reach it, "
-                f"as in http://host:port"
+                f"{address!r} is not the address of an instance. Pass the URL at which clients reach it, such as "
+                f"http://host:port"
             )
         if urlsplit(address).hostname in ("0.0.0.0", "::"):  # noqa: S104 -- it is refused
             raise UserError(
-                f"{address} means all addresses of a machine, and clients cannot connect to it; nothing was registered: give the "
-                f"name or the address of this machine"
+                f"{address} is a wildcard address, and clients cannot connect to it. Register this machine's host name "
+                f"or IP address."
             )
         self._endpoint = Endpoint(key_name(instance or address.partition("://")[2] or address), address, weight, zone)
         self._weight = weight  # without a drain
@@ -123,12 +134,12 @@ class Registration:
 
     @property
     def endpoint(self) -> Endpoint:
-        """The entry as this program wants it. While an operator drains the instance, the cell has the weight 0."""
+        """The entry as this process has set it. While an operator drains the instance, clients see weight 0 instead."""
         return self._endpoint
 
     @property
     def yielded(self) -> bool:
-        """Whether a newer process has taken the entry over, and still has it."""
+        """Whether a newer process with the same address currently holds the entry."""
         return self._writer is not None and self._writer.yielded
 
     async def __aenter__(self) -> Self:
@@ -141,11 +152,13 @@ class Registration:
         await self.close()
 
     async def start(self) -> None:
-        """Register the instance, and wait until the entry exists. If this fails or is cancelled, no entry is left behind.
+        """Register the instance, and wait until its entry exists. `async with` calls this.
+
+        If the call fails or is canceled, no entry is left behind.
 
         Raises:
-            UserError: another address is registered under this instance's name; nothing was changed.
-            SynodError: the cell refused the request, or did not respond.
+            UserError: A different address is already registered under this instance's name.
+            SynodError: The cell rejected the request or did not respond.
         """
         writer = self._writer
         if writer is not None:
@@ -166,17 +179,24 @@ class Registration:
             raise
 
     async def drain(self) -> None:
-        """Set the weight to 0, so that clients send no new requests. Requests in flight continue.
+        """Set the weight to 0, so that clients send new requests to other instances. Requests in flight continue.
 
-        The drain ends with `set_weight`, or when the registration is closed and started again.
+        To end the drain, call `set_weight`, or close the registration and start it again.
+
+        Raises:
+            SynodError: The cell did not confirm the change. The change is retried in the background.
         """
         await self._change(0)
 
     async def set_weight(self, weight: int) -> None:
-        """Change the instance's capacity relative to the others.
+        """Change this instance's capacity relative to the others.
+
+        Args:
+            weight: The new weight, from 0 to 1,000,000. A weight of 0 drains the instance.
 
         Raises:
-            SynodError: the cell has not confirmed the change; it is retried in the background.
+            BadArguments: The weight is not an integer in that range.
+            SynodError: The cell did not confirm the change. The change is retried in the background.
         """
         self._weight = replace(self._endpoint, weight=weight).weight  # checks it
         await self._change(weight)
@@ -191,7 +211,10 @@ class Registration:
             await writer.settle(self._cell.timeout)
 
     async def close(self) -> None:
-        """Delete the entry. Does nothing in a forked child."""
+        """Deregister the instance. In a forked child, this does nothing.
+
+        If the cell does not respond within 2 seconds, the call returns and the entry is deleted in the background.
+        """
         writer = self._writer
         if writer is not None and not writer.fork_guard.is_forked_child:
             writer.check_caller()
@@ -275,7 +298,7 @@ class _EntryWriter(EphemeralNode):
                 await settled
         except TimeoutError:
             raise OperationTimeout(
-                f"{self._path} is not confirmed within {seconds:g} s; it is retried in the background"
+                f"the cell did not confirm {self._path} within {seconds:g} s. Retrying in the background."
             ) from None
         finally:
             if settled in self._waiting:
@@ -290,7 +313,7 @@ class _EntryWriter(EphemeralNode):
         self._wake(self._waiting, failure)
 
     def _closed(self) -> Unavailable:
-        return Unavailable(f"the cell was closed; {self._path} is not registered")
+        return Unavailable(f"the client was closed; {self._path} is not registered")
 
     def _wake(self, waiting: list[asyncio.Future[None]], failure: BaseException | None) -> None:
         for settled in waiting:
@@ -448,6 +471,6 @@ class _EntryWriter(EphemeralNode):
         other = decode_entry(self._name, value)
         if other is not None and other.address != wanted.address:
             raise UserError(
-                f"{self._path} is registered for {other.address}: give each instance a name of its own; "
-                f"nothing was changed"
+                f"{self._path} is already registered for {other.address}. Nothing was changed. "
+                f"Give each instance a unique name."
             )

@@ -44,11 +44,19 @@ _JSON: Final = re.compile(r"[/+.-]json\s*(;|$)", re.IGNORECASE)  # but no sequen
 
 
 class NodeError(SynodError):
-    """An instance responded with an HTTP error: see `NodeRefused` and `NodeFailed`.
+    """An HTTP node responded with an error status. This is the base class of `NodeRefused` and `NodeFailed`.
 
     Attributes:
-        status: the HTTP status.
-        value: the response's body, decoded if it is JSON.
+        status: The HTTP status code.
+        value: The response body: decoded if it is JSON, else bytes.
+
+    Example:
+        ```python
+        try:
+            system.process_request(Request("read", "sku-17"))
+        except NodeError as error:
+            print(error.status, error.value)
+        ```
     """
 
     def __init__(self, message: str, status: int, value: object) -> None:
@@ -58,20 +66,21 @@ class NodeError(SynodError):
 
 
 class NodeRefused(NodeError, NotApplied):
-    """An instance refused the request (4xx) or redirected it (3xx): it was not applied."""
+    """An HTTP node rejected the request (4xx), or sent a redirect that cannot be followed. Nothing was applied."""
 
 
 class NodeFailed(NodeError, OutcomeUnknown):
-    """An instance failed during the request (5xx): it may or may not have been applied."""
+    """An HTTP node responded with a server error (5xx) or an ambiguous redirect. A write may have been applied."""
 
 
 class NodeUnreachable(NotApplied):
-    """A node could not be reached, and has not seen the request.
+    """No node could be reached, so the request was not applied and is safe to retry.
 
-    A handler may raise this as well; the request is then tried at another node.
+    Raise this error in a node function, before it changes anything, to have the request retried on another node.
 
     Attributes:
-        outcome: what the failure tells about the node; UNRELATED if the reason is on this machine.
+        outcome: What the failure means for the node's health. It is `Outcome.UNRELATED` if the cause is on the calling
+            machine.
     """
 
     def __init__(self, message: str = "", outcome: Outcome = Outcome.REFUSED) -> None:
@@ -80,7 +89,7 @@ class NodeUnreachable(NotApplied):
 
 
 class NodeLost(OutcomeUnknown):
-    """The connection to a node was lost during the request: a write may or may not have been applied."""
+    """A node timed out, or its connection broke during the request. A write may have been applied."""
 
     def __init__(self, message: str, outcome: Outcome) -> None:
         super().__init__(message)
@@ -142,7 +151,7 @@ class HttpSender:
         if self._client is None or (self._loop is not None and self._loop.is_closed()):
             self._client, self._loop = make_client(http, self.transport), loop
         if self._loop not in (None, loop):
-            raise UserError("this system belongs to another event loop; nothing was sent: make one for each loop")
+            raise UserError("this system belongs to another event loop. Create a separate system for each loop.")
         headers = http.Headers(getattr(request, "headers", None) or {})
         for counted in ("content-length", "transfer-encoding"):  # the library sets these
             headers.pop(counted, None)
@@ -240,7 +249,7 @@ class _HttpCall:
             response = await self._request(method, url, headers, body)
             paths.add(response.url.raw_path)
             status = response.status_code
-            asked = f"{self._address} answered {status} to {method} {response.url.raw_path.decode('ascii')}"
+            asked = f"{self._address} returned {status} for {method} {response.url.raw_path.decode('ascii')}"
             location = response.extensions.get(LOCATION)
             if 200 <= status < 300 or (status < 400 and not self._is_write and location is None):
                 return response
@@ -258,20 +267,20 @@ class _HttpCall:
             url = self._target_of(response)
             if self._is_write and status in (301, 302) and _is_unclear(method, response, url, paths):
                 raise NodeFailed(
-                    f"{asked}, which does not tell whether the request was applied: let the application answer 303 or 307",
+                    f"{asked}, so the request may have been applied. Have the application redirect with 303 or 307.",
                     status,
                     _value_of(response),
                 )
             if url is not None and self._changes_key(response.url, location, url):
                 raise NodeRefused(
-                    f"{asked} and points to another key; the request was not applied",
+                    f"{asked} with a redirect to another key; the request was not applied",
                     status,
                     _value_of(response),
                 )
             if url is None:
                 raise NodeRefused(
-                    f"{asked} and points to {location[:LOCATION_SHOWN]}, which is no URL of this instance; the request "
-                    f"was not applied",
+                    f"{asked} with a redirect to {location[:LOCATION_SHOWN]}, which is outside this instance; "
+                    f"the request was not applied",
                     status,
                     _value_of(response),
                 )
@@ -314,7 +323,7 @@ class _HttpCall:
         why = str(failure) or type(failure).__name__
         seconds = round(self._seconds or 0.0, 3)
         if isinstance(failure, TimeoutError):
-            why = f"nothing within {seconds:g} s"
+            why = f"timed out after {seconds:g} s"
             is_unknown = self._progress.is_sent
             outcome = Outcome.TIMEOUT if is_unknown else Outcome.REFUSED
             if self._end is not None and asyncio.get_running_loop().time() >= self._end:
@@ -324,7 +333,7 @@ class _HttpCall:
         else:
             is_unknown, outcome = classify_failure(failure, self._progress)
         if is_unknown:
-            return NodeLost(f"{self._address} gave no answer ({why}): the request may have been applied", outcome)
+            return NodeLost(f"{self._address} did not respond ({why}); the request may have been applied", outcome)
         return NodeUnreachable(f"{self._address} could not be reached: {why}; the request was not applied", outcome)
 
 
@@ -360,7 +369,7 @@ def _path_of(request: Any, http: Any) -> str:  # noqa: ANN401 - any object with 
     try:
         http.URL(below("http://instance", path))
     except http.InvalidURL as failure:
-        raise BadArguments(f"no URL can carry the path of this request: {failure}; nothing was sent") from failure
+        raise BadArguments(f"the path of this request is not valid in a URL: {failure}") from failure
     return str(path)
 
 
@@ -376,7 +385,7 @@ def _body_of(request: Any, headers: Any) -> bytes | None:  # noqa: ANN401 - any 
         encoded = json.dumps(body).encode()
     except (TypeError, ValueError, RecursionError) as failure:
         raise BadArguments(
-            f"the body for a URL must be bytes or a value that JSON can represent: {failure}; nothing was sent"
+            f"the body for a URL must be bytes or a value that JSON can represent: {failure}"
         ) from failure
     headers.setdefault("content-type", "application/json")
     return encoded

@@ -40,9 +40,13 @@ _token: ContextVar[tuple[int | None, Run | None]] = ContextVar("synod_fencing_to
 
 
 def fencing_token() -> int | None:
-    """Inside a handler, the token of the lock or run that this write runs under; None in a read.
+    """Return the fencing token of the write that is being handled.
 
-    Pass it to every store that the handler writes to. The store must refuse a token lower than the highest it has seen.
+    Call it inside a node function of a `DistributedSystem`, or inside a handler of a `synod.Service`. Pass the token to
+    every database that the handler writes to. The database must reject a token lower than the highest it has seen.
+
+    Returns:
+        The token, or `None` in a read and outside a handler.
     """
     run = run_if_any()
     token, outer_run = _token.get()
@@ -52,17 +56,52 @@ def fencing_token() -> int | None:
 @cache  # once for each process
 def _warn_unshared() -> None:
     _log.warning(
-        "no cell is named, so the locks of DistributedSystem exclude only callers in this process, and updates are lost if "
-        "the program runs in several processes: set SYNOD_CELL or the argument `cell` to a cell that they share, or to "
-        "`local` if there is only one process"
+        "no cell is configured, so the locks of DistributedSystem only work within this process. If the application "
+        "runs in several processes, updates can be lost. Set SYNOD_CELL or the `cell` argument to a shared cell, or to "
+        "`local` if there is only one process."
     )
 
 
 class AsyncDistributedSystem:
-    """The asyncio version of `DistributedSystem`, with the same arguments and awaitable methods.
+    """Lock keys across machines and balance requests over nodes, from asyncio code.
 
-    Handlers may be coroutine functions. A sync function runs on the event loop and must not block. `cell` may also be a
-    started `synod.Cell`, which this system then uses but does not close.
+    This is the asyncio version of `DistributedSystem`. Start it with `async with`, or call `start` and `close`. Use it
+    only on the event loop that started it.
+
+    Args:
+        nodes: Where requests go: a list of functions or URLs, or the name of a registered service. A function takes
+            one request, and may be a coroutine function. A sync function runs on the event loop and must not block.
+        cell: The cell that stores the locks: addresses as `"host:port,..."`, or a started `synod.Cell`, which the
+            system uses but does not close. `"local"` starts an in-process cell. By default, the system uses the cell
+            from `SYNOD_CELL` or your `client.toml`. If there is none, it falls back to an in-process cell and logs a
+            warning at the first lock. The locks of an in-process cell do not exclude other processes.
+        policy: The load balancing policy: a name from `synod.balance.POLICY_NAMES`, or a function that returns a
+            `synod.balance.Rule`. The default is round robin.
+        lock_timeout: How long `get_lock` and a write wait for a lock, in seconds. The default is 10.
+        namespace: A prefix for the keys. The same key in two namespaces has two independent locks. The default is
+            `"default"`.
+        request_timeout: How long an HTTP node may take to respond, in seconds. The default is 10.
+        http: The HTTP library, the module `httpx2` or `httpx`. By default, whichever is installed.
+        seed: A seed for the policy's random choices, for repeatable tests.
+        owned: Set this if `nodes` is the name of a `synod.Service`. That service already serializes the writes to each
+            key, so the system takes no lock for a request, and `get_lock` raises `UserError`.
+
+    Raises:
+        UserError: `nodes`, `policy` or a timeout is not valid.
+
+    Example:
+        ```python
+        from synod.service import AsyncDistributedSystem, Request
+
+
+        async def reserve(request):
+            return f"reserved {request.key}"
+
+
+        async with AsyncDistributedSystem([reserve], cell="local") as system:
+            outcome = await system.process_request(Request("write", "sku-17"))
+            print(outcome.value)  # reserved sku-17
+        ```
     """
 
     def __init__(
@@ -104,10 +143,10 @@ class AsyncDistributedSystem:
         await self.close()
 
     async def start(self) -> None:
-        """Connect to the cell, and find the instances of the service.
+        """Connect to the cell and, if `nodes` is a service name, discover its instances. `async with` calls this.
 
         Raises:
-            NotApplied: no replica accepted the client; nothing was done.
+            NotApplied: No replica of the cell accepted the connection.
         """
         # Another task may be starting it, and the caller of `close` may have been cancelled.
         while (change := self._started or self._closed) is not None:
@@ -148,7 +187,7 @@ class AsyncDistributedSystem:
             await self._discovery.start()
 
     async def close(self) -> None:
-        """Release every lock, and disconnect from the cell. Does nothing the second time, or in a forked child."""
+        """Release all locks and disconnect from the cell. A second call, or a call in a forked child, does nothing."""
         fork_guard, self._fork_guard = self._fork_guard, None
         if fork_guard is None or fork_guard.is_forked_child:
             self._fork_guard = fork_guard
@@ -187,13 +226,13 @@ class AsyncDistributedSystem:
         """
         if self._owned:
             raise UserError(
-                f"the instances of {self._owned} run the writes to a key one at a time, and a lock here would not exclude them; "
-                "nothing was locked: do what belongs together in one request"
+                f"locks are not available with owned=True, because they would not block the writes of {self._owned}. "
+                "Put operations that belong together into one request."
             )
         if self._fork_guard is not None:
             self._fork_guard.check()
         if self._locks is None:
-            raise NotApplied("this system is not started, or closed: use `async with`; nothing was done")
+            raise NotApplied("this system is not started, or is closed. Use it inside `async with`.")
         if self._is_unshared:
             _warn_unshared()
         return self._locks
@@ -201,7 +240,24 @@ class AsyncDistributedSystem:
     def get_lock(
         self, key: str | bytes, timeout: float | None = None, *, reentrant: bool = False
     ) -> Coroutine[Any, Any, KeyLock | None]:
-        """See `DistributedSystem.get_lock`. The owner is the task that calls this, even if another task awaits the result."""
+        """Acquire the lock on a key. Await the result.
+
+        The lock belongs to the task that calls this method, even if another task awaits the result. Release it with
+        `release_lock`, or write `async with await system.get_lock(key) as lock:`.
+
+        Args:
+            key: The key to lock. A string and its UTF-8 bytes are the same key.
+            timeout: How long to wait, in seconds. The default is the system's `lock_timeout`; 0 tries once.
+            reentrant: If this task already holds the lock, acquire it again. Each acquisition needs its own release.
+                Without this option, such a call logs a warning and returns `None` immediately.
+
+        Returns:
+            The lock, or `None` if it was not acquired in time.
+
+        Raises:
+            NotApplied: The system is not started, or is closed.
+            UserError: The system has `owned=True`, or belongs to another event loop or process.
+        """
         return self._get_lock(key, timeout, _this_task(), reentrant=reentrant)
 
     async def _get_lock(
@@ -219,7 +275,18 @@ class AsyncDistributedSystem:
         return got if isinstance(got, KeyLock) else None
 
     def release_lock(self, key: str | bytes | KeyLock) -> Coroutine[Any, Any, bool]:
-        """See `DistributedSystem.release_lock`. Call it on the system's event loop, and with a key only in the lock's task."""
+        """Release a lock. Await the result.
+
+        Args:
+            key: A key that this task has locked, or the `KeyLock` that `get_lock` returned. Any task on the system's
+                event loop can release a `KeyLock`.
+
+        Returns:
+            `True` if the lock was held. `False` if this task did not acquire the lock, or has lost it.
+
+        Raises:
+            UserError: The system belongs to another event loop or process.
+        """
         return self._release_lock(key, _this_task())
 
     async def _release_lock(self, key: str | bytes | KeyLock, owner: object) -> bool:
@@ -239,7 +306,29 @@ class AsyncDistributedSystem:
             self._cell.check_owner()
 
     async def process_request(self, request: Any, timeout: float | None = None) -> RequestOutcome:  # noqa: ANN401, ASYNC109 - any object with type and key; the interface says so
-        """See `DistributedSystem.process_request`."""
+        """Send a request to a node. A write runs under the lock on its key; a read takes no lock.
+
+        If a node cannot be reached, the next node is tried. A node function can call `fencing_token()` to get the
+        lock's token. The function is not interrupted if the lock is lost while it runs.
+
+        Args:
+            request: A `Request`, or any object with the attributes `type` (`"write"` or `"read"`) and `key`.
+            timeout: A limit in seconds for the whole call, including the wait for the lock and all retries. It does
+                not interrupt a running function. By default, only `lock_timeout` and `request_timeout` apply.
+
+        Returns:
+            An outcome that is true if a node handled the request. It is false if the lock was not acquired. A true
+            outcome with a nonempty `reason` means that the lock was lost while the node ran.
+
+        Raises:
+            ValueError: The request's type is neither `"write"` nor `"read"`.
+            NodeUnreachable: No node could be reached. The request was not applied.
+            NoEndpoint: The service has no registered instance. The request was not applied.
+            NodeRefused: An HTTP node rejected the request. The request was not applied.
+            NodeFailed: An HTTP node responded with a server error. A write may have been applied.
+            NodeLost: An HTTP node did not respond. A write may have been applied.
+            Exception: Whatever the node function raised.
+        """
         is_write, key = check_request(request)
         deadline = RequestDeadline(timeout)
         if self._fork_guard is not None:
@@ -267,7 +356,7 @@ class AsyncDistributedSystem:
         while True:
             if self._locks is None and (self._owned or self._nodes.service is not None):
                 # Its instances are not known, or no longer. The name of the service might be that of some host.
-                raise NotApplied("this system is not started, or closed: use `async with`; nothing was done")
+                raise NotApplied("this system is not started, or is closed. Use it inside `async with`.")
             with dispatcher.one() as attempt:
                 handler = self._nodes.handler(attempt.lease)
                 if handler is None:
@@ -286,29 +375,53 @@ class AsyncDistributedSystem:
 
 
 class DistributedSystem:
-    """A blocking API that locks keys across machines, and balances requests over nodes. Writes run under their key's lock.
+    """Lock keys across machines, and balance requests over nodes.
 
-    Thread-safe: any number of threads may share one system. The constructor starts it; `close` or the end of a `with` block
-    ends it. All locks are kept in the cell.
+    `process_request` sends each request to one of the nodes. Writes to the same key run one at a time, because each
+    write holds the key's lock in the cell. `get_lock` and `release_lock` give you the same locks directly.
+
+    The methods block, and any number of threads can share one system. The constructor connects to the cell. Call
+    `close`, or use a `with` block, to disconnect. In asyncio code, use `AsyncDistributedSystem`.
 
     Args:
-        nodes: functions of one request (in this process), URLs of instances, or the name of a registered service.
-        cell: `host:port,...` of a cell or of a ZooKeeper ensemble; None is the one that `SYNOD_CELL` or the user's
-            `client.toml` names, else a cell of one replica in this process, which is logged as a warning at the first lock.
-            `local` asks for that in-process cell, without the warning.
-        policy: the policy that picks a node: a name of `synod.balance.POLICY_NAMES`, or a function that makes a rule.
-        lock_timeout: seconds that `get_lock` and a write wait for a lock.
-        namespace: equal keys of different namespaces have different locks.
-        request_timeout: seconds that a URL may take to respond. A read without a response is tried at up to two more nodes,
-            each with this timeout.
-        http: `httpx2` or `httpx`; None takes the one that is installed. Only URLs and services need it.
-        seed: the seed of the policy's random choices.
-        owned: `nodes` names a `synod.Service`, whose instances run the writes to a key one at a time. So this system takes
-            no lock for a request, and `get_lock` is refused: it would exclude nothing there.
+        nodes: Where requests go: a list of functions or URLs, or the name of a registered service. A function takes
+            one request and runs in this process. Nodes in a list have equal weights; only a `Registration` sets one.
+        cell: The addresses of the cell or ZooKeeper ensemble that stores the locks, as `"host:port,..."`. `"local"`
+            starts an in-process cell. By default, the system uses the cell from `SYNOD_CELL` or your `client.toml`. If
+            there is none, it falls back to an in-process cell and logs a warning at the first lock. The locks of an
+            in-process cell do not exclude other processes.
+        policy: The load balancing policy: a name from `synod.balance.POLICY_NAMES`, or a function that returns a
+            `synod.balance.Rule`. The default is round robin.
+        lock_timeout: How long `get_lock` and a write wait for a lock, in seconds. The default is 10.
+        namespace: A prefix for the keys. The same key in two namespaces has two independent locks. The default is
+            `"default"`.
+        request_timeout: How long an HTTP node may take to respond, in seconds. The default is 10. A read that gets no
+            response is retried on up to two more nodes, each with this timeout.
+        http: The HTTP library, the module `httpx2` or `httpx`. By default, whichever is installed. A system whose nodes
+            are all functions needs neither.
+        seed: A seed for the policy's random choices, for repeatable tests.
+        owned: Set this if `nodes` is the name of a `synod.Service`. That service already serializes the writes to each
+            key, so the system takes no lock for a request, and `get_lock` raises `UserError`.
 
     Raises:
-        UserError: the nodes, the policy or the addresses are not valid.
-        NotApplied: no replica accepted the client; nothing was done.
+        UserError: `nodes`, `policy`, `cell` or a timeout is not valid.
+        NotApplied: No replica of the cell accepted the connection.
+
+    Example:
+        ```python
+        from synod import DistributedSystem, Request
+
+        stock = {"sku-17": 5}
+
+
+        def reserve(request):
+            stock[request.key] -= request.value
+            return stock[request.key]
+
+
+        with DistributedSystem([reserve], cell="local") as system:
+            print(system.process_request(Request("write", "sku-17", 2)).value)  # 3
+        ```
     """
 
     def __init__(
@@ -326,7 +439,7 @@ class DistributedSystem:
     ) -> None:
         if isinstance(cell, Cell | BlockingCell):
             raise UserError(
-                "a blocking system makes its own client; nothing was started: give it the addresses of the cell"
+                "DistributedSystem creates its own client. Pass the addresses of the cell instead of a client."
             )
         self._twin = AsyncDistributedSystem(
             nodes,
@@ -363,7 +476,7 @@ class DistributedSystem:
             self.close()
 
     def close(self) -> None:
-        """Release every lock, and disconnect from the cell. The second call does nothing."""
+        """Release all locks and disconnect from the cell. A second call does nothing."""
         self._finalizer()
 
     @property
@@ -376,19 +489,28 @@ class DistributedSystem:
         self._loop.home.check()
         if not self._finalizer.alive:
             threads.leave_at_end()
-            raise NotApplied("this system is closed; nothing was done: make a new one")
+            raise NotApplied("this system is closed. Create a new one.")
         return self._twin.locks
 
     def get_lock(self, key: str | bytes, timeout: float | None = None, *, reentrant: bool = False) -> KeyLock | None:
         """Acquire the lock on a key.
 
+        This is the lock that `process_request` takes for a write. Release it with `release_lock`, or use it in a `with`
+        block. Check the result first, because `with None` raises `TypeError`.
+
         Args:
-            key: any str or bytes.
-            timeout: seconds to wait; None is `lock_timeout`, 0 tries once.
-            reentrant: if this thread already holds the lock, acquire it once more. Each acquisition needs its own release.
+            key: The key to lock. A string and its UTF-8 bytes are the same key.
+            timeout: How long to wait, in seconds. The default is the system's `lock_timeout`; 0 tries once. The call
+                returns at most half a second late, even if the cell does not respond.
+            reentrant: If this thread already holds the lock, acquire it again. Each acquisition needs its own release.
+                Without this option, such a call logs a warning and returns `None` immediately.
 
         Returns:
-            The lock, which has a `fencing_token`; or None if it was not acquired in time, and then nothing is held.
+            The lock, which has a `fencing_token`, or `None` if it was not acquired in time.
+
+        Raises:
+            NotApplied: The system is closed.
+            UserError: The system has `owned=True`, or was created before a fork.
         """
         locks, owner = self._locks, _this_task()
         leave = partial(_leave, self._loop, asked=lambda: (locks, owner, ()))
@@ -408,36 +530,43 @@ class DistributedSystem:
             raise
 
     def release_lock(self, key: str | bytes | KeyLock) -> bool:
-        """Release the lock on a key.
+        """Release a lock.
 
         Args:
-            key: a key that this thread has locked in the same job or generator; or, from anywhere, the lock that `get_lock`
-                returned.
+            key: A key that this thread has locked, or the `KeyLock` that `get_lock` returned. Any thread can release a
+                `KeyLock`. In a thread pool, only the job or generator that locked a key can release it by key.
 
         Returns:
-            True if the lock was held; False if this thread did not acquire it, or has lost it.
+            `True` if the lock was held. `False` if the caller did not acquire the lock, or has lost it.
+
+        Raises:
+            NotApplied: The system is closed.
         """
         return _release(self._loop, key, asked=lambda: (self._locks, _this_task(), threads.generators()))
 
     def process_request(self, request: Any, timeout: float | None = None) -> RequestOutcome:  # noqa: ANN401 - any object with type and key
-        """Run a request on a node that the policy picks: a write under the lock on its key, a read without a lock.
+        """Send a request to a node. A write runs under the lock on its key; a read takes no lock.
 
-        Handlers run in the calling thread, and get the token from `synod.service.fencing_token()`. If a node cannot be
-        reached, and so cannot have applied the request, the next one is tried.
+        If a node cannot be reached, the next node is tried. A node function runs in the calling thread, and can call
+        `fencing_token()` to get the lock's token. The function is not interrupted if the lock is lost while it runs.
 
         Args:
-            request: has `type`, "write" or "read", and `key`; for URLs also the attributes that `HttpSender` lists.
-            timeout: seconds for the whole call: the lock, and every node that is tried. None leaves `lock_timeout` for
-                the lock, and `request_timeout` for each node. A running function is not interrupted.
+            request: A `Request`, or any object with the attributes `type` (`"write"` or `"read"`) and `key`.
+            timeout: A limit in seconds for the whole call, including the wait for the lock and all retries. It does
+                not interrupt a running function. By default, only `lock_timeout` and `request_timeout` apply.
 
         Returns:
-            An outcome: true if a node handled the request; false, with the reason, if the lock was not acquired.
+            An outcome that is true if a node handled the request. It is false if the lock was not acquired. A true
+            outcome with a nonempty `reason` means that the lock was lost while the node ran.
 
         Raises:
-            ValueError: the type is neither "write" nor "read".
-            NodeLost: a node was lost during a write, which may or may not have been applied.
-            NodeUnreachable, NoEndpoint: no node could be reached; the request was not applied.
-            Exception: the handler itself raised it.
+            ValueError: The request's type is neither `"write"` nor `"read"`.
+            NodeUnreachable: No node could be reached. The request was not applied.
+            NoEndpoint: The service has no registered instance. The request was not applied.
+            NodeRefused: An HTTP node rejected the request. The request was not applied.
+            NodeFailed: An HTTP node responded with a server error. A write may have been applied.
+            NodeLost: An HTTP node did not respond. A write may have been applied.
+            Exception: Whatever the node function raised.
         """
         is_write, key = check_request(request)
         deadline = RequestDeadline(timeout)
@@ -484,7 +613,7 @@ def _service_name(nodes: NodeChoice) -> str:
         UserError: the nodes are something else.
     """
     if not isinstance(nodes, str) or "/" in nodes:
-        raise UserError("owned=True needs the name of a synod.Service as `nodes`; nothing was started")
+        raise UserError("owned=True needs the name of a synod.Service as `nodes`")
     return nodes
 
 

@@ -34,7 +34,7 @@ def make_balancer(policy: PolicyChoice, *, seed: int | None = None) -> Balancer:
         UserError: there is no policy of that name, or `policy` is neither a name nor a function.
     """
     if not isinstance(policy, str) and not callable(policy):
-        raise UserError(f"a policy is a name or a function that makes a rule, not {policy!r}; nothing was started")
+        raise UserError(f"policy must be a name or a function that returns a rule, got {policy!r}")
     options = BalancerOptions(in_flight_max=CONNECTIONS_MAX)  # further requests would wait for a connection
     return make_policy(policy if isinstance(policy, str) else policy(), rng=random.Random(seed), options=options)
 
@@ -138,4 +138,4 @@ def key_bytes(key: str | bytes) -> bytes:
         return key
     if isinstance(key, str):
         return key.encode("utf-8", "surrogatepass")
-    raise BadArguments(f"a key is a str or bytes, not {type(key).__name__}; nothing was locked")
+    raise BadArguments(f"a key must be str or bytes, got {type(key).__name__}")

@@ -35,14 +35,28 @@ KEPT_S: Final = 60.0
 
 
 class Discovery:
-    """The instances of a service. While the cell cannot be reached, the last view remains in use.
+    """Keep an up-to-date list of the registered instances of a service.
+
+    Use it with your own HTTP client or proxy. While the cell is unreachable, the last known list remains available.
 
     Args:
-        cell: a started client.
-        service: the name that instances registered under.
-        on_view: called with every new view, the first included. A coroutine function runs as a task for each view, and
-            these may overlap: read `view` after an await.
-        statistics: returns what the caller knows of the instances, such as `Balancer.statistics`, for the dashboard.
+        cell: A started client of the cell.
+        service: The name under which the instances registered.
+        on_view: A function to call with each new `View`, including the first. A coroutine function runs as a separate
+            task for each view. These tasks may overlap, so read `view` again after an `await`.
+        statistics: A function such as `Balancer.statistics`. If you pass one, the dashboard shows this caller's
+            requests in flight and the instances that it has ejected.
+
+    Attributes:
+        view: The current instances. A draining instance is listed with weight 0.
+
+    Example:
+        ```python
+        from synod.service import Discovery
+
+        async with Discovery(cell, "orders") as orders:
+            print([endpoint.address for endpoint in orders.view if endpoint.weight > 0])
+        ```
     """
 
     def __init__(
@@ -75,10 +89,10 @@ class Discovery:
         await self.close()
 
     async def start(self) -> None:
-        """Start to follow the service, and wait for the first view, which may be empty.
+        """Start watching the service, and wait for the first view, which may be empty. `async with` calls this.
 
         Raises:
-            Unavailable: the cell returned no view within the client's timeout; the service is not followed.
+            Unavailable: The cell did not respond within the client's timeout.
         """
         try:
             async with asyncio.timeout(self._cell.timeout):
@@ -91,7 +105,7 @@ class Discovery:
             self._reports.start()
 
     async def close(self) -> None:
-        """Stop following the service."""
+        """Stop watching the service."""
         await waiting.shielded(self._close())
 
     async def _close(self) -> None:
@@ -109,7 +123,7 @@ class Discovery:
                 endpoints.append(endpoint)
             elif name not in self._ignored:
                 self._ignored.add(name)  # logged once
-                _log.warning("the entry %s describes no instance and is ignored", name)
+                _log.warning("ignoring %s, which is not a valid registry entry", name)
         listed, self._listed = self._listed, endpoints
         service = self._cache.stat("")
         mzxid, self._mzxid = self._mzxid, service.mzxid if service is not None else 0
@@ -131,7 +145,7 @@ class Discovery:
             return
         kept = View.of([endpoint for _, endpoint in self._vanished.values()])
         _log.warning(
-            "all %d instances of %s have lost the cell; requests still go to them for %g s",
+            "all %d instances of %s have lost their sessions; still sending requests to them for %g s",
             len(kept),
             self._path,
             KEPT_S,
@@ -154,4 +168,7 @@ class Discovery:
             try:
                 self._cell.finish(self._on_view(self.view), f"on_view of {self._path}")
             except (Exception, asyncio.CancelledError):  # noqa: BLE001 - the view must not freeze
-                _log.exception("on_view failed for a view of %d instances; the next one will be shown", len(self.view))
+                _log.exception(
+                    "on_view failed for a view of %d instances; it will be called again for the next view",
+                    len(self.view),
+                )

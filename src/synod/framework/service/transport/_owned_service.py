@@ -180,7 +180,7 @@ class OwnedService:
                     return _response_of(http, response, outgoing), lease, rounds
                 await outgoing.end(response)
                 lease.done(Outcome.SUCCESS, now_micros())
-                failure = http.ConnectError(f"{self._name}: no instance has taken the request", request=request)
+                failure = http.ConnectError(f"{self._name}: no instance accepted the request", request=request)
             if not outgoing.is_repeatable or loop.time() > until or self._is_closed:
                 raise maybe_applied or failure
             if key is not None or len(tried) >= len(self._directory.instances):
@@ -282,7 +282,7 @@ class _OutgoingRequest:
         """
         instance = directory.instances.get(name)
         if instance is None:
-            raise NotSent(f"{name} has left; nothing was sent")
+            raise NotSent(f"{name} has left the service; nothing was sent")
         connect_s = self._timeouts.get("connect")
         headers = self._headers
         if not self._is_streamed and (key is None or directory.owner_of(key) is not instance):
@@ -371,7 +371,7 @@ def _stream_class(http: ModuleType) -> Any:  # noqa: ANN401 -- a class made for 
                 if isinstance(failure, Broken):
                     raise http.ReadError(str(failure)) from failure
                 if isinstance(failure, TimeoutError):
-                    raise http.ReadTimeout("the answer has stopped before its end") from failure
+                    raise http.ReadTimeout("the response stalled before it was complete") from failure
                 raise
 
         async def aclose(self) -> None:

@@ -165,7 +165,7 @@ class ConnectionPools:
                     f"{name}={os.environ[name]}" for name in ("SSL_CERT_FILE", "SSL_CERT_DIR") if name in os.environ
                 ]
                 raise UserError(
-                    f"the CA certificates cannot be read ({failure}); nothing was sent: correct or unset "
+                    f"the CA certificates cannot be read ({failure}). Nothing was sent. Correct or unset "
                     f"{' and '.join(named) or 'the variables that name them'}"
                 ) from failure
         return self._tls

@@ -45,8 +45,8 @@ def new_service_path(service: str) -> str:
     path = service_path(service)
     if any(character in _NOT_IN_HOSTS or character.isspace() for character in service):
         raise UserError(
-            f"{service!r} is not valid as the name of a service, because URLs cannot contain it; nothing was registered: use "
-            f"letters, digits, dots and dashes"
+            f"{service!r} is not valid as the name of a service, because URLs cannot contain it. Use letters, "
+            f"digits, dots and dashes."
         )
     return path
 

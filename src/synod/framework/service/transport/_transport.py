@@ -55,25 +55,40 @@ ORIGINS_MAX: Final = 1_000  # parsed addresses in the cache, which must not grow
 
 
 class Transport(_Base):
-    """Sends each request to an instance that the policy picks, and a write to a `synod.Service` to the owner of its key.
+    """A transport for `httpx2.AsyncClient` and `httpx.AsyncClient` that adds service discovery and load balancing.
 
-    A request is tried elsewhere only if that is safe: the connection was refused, or the request only reads (a safe method,
-    or `extensions={"synod": {"read": True}}`). It is in flight until the response's stream is closed. The response's
-    `extensions["synod"]` has the `endpoint`, its `address`, the `reason` of the pick, and the number of `attempts`.
+    The host in each URL is the name of a service, in any letter case. The transport sends the request to one of the
+    service's instances, chosen by the policy. A write to a `synod.Service` goes to the instance that owns its key.
 
-    Errors are those of the HTTP library; ConnectError means that nothing was sent. The library's timeouts apply to each
-    attempt. Use `asyncio.timeout` around the call to limit all attempts together.
+    A request is retried on another instance only if that is safe: the request was not sent, or it is a read. Errors are
+    those of the HTTP library, and `ConnectError` means that nothing was sent. The client's timeouts apply to each
+    attempt. To limit all attempts together, put `asyncio.timeout` around the call.
 
-    The case of a service's name does not matter, because URLs do not preserve it. If an instance's address has a path, it
-    is put before the path of the request. Redirects within the service are rewritten to the service's URL.
+    You can pass two options for each request, as `extensions={"synod": {...}}`. `"read": True` marks a POST as safe to
+    retry, and `"key"` sets the key for the `rendezvous` policy. In the response, `extensions["synod"]` contains the
+    instance's name (`endpoint`), its `address`, the `reason` for choosing it, and the number of `attempts`.
+
+    A request counts as in flight until its response is closed. If an instance's address has a path, that path is
+    prepended to the request's path. Redirects within the service are rewritten to the service's URL.
 
     Args:
-        cell: a started client, for discovery.
-        service: the service for all requests; None takes the host of each URL as the service's name.
-        policy: a name of `synod.balance.POLICY_NAMES`, or a function that makes a rule.
-        http: the library to serve, `httpx2` or `httpx`; None takes that of the first request.
-        inner: the transport of that library that sends the requests; it is closed with this one.
-        seed: the seed of the policy's random choices.
+        cell: A started client of the cell.
+        service: Send all requests to this service, whatever the host in the URL is.
+        policy: The load balancing policy: a name from `synod.balance.POLICY_NAMES`, or a function that returns a
+            `synod.balance.Rule`. The default is round robin.
+        http: The HTTP library, the module `httpx2` or `httpx`. By default, the library of the first request.
+        inner: A transport of that library to send the requests with. It is closed together with this transport.
+        seed: A seed for the policy's random choices, for repeatable tests.
+
+    Raises:
+        UserError: The policy does not exist, or `cell` is a `BlockingCell`.
+
+    Example:
+        ```python
+        transport = synod.Transport(cell, policy="least_in_flight")
+        async with httpx2.AsyncClient(mounts={"synod://": transport}) as client:
+            response = await client.get("synod://orders/42")
+        ```
     """
 
     def __new__(cls, *_args: object, **_options: object) -> Self:
@@ -130,12 +145,14 @@ class Transport(_Base):
             UserError: always; nothing was sent.
         """
         raise UserError(
-            "Transport is for an AsyncClient, and this HTTP client is for threads; nothing was sent: use DistributedSystem, "
-            "which is for threads"
+            "Transport needs an AsyncClient, but this HTTP client is synchronous. In sync code, use DistributedSystem."
         )
 
     async def aclose(self) -> None:
-        """Close every connection, and stop following services. Does nothing in a forked child."""
+        """Close all connections and stop watching services. Closing the HTTP client calls this.
+
+        In a forked child, this does nothing.
+        """
         if self._fork_guard is not None and self._fork_guard.is_forked_child:
             return
         await waiting.shielded(self._close())
@@ -146,7 +163,17 @@ class Transport(_Base):
         await self._inner.aclose()
 
     async def balancer(self, service: str) -> Balancer:
-        """The balancer of a service, which has its statistics."""
+        """Return the balancer for a service, for example to read its `statistics()`.
+
+        Args:
+            service: The name of the service.
+
+        Returns:
+            The balancer that this transport uses for the service.
+
+        Raises:
+            Unavailable: The service had to be looked up, and the cell could not be reached.
+        """
         self._check_caller()
         owned = await self._owned.find(service) if self._has_own_inner else None
         if owned is not None:
@@ -239,8 +266,8 @@ class Transport(_Base):
         if name != self._http.__name__ and name in LIBRARIES and self._http.__name__ in LIBRARIES:
             if not self._is_library_open:
                 raise UserError(
-                    f"this transport serves {self._http.__name__}, and the request comes from {name}; nothing was sent: make "
-                    f"one with http={name}"
+                    f"this transport serves {self._http.__name__}, but the request comes from {name}. "
+                    f"Create a separate Transport with http={name}."
                 )
             self._http = sys.modules[name]
             if self._has_own_inner:
