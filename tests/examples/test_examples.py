@@ -59,7 +59,7 @@ def served(folder, environment, target):
         finally:
             run.send_signal(signal.SIGTERM)
         assert run.wait(PATIENCE_S) == 0
-    assert not re.search(r"Traceback|ERROR|synod\.fenced|no template", log.read_text()), log.read_text()
+    assert not re.search(r"Traceback|ERROR|synod\.fenced|no key is declared", log.read_text()), log.read_text()
 
 
 @pytest.mark.requires("postgres")

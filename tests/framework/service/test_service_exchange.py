@@ -218,7 +218,7 @@ async def test_a_peer_without_an_answer_may_have_applied_the_request():
         await reader.read()
 
     async with scripted(silent) as peer, exchange() as sender:
-        with pytest.raises(Broken, match="no answer within") as caught:
+        with pytest.raises(Broken, match="did not respond within") as caught:
             await ask(sender, peer.peer, "GET", answer_s=0.05)
         assert isinstance(caught.value.__cause__, TimeoutError)
         await peer.ended.wait()
@@ -278,7 +278,7 @@ async def test_the_secret_does_not_leave_the_machine_in_plain_text(monkeypatch):
 
     monkeypatch.setattr(asyncio.get_running_loop(), "create_connection", connect)
     async with exchange() as sender:
-        with pytest.raises(NotSent, match="plain text"):
+        with pytest.raises(NotSent, match="unencrypted"):
             await ask(sender, Peer("192.0.2.1:80", None, SECRET))
     assert called == []
 
@@ -360,7 +360,7 @@ async def test_a_body_that_is_not_as_long_as_it_says_ends_the_request(length):
         yield b"ab"
 
     async with port_of(echo) as port, exchange() as sender:
-        with pytest.raises(ValueError, match="bytes that its headers promise"):
+        with pytest.raises(ValueError, match="bytes that its Content-Length header specifies"):
             await ask(sender, port.peer, body=parts(), length=length)
 
 

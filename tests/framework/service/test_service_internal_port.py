@@ -53,7 +53,7 @@ async def test_a_request_that_reaches_another_process_is_not_applied():
         called.append(scope)
 
     async with port_of(app, secret=None) as port, exchange() as sender:
-        with pytest.raises(NotSent, match="no longer the instance that was meant"):
+        with pytest.raises(NotSent, match="belongs to a different instance"):
             await ask(sender, Peer(port.peer.address, None, SECRET))
     assert called == []
 
@@ -73,7 +73,7 @@ async def test_the_application_does_not_see_the_secret():
 
 def test_a_short_secret_is_refused():
     """An empty one would let every caller in."""
-    with pytest.raises(UserError, match="nothing was started"):
+    with pytest.raises(UserError, match="must have at least"):
         InternalPort(echo, secret="")
 
 
@@ -90,7 +90,7 @@ def test_only_loopback_speaks_plain_text(host, is_needed):
 async def test_the_port_needs_an_address_that_others_can_call(host):
     """It is published. Nothing listens."""
     port = InternalPort(echo, secret=SECRET, host=host)
-    with pytest.raises(UserError, match="name one of this machine"):
+    with pytest.raises(UserError, match="a specific address of this machine"):
         await port.open()
     await port.close(0)
 
@@ -99,7 +99,7 @@ async def test_a_port_in_use_is_an_error_that_names_it():
     """Nothing was started."""
     async with port_of(echo) as port:
         number = int(port.peer.address.rpartition(":")[2])
-        with pytest.raises(UserError, match=f"{number}.*nothing was started"):
+        with pytest.raises(UserError, match=f"cannot listen on .*{number}"):
             await InternalPort(echo, secret=SECRET, port=number).open()
 
 

@@ -112,7 +112,7 @@ async def test_each_route_without_a_key_is_reported_once(local_hosts, unique, ca
         for path in ("login", "hooks/a", "missing", "login/", "users/ann/rename", "users/bo/rename", "users/ann/close"):
             await http.post(f"/api/{path}")
         assert (await http.put("/api/login")).status_code == 405
-    rename, close = (message for message in caplog.messages if "no template covers" in message)
+    rename, close = (message for message in caplog.messages if "no key is declared for" in message)
     assert "POST /api/users/{name}/rename" in rename
     assert "POST /api/users/{name}/close" in close
     assert "synod.unkeyed()" in close
@@ -128,7 +128,7 @@ async def test_unknown_routes_are_reported_by_their_path_up_to_a_limit(local_hos
     async with service, client_of(service) as http:
         for path in ("/v1/missing", "/v1/users/1", "/v1/users/2", "/v1/login", "/v1/logout"):
             await http.post(path)
-    users, login = (message for message in caplog.messages if "no template covers" in message)
+    users, login = (message for message in caplog.messages if "no key is declared for" in message)
     assert "/v1/users/{id}" in users
     assert "/v1/login" in login
 

@@ -155,7 +155,7 @@ async def test_a_blocked_event_loop_is_not_blamed_on_the_cell(unique, caplog):
             response = await put(service)
             await wait_until(lambda: "lost because the process was blocked" in caplog.text, "the line in the log")
     assert (response.status_code, "event loop" in response.json()["detail"]) == (503, True)
-    assert "the cell does not answer" not in caplog.text
+    assert "the cell is not responding" not in caplog.text
 
 
 # -- the cell -------------------------------------------------------------------------------------------
@@ -171,7 +171,7 @@ async def test_only_a_missing_cell_is_warned_of(unique, monkeypatch, caplog, arg
         monkeypatch.setenv("SYNOD_CELL", variable)
     async with synod.Service(unique, shop(), key=KEY, cell=argument) as service:
         assert (await put(service)).status_code == 200
-    assert ["no cell is named" in message for message in caplog.messages] == [True] * is_warned
+    assert ["no cell is configured" in message for message in caplog.messages] == [True] * is_warned
 
 
 async def test_two_environments_cannot_share_a_service_but_each_can_have_a_chroot(hosts, unique, monkeypatch):

@@ -93,7 +93,7 @@ async def test_a_cell_that_goes_away_later_stops_writes_only(unique, caplog):
         await service.start()
     try:
         async with outside(service) as http:
-            await wait_until(lambda: "the cell does not answer" in caplog.text, "the line in the log")
+            await wait_until(lambda: "the cell is not responding" in caplog.text, "the line in the log")
             # Between two looks, because nothing tells of the end of the lease.
             while (answer := await http.post("/items/1")).is_success:  # noqa: ASYNC110
                 await asyncio.sleep(0.1)
@@ -152,7 +152,7 @@ async def test_two_applications_with_one_name_are_noticed(local_hosts, unique, c
         while 404 not in statuses:  # until the second one has got its share of the keys
             statuses |= {(await http.post(f"/items/{sku}")).status_code for sku in range(20)}
             await asyncio.sleep(0.1)  # between two looks; a loop that is always busy delays the hand-over
-    assert "unless two applications have the same name" in caplog.text
+    assert "two applications use the same service name" in caplog.text
 
 
 async def test_two_services_in_one_process_do_not_disturb_each_other(local_hosts, unique):

@@ -171,7 +171,7 @@ def test_two_named_keys_for_one_path_fail_the_start():
             "POST /shop/orders/{id}/ship": synod.writes(key="/shop/orders/{id}"),
         }
     )
-    with pytest.raises(synod.UserError, match=r"/pay has the key .*/ship has the key .*give them the same key"):
+    with pytest.raises(synod.UserError, match=r"/pay has the key .*/ship has the key .*Give them the same key"):
         keys_of(app)
 
 

@@ -586,7 +586,7 @@ async def test_an_instance_joins_and_leaves_whatever_the_application_does(local_
     from_server.put_nowait({"type": "lifespan.startup"})
     assert await to_server.get() == {"type": "lifespan.startup.complete"}
     assert ("the database cannot be reached" in caplog.text) == (app is unlucky)
-    assert ("has failed in its lifespan" in caplog.text) == (app is unlucky)
+    assert ("raised an exception in its lifespan" in caplog.text) == (app is unlucky)
     assert len(await cell.children(f"/shards/{unique}/instances")) == 1
     from_server.put_nowait({"type": "lifespan.shutdown"})
     assert await to_server.get() == {"type": "lifespan.shutdown.complete"}
@@ -756,7 +756,7 @@ async def test_a_run_that_calls_its_own_key_is_told_so(local_hosts, unique):
 
     @service.writes(key="/orders/{order}")
     async def outer(order: str) -> str:
-        with pytest.raises(synod.NotApplied, match="waits for this one"):
+        with pytest.raises(synod.NotApplied, match="would wait for itself"):
             await outer(order)
         return await state(order)
 
@@ -847,7 +847,7 @@ async def test_headers_of_the_cluster_are_not_believed_from_outside(launch):
 async def test_versions_that_disagree_about_keys_do_not_run_side_by_side(launch, local_hosts, unique):
     await launch(1)
     other = synod.Service(unique, Shelf("other", {}).app(), key="/{kind}/{sku}/{part}", cell=local_hosts)
-    with pytest.raises(synod.UserError, match="keep the templates"):
+    with pytest.raises(synod.UserError, match="keep the old key"):
         await other.start()
 
 
@@ -870,7 +870,7 @@ async def test_a_template_has_the_key_that_its_keyed_names(local_hosts, unique):
     service = synod.Service(unique, app, keys=keys, cell=local_hosts)
     async with service, httpx2.AsyncClient(transport=httpx2.ASGITransport(service), base_url="http://outside") as http:
         assert (await http.post("/chats/5/messages/1")).json() == "/chats/5"
-    with pytest.raises(synod.UserError, match="names its key twice"):
+    with pytest.raises(synod.UserError, match="specifies its key twice"):
         synod.Service(unique, app, keys={"POST /chats/{chat} key=/all": synod.Keyed(key="/chats/{chat}")})
 
 

@@ -78,7 +78,7 @@ def test_a_run_is_cancelled_before_another_instance_could_own_its_key():
             next(iter(world.processes.values())).cut(30.0)
             loop = asyncio.get_running_loop()
             began = loop.time()
-            with pytest.raises(RunCancelled, match="lost the cell"):
+            with pytest.raises(RunCancelled, match="lost contact with the cell"):
                 async with ownership.hold("/items/1"):
                     await asyncio.sleep(20.0)
             seconds.append(loop.time() - began)

@@ -32,7 +32,10 @@ async def instance(hosts: str, session_timeout_ms: int) -> AsyncIterator[tuple[O
 
 @pytest.mark.parametrize(
     ("fault", "reason"),
-    [("pause", r"blocked or paused for [56]\.\d s.*asyncio\.to_thread.*session_timeout_ms"), ("cut", "lost the cell")],
+    [
+        ("pause", r"blocked or paused for [56]\.\d s.*asyncio\.to_thread.*session_timeout_ms"),
+        ("cut", "lost contact with the cell"),
+    ],
 )
 def test_a_cancelled_run_says_whether_its_process_or_the_cell_was_away(fault, reason):
     """An old stall is not blamed for a later loss."""

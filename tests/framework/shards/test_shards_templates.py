@@ -109,18 +109,18 @@ def test_the_most_specific_template_wins_in_any_order(path, key):
 @in_one_test(
     ("templates", "why"),
     [
-        ([""], "begin with a slash"),
-        (["items/{sku}"], "begin with a slash"),
-        (["POST"], "begin with a slash"),
-        ([None], "begin with a slash"),
+        ([""], "start with a slash"),
+        (["items/{sku}"], "start with a slash"),
+        (["POST"], "start with a slash"),
+        ([None], "start with a slash"),
         (["/"], "empty segment|no parameter"),
         (["/items"], "no parameter"),
         (["POST /items/all"], "no parameter"),
         (["/items//{sku}"], "empty segment"),
         (["/items/{sku}/{sku}"], "same name"),
-        (["/items/{sku"], "no parameter; one is a whole segment"),
-        (["/items/{sku}.json"], "no parameter; one is a whole segment"),
-        (["/items/{}"], "no parameter; one is a whole segment"),
+        (["/items/{sku"], "a parameter is a whole path segment"),
+        (["/items/{sku}.json"], "a parameter is a whole path segment"),
+        (["/items/{}"], "a parameter is a whole path segment"),
         (["/items/{sku:number}"], "unknown; there are float, int"),
         (["/files/{name:path}/publish"], "only its last segment"),
         (["/items/{sku} key=/items/{id}"], "no parameter 'id'"),
@@ -155,7 +155,7 @@ def test_a_key_has_at_most_1024_bytes(letter):
     size = len(letter.encode("utf-8", "surrogatepass"))
     longest = letter * (1023 // size)
     assert rules.key_of("POST", f"/{longest}/below") == f"/{longest}"
-    with pytest.raises(KeyTooLong, match=r"1,0\d\d bytes.*was not run"):
+    with pytest.raises(KeyTooLong, match=r"1,0\d\d bytes.*was not applied"):
         rules.key_of("POST", f"/{longest}{letter}")
 
 

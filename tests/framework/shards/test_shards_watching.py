@@ -53,7 +53,7 @@ def messages_about(reply: ProbeResult, caplog, *, is_alive: bool) -> list[str]:
 def test_a_blocked_port_is_logged_once_with_its_cure(caplog, reply):
     """A firewall may drop packets or reject them."""
     blocked, opened = messages_about(reply, caplog, is_alive=True)
-    assert "open that port in the firewall" in blocked
+    assert "Open that port in the firewall" in blocked
     assert "can be reached again" in opened
 
 

@@ -229,7 +229,7 @@ async def test_a_request_that_ends_during_a_block_writes_nothing(store: Store) -
             run.lose("a newer request has replaced it")
 
     async with store.connect() as connection:
-        with run.as_current(), pytest.raises(synod.LockLost, match="this block has written nothing"):
+        with run.as_current(), pytest.raises(synod.LockLost, match="This block has written nothing"):
             await write(connection)
         assert (run.answered, run.has_written) == ([], False)
         with run_of("1").as_current():

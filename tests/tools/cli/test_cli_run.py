@@ -707,7 +707,7 @@ async def test_a_service_without_a_cell_says_what_is_at_stake(caplog, monkeypatc
     monkeypatch.delenv("SYNOD_CELL", raising=False)
     async with synod.Service("shop", key="/items/{sku}"):
         pass
-    assert "updates are lost; set SYNOD_CELL" in caplog.text
+    assert "updates are lost. Set SYNOD_CELL" in caplog.text
 
 
 TWO_CLIENTS = """

@@ -103,7 +103,8 @@ class Cancellation:
         if now >= self._overdue_at:
             self._overdue_at = now + OVERDUE_AGAIN_S
             _log.warning(
-                "the run of %s should have ended %.0f s ago (%s) and goes on; the key stays taken until it ends: %s",
+                "the request for %s should have stopped %.0f s ago (%s), but is still running. The key stays busy "
+                "until it finishes: %s",
                 self._run.key,
                 now - self._since,
                 self._why,

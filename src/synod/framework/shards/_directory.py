@@ -57,7 +57,8 @@ class Settings(NamedTuple):
             return cls(int(entry["shards"]), tuple(entry["keys"]), bool(entry["fenced"]), str(entry.get("root", "")))
         except (ValueError, KeyError, TypeError) as error:
             raise UserError(
-                f"{path} does not describe a service ({error!r}); nothing was changed: delete it if no instance runs"
+                f"{path} is not a valid service record ({error!r}). Nothing was changed. Delete that znode if no "
+                "instance of the service is running."
             ) from error
 
 

@@ -77,7 +77,7 @@ class KeptRun:
         with contextlib.suppress(SynodError):  # the client is closed
             async for change in self._cell.watch(self._entry.path):
                 if change.stat is None:
-                    self._turn.cancel("another instance may have its key", is_lost=True)
+                    self._turn.cancel("another instance may own its key", is_lost=True)
                     return
                 if change.stat.version:
                     self._turn.cancel(REPLACED)

@@ -39,7 +39,7 @@ class Elsewhere(NotApplied):
     """
 
     def __init__(self, key: str, instance: Instance) -> None:
-        super().__init__(f"{instance.name} owns {key}; nothing was done here: send the request there")
+        super().__init__(f"{instance.name} owns {key}. The request was not applied; send it to that instance.")
         self.instance = instance
 
 
@@ -56,7 +56,7 @@ class KeyBusy(NotApplied):
     """
 
     def __init__(self, why: str, holder: Holder | None, *, refused: bool = False) -> None:
-        super().__init__(f"{why}; nothing was done: try again later")
+        super().__init__(f"{why}. The request was not applied; try again later.")
         self.holder = holder
         self.refused = refused
 
@@ -65,7 +65,7 @@ class RunCancelled(SynodError):
     """A run was cancelled, so its work may be partly done."""
 
     def __init__(self, key: str, reason: str) -> None:
-        super().__init__(f"the request to {key} was cancelled: {reason}; its work may be done in part")
+        super().__init__(f"the request to {key} was cancelled: {reason}. Its work may be incomplete.")
         self.reason = reason
 
 
@@ -237,8 +237,8 @@ class KeyTurn:
             elif turn.phase is Phase.REFUSED:
                 holder = shard.queue.holder_of(self._key)
                 if turn.busy == "refuse":
-                    raise KeyBusy(f"{self._key} has a run already", holder, refused=True)
-                raise KeyBusy(f"{WAITING_MAX} requests wait for {self._key} already", holder)
+                    raise KeyBusy(f"{self._key} is in use by another request", holder, refused=True)
+                raise KeyBusy(f"{WAITING_MAX} requests are already waiting for {self._key}", holder)
             elif turn.phase is Phase.REPLACED:
                 raise KeyBusy(f"a newer request to {self._key} has replaced this one", None, refused=True)
 
@@ -266,7 +266,7 @@ class KeyTurn:
             holder = shard.queue.holder_of(self._key)
             shard.leave(turn)
             raise KeyBusy(
-                f"{self._key} was not free within {self._wait_s:g} s"
+                f"{self._key} did not become free within {self._wait_s:g} s"
                 if holder
                 else f"no instance owned {self._key} within {self._wait_s:g} s",
                 holder,

@@ -125,13 +125,13 @@ class Ownership:
             found = Settings.decode(path, value)
             conflict = KeyRules(found.keys).conflict_with(self._rules)
             if conflict is None and found.fenced != self.settings.fenced:
-                conflict = f"fenced is {found.fenced} there and {self.settings.fenced} here"
+                conflict = f"they have fenced={found.fenced}, and this instance has fenced={self.settings.fenced}"
             if conflict is not None:
                 if await self._replace(path, found, stat.version):
                     continue
                 raise UserError(
-                    f"the running instances of this service disagree with this one about its keys: {conflict}; this "
-                    "instance does not join them: stop the others first"
+                    "this instance cannot join the service, because the running instances disagree with it about "
+                    f"keys: {conflict}. Stop the other instances first."
                 )
             self.settings = found._replace(keys=self.settings.keys, root=self.settings.root)
             if self.settings != found:
@@ -247,7 +247,7 @@ class Ownership:
             async with asyncio.timeout(patience_s):
                 await self._idle()
         for shard in self._shards:
-            shard.queue.cancel_all("its instance leaves the service")
+            shard.queue.cancel_all("its instance is shutting down")
         await self._idle()
 
     @property

@@ -61,7 +61,7 @@ def check_weights(weights: Mapping[str, float]) -> None:
     """Raise `BadArguments` if a weight is negative or no finite number."""
     for name, weight in weights.items():
         if not (math.isfinite(weight) and weight >= 0):
-            raise BadArguments(f"the weight of {name} must be a finite number and not negative, not {weight!r}")
+            raise BadArguments(f"the weight of {name} must be a finite, non-negative number, got {weight!r}")
 
 
 def _assign(table: Table, weights: Mapping[str, float], *, may_take: bool) -> Table:

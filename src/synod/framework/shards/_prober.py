@@ -134,9 +134,10 @@ class Prober:
             if now - since > patience_s and name not in self._unreachable:
                 self._unreachable.add(name)
                 _log.warning(
-                    "%s: the instance at %s is connected to the cell, but this instance cannot reach it, so writes to its "
-                    "keys may get 503; open that port in the firewall (--internal-ports or SYNOD_INTERNAL_PORTS selects "
-                    "the ports), or set SYNOD_HOST on its machine if the address is wrong",
+                    "%s: the instance at %s is connected to the cell, but this instance cannot reach it, so writes "
+                    "to its keys may get 503. Open that port in the firewall (--internal-ports or "
+                    "SYNOD_INTERNAL_PORTS selects the ports), or set SYNOD_HOST on its machine if the address is "
+                    "wrong.",
                     service,
                     instances[name].address,
                 )

@@ -23,16 +23,24 @@ _run: Final[ContextVar[Run | None]] = ContextVar("synod_run", default=None)
 
 
 class Run:
-    """The current request's hold on its key. `synod.current_run()` returns it.
+    """A keyed request in flight, and its hold on the key. Get it from `synod.current_run()`; do not create one.
 
-    Args:
-        key: such as `/items/sku-17`.
-        token: the fencing token: every later owner of the key has a higher one.
-        lease_left: returns the seconds until the owner's lease ends if the cell stops responding.
-        idempotency_key: the request's `Idempotency-Key`, which is the same for each retry of the request.
-        fingerprint: a hash of the request, to recognize another request with the same `Idempotency-Key`.
-        chain: the runs that wait for this one, its own included: the name of the service and the key of each.
-        service: the name of the service that the key belongs to. Another service may have the same key for other data.
+    Example:
+        ```python
+        @api.post("/reports/{report}/build")
+        def build(report: int, run: synod.Run = Depends(synod.current_run)) -> None:
+            for page in range(100):
+                run.check()  # raises LockLost if this thread must stop
+                render(report, page)
+        ```
+
+    Attributes:
+        key: The request's key, such as `/items/sku-17`.
+        token: The fencing token. Every later owner of the key has a higher token. Requests that run under the same
+            owner may have the same token.
+        idempotency_key: The request's `Idempotency-Key` header, or `None`. It is the same in every retry.
+        service: The name of the service that the key belongs to.
+        since: When the request started to run, as a Unix timestamp.
     """
 
     __slots__ = (
@@ -71,7 +79,9 @@ class Run:
         self.token = token
         self.idempotency_key = idempotency_key
         self.fingerprint = fingerprint
+        """A hash of the request, to recognize a different request with the same `Idempotency-Key`."""
         self.chain = (*chain, service + key)
+        """The service and key of this run, and of each run that is waiting for it."""
         self.service = service
         self.since = time.time()
         """When the run began, in seconds since 1970."""
@@ -89,7 +99,7 @@ class Run:
         """The unfinished work that the request has started in threads and in other processes: see `_threads`."""
         self.streams: list[AsyncGeneratorType[Any, Any] | GeneratorType[Any, Any, Any]] | None = []
         """The generators of its streamed answer, which the service closes before the run ends; None after that."""
-        self._lease_left = lease_left
+        self._lease_left = lease_left  # returns the seconds until the lease expires if the cell stops responding
         self._lost = ""
         self._released = ""
         self._unaware: tuple[Future[Any], ...] = ()
@@ -97,7 +107,7 @@ class Run:
 
     @property
     def left(self) -> float:
-        """Seconds for which the key is still safe if the cell stops responding; 0 when it is lost."""
+        """How many more seconds the key is safe if the cell stops responding now; 0 once `lost` is true."""
         if not self._lost:
             return max(0.0, self._lease_left())
         self._unaware = ()
@@ -105,7 +115,7 @@ class Run:
 
     @property
     def lost(self) -> bool:
-        """Whether another instance may own the key now."""
+        """Whether the request must stop, because it was cancelled or another instance may now own its key."""
         return not self.left
 
     @property
@@ -119,16 +129,18 @@ class Run:
         return self._released not in ("", _ENDED)
 
     def check(self) -> None:
-        """Raise an error if another instance may own the key now. Threads call this, because they cannot be cancelled.
+        """Raise an error if the request must stop. Call this between the steps of a thread, which cannot be cancelled.
+
+        The key can still be lost right after the check. Only `synod.fenced` rules out a late write.
 
         Raises:
-            LockLost: it may.
+            LockLost: The request was cancelled, or another instance may now own its key.
         """
         if self.lost:
             raise LockLost(
-                f"this request has lost {self.key}: {self._lost or 'the cell did not answer in time'}; its work may be "
-                "done in part, and another instance may write to the key now: stop, and compare fencing tokens where "
-                "it matters"
+                f"this request has lost {self.key}: {self._lost or 'the cell did not respond in time'}. Its work may "
+                "be incomplete, and another instance may now write to the key. Stop writing; use synod.fenced to "
+                "have your database reject late writes."
             )
 
     def check_may_write(self) -> None:
@@ -146,8 +158,8 @@ class Run:
         """
         if self._released or (not all(work.done() for work in self._unaware) and sys.exception() is None):
             raise LockLost(
-                f"this request has lost {self.key}: {self._released or self._lost}; this block has written nothing, and "
-                "earlier blocks of the request may have written: stop"
+                f"this request has lost {self.key}: {self._released or self._lost}. This block has written nothing, "
+                "but earlier blocks of the request may have been committed. Stop writing."
             )
 
     def cancel(self, reason: str) -> None:
@@ -188,16 +200,22 @@ class _Current:
 
 
 def current_run() -> Run:
-    """Return the run of the request that calls this; also usable as a dependency of FastAPI.
+    """Return the `Run` of the current keyed request, with its key and fencing token.
+
+    This works in the handler, in its dependencies, and in the tasks and threads that inherit its context. In FastAPI,
+    you can also use it as a dependency: `run: synod.Run = Depends(synod.current_run)`.
+
+    Returns:
+        The current request's hold on its key.
 
     Raises:
-        UserError: the calling code does not belong to a request that writes to a key.
+        UserError: The calling code is not part of a request that holds a key.
     """
     run = _run.get()
     if run is None:
         raise UserError(
-            "no run is under way here: a request has one if synod.Service knows the key that it writes to; see `key` and "
-            "synod.writes"
+            "this code is not running in a request that holds a key. Give the route a key with `key=` of "
+            "synod.Service, or with @synod.writes()."
         )
     return run
 

@@ -301,7 +301,7 @@ class Shard:
                 await self._wait_after(error)
         if not set(runs).isdisjoint(self.queue.runs()) and not await self._is_holder():
             for turn in runs:
-                turn.cancel("another instance may have its key", is_lost=True)
+                turn.cancel("another instance may own its key", is_lost=True)
         self._lock = None
         if self._lease is not None:
             self._lease.let_go()

@@ -110,4 +110,4 @@ def is_debugged(cell: Cell, seconds: float) -> bool:
 def why_lease_ended(cell: Cell) -> str:
     """Return the reason for the runs that are cancelled because the lease of this client has ended."""
     stalls = _watched.get(id(cell))
-    return (stalls and stalls.explain()) or "its instance has lost the cell"
+    return (stalls and stalls.explain()) or "its instance lost contact with the cell"

@@ -59,7 +59,7 @@ class Table:
         places = {None, *range(len(self.instances))}
         if len(set(self.instances)) < len(self.instances) or not places.issuperset(self.owners) or not self.owners:
             raise BadArguments(
-                "a table has each instance once, and for each shard a place in the list of instances or None"
+                "a table must list each instance once, and map each shard to an index in that list or to None"
             )
 
     @classmethod
@@ -113,6 +113,6 @@ class Table:
             return cls(tuple(instances), tuple(owners))
         except (ValueError, TypeError, KeyError, RecursionError, BadArguments) as error:
             raise UnreadableTable(
-                f"the table of shards in the cell cannot be read ({type(error).__name__}: {error}); it begins with "
-                f"{value[:40]!r}. Nothing was changed. If a newer version of synod has written it, update this instance"
+                f"the table of shards in the cell cannot be read ({type(error).__name__}: {error}); it starts with "
+                f"{value[:40]!r}. Nothing was changed. If a newer version of synod wrote it, upgrade this instance"
             ) from error

@@ -74,7 +74,7 @@ async def _plan(cell: Cell, path: str, settings: Settings, members: Cache, watch
     while True:
         view, lost = members.view, watching.lost
         for name in lost - known_lost:
-            _log.warning("%s: %s does not answer the other instances; they get its keys", path, name)
+            _log.warning("%s: %s is not responding to the other instances, so they take over its keys", path, name)
         known_lost = lost
         known = (Instance.decode(name, value) for name, value in view.items())
         weights = {instance.name: instance.weight for instance in known if instance is not None}

@@ -68,7 +68,7 @@ class KeyRules:
 
     def __init__(self, texts: Iterable[str], root: str = "") -> None:
         if isinstance(texts, str):
-            raise UserError(f"the templates of keys are a list, not one text: write [{texts!r}]")
+            raise UserError(f"key templates must be a list, not a single string. Write [{texts!r}].")
         templates = {template.text: template for template in map(_parse, texts)}
         self.texts: Final = tuple(sorted(templates))
         """The templates in a canonical form and order, to be stored and compared."""
@@ -136,8 +136,8 @@ class KeyRules:
             size = len(key.encode("utf-8", "surrogatepass"))
             if size > KEY_BYTES_MAX:
                 raise KeyTooLong(
-                    f"the key of this request, {key[:40]}..., has {size:,} bytes, but at most {KEY_BYTES_MAX:,} are "
-                    "possible; the request was not run: use a shorter id"
+                    f"the key of this request, {key[:40]}..., has {size:,} bytes, but the limit is {KEY_BYTES_MAX:,}. "
+                    "The request was not applied. Use a shorter ID."
                 )
         return template.text, key
 
@@ -153,9 +153,9 @@ class KeyRules:
             one, two = self.key_of(method, path), other.key_of(method, path)
             if one is not None and two is not None and one != two:
                 return (
-                    f"{method} {path} writes to the key {one} in one version and to {two} in the other, so two instances "
-                    "could run writes to it at the same time; keep the templates, or stop all instances of one version "
-                    "before you start the other"
+                    f"{method} {path} writes to the key {one} in one version and to {two} in the other, so two "
+                    "instances could run writes to it at the same time (either keep the old key, or stop all "
+                    "instances of one version before you start the other)"
                 )
         return None
 
@@ -238,7 +238,8 @@ class _Node:
         present = node.below if template.covers_below else node.here
         if present is not None and present.key != template.key:
             raise UserError(
-                f"the templates {present.text!r} and {template.text!r} give the same requests different keys: keep one"
+                f"the templates {present.text!r} and {template.text!r} give the same requests different keys. Remove "
+                "one of them."
             )
         if template.covers_below:
             node.below = template
@@ -267,7 +268,7 @@ def _parse(text: str) -> _Template:
     """
     found = _TEMPLATE.fullmatch(text.strip()) if isinstance(text, str) else None
     if found is None:
-        raise _bad(text, "its path must begin with a slash")
+        raise _bad(text, "its path must start with a slash")
     method, path, named = found[1] or "", found[2], found[3]
     segments = tuple(_parse_segment(text, segment) for segment in path.rstrip("/").split("/")[1:])
     places = {
@@ -283,7 +284,7 @@ def _parse(text: str) -> _Template:
     beginning = tuple(places[segment.text] if segment.type else segment.text for segment in segments[:last])
     key = beginning if named is None else _parse_key(text, named, places)
     if not key:
-        raise _bad(text, "it has no parameter; if all its requests shall share one key, add one, such as key=/all")
+        raise _bad(text, "it has no parameter. To give all of its requests one key, add that key, such as key=/all")
     canonical = "".join(f"/{segment}" for segment in segments) or "/"
     if method:
         canonical = f"{method.upper()} {canonical}"
@@ -298,12 +299,12 @@ def _parse_segment(template: str, text: str) -> _Segment:
     if parameter is not None:
         kind = parameter[2] or "str"
         if kind not in _ACCEPTS:
-            raise _bad(template, f"the type {kind!r} is unknown; there are {', '.join(sorted(_ACCEPTS))}")
+            raise _bad(template, f"the type {kind!r} is unknown; the types are {', '.join(sorted(_ACCEPTS))}")
         return _Segment(parameter[1], kind)
     if not text:
         raise _bad(template, "it has an empty segment")
     if "{" in text or "}" in text:
-        raise _bad(template, f"{text!r} is no parameter; one is a whole segment, such as {{sku}}")
+        raise _bad(template, f"{text!r} is not a valid parameter; a parameter is a whole path segment, such as {{sku}}")
     return _Segment(text)
 
 
@@ -317,7 +318,9 @@ def _parse_key(template: str, text: str, places: dict[str, slice]) -> tuple[str 
 
 
 def _bad(text: object, why: str) -> UserError:
-    return UserError(f"{text!r} is no template for keys: {why}; examples: '/items/{{sku}}', 'POST /chats/{{chat}}/run'")
+    return UserError(
+        f"{text!r} is not a valid key template: {why}. Examples: '/items/{{sku}}', 'POST /chats/{{chat}}/run'"
+    )
 
 
 def _examples(ours: Sequence[_Template], theirs: Sequence[_Template]) -> Iterator[tuple[str, str]]:

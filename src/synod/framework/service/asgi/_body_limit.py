@@ -30,7 +30,7 @@ def checked_limit(max_body_bytes: object) -> int | None:
     """
     if max_body_bytes is None or (type(max_body_bytes) is int and max_body_bytes >= 0):
         return max_body_bytes
-    raise UserError(f"max_body_bytes must be a non-negative whole number or None, got {max_body_bytes!r}")
+    raise UserError(f"max_body_bytes must be a non-negative integer or None, got {max_body_bytes!r}")
 
 
 def body_limit(app: object, scope: Mapping[str, Any], configured: int | None) -> int:

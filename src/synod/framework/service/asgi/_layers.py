@@ -69,13 +69,13 @@ def check_application(app: Any) -> None:  # noqa: ANN401 -- whatever the caller 
         pass  # compiled code has no signature
     except TypeError:
         raise UserError(
-            f"{app!r} is not an ASGI application, which takes (scope, receive, send): if it is a factory, pass its "
-            "result; if it is a WSGI application, wrap it in an adapter such as asgiref.wsgi.WsgiToAsgi"
+            f"{app!r} is not an ASGI application, which takes (scope, receive, send). If it is a factory, pass its "
+            "result. If it is a WSGI application, wrap it in an adapter such as asgiref.wsgi.WsgiToAsgi."
         ) from None
 
 
 async def no_application(scope: Scope, _receive: Receive, send: Send) -> None:
     """Stand in for the application of a service that has only functions."""
     if scope["type"] != "http":
-        raise UserError(f"this service has no application for a {scope['type']}")
-    await Problem(404, "this service has only functions").respond(send)
+        raise UserError(f"this service has no application to handle the ASGI scope type {scope['type']}")
+    await Problem(404, "this service has only functions, and no HTTP application").respond(send)

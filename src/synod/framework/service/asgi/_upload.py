@@ -43,7 +43,7 @@ def _check_size(size: int, limit: int) -> int:
     if size > limit:
         raise BodyRejected(
             TOO_LARGE,
-            f"the request's body is larger than {limit:,} bytes, the limit of the application or of `max_body_bytes`",
+            f"the request body is larger than {limit:,} bytes, the limit set by the application or by `max_body_bytes`",
         )
     return limit
 
@@ -94,21 +94,22 @@ class Upload:
             while True:
                 message = await lazy_timeout(pause, self._receive())
                 if message["type"] != "http.request":
-                    raise BodyRejected(LEFT, "the caller has left")
+                    raise BodyRejected(LEFT, "the client disconnected")
                 part = message.get("body", b"")
                 if (size := self._left + len(part)) > allowed:
                     allowed = _check_size(size, body_limit(app, scope, max_body_bytes))
                 if self._keep(part, is_last=not message.get("more_body", False)):
                     break
         except TimeoutError:
-            raise BodyRejected(STALLED, f"the request's body stopped for {pause:g} s") from None
+            raise BodyRejected(STALLED, f"no part of the request body arrived for {pause:g} s") from None
         except OSError as failure:
-            raise BodyRejected(503, f"the request's body cannot be buffered: {failure}") from failure
+            raise BodyRejected(503, f"the request body cannot be buffered: {failure}") from failure
         if offers_upgrade and not size and (length or (b"transfer-encoding", b"chunked") in scope["headers"]):
             raise BodyRejected(
                 400,
-                "the server dropped the request's body because of its Upgrade header, as uvicorn does with httptools: serve "
-                "the application with `synod run` or `uvicorn --http h11`, or make the client use plain HTTP/1.1",
+                "the server dropped the request body because of its Upgrade header, as uvicorn does with httptools. "
+                "Serve the application with `synod run` or `uvicorn --http h11`, or make the client use plain "
+                "HTTP/1.1",
             )
 
     def _keep(self, part: bytes, *, is_last: bool) -> bool:

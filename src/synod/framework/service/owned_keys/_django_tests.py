@@ -19,22 +19,27 @@ _TOKEN: Final = 1
 
 
 def django_test_keys(get_response: Callable[[Any], Any]) -> Callable[[Any], Any]:
-    """Django middleware that lets `synod.fenced` and `synod.current_run` work in requests of Django's test client.
+    """Django middleware that makes `synod.fenced` and `synod.current_run` work with Django's test client.
 
+    The test client calls views directly and bypasses the service. With this middleware, each request gets the key that
+    the service in `ASGI_APPLICATION` would give it. No cell is used, and requests do not wait for each other. The
+    middleware disables itself outside of tests.
+
+    Example:
+        ```python
+        # settings.py
         ASGI_APPLICATION = "shop.asgi.application"
         MIDDLEWARE += ["synod.service.django_test_keys"]
-
-    A request gets the key that the service in `ASGI_APPLICATION` would give it. No cell is used, and requests do not wait for
-    each other.
+        ```
 
     Args:
-        get_response: the next layer; Django passes it.
+        get_response: The next middleware or view, which Django passes in.
 
     Returns:
         The middleware.
 
     Raises:
-        django.core.exceptions.MiddlewareNotUsed: no tests are running, so Django leaves this middleware out.
+        django.core.exceptions.MiddlewareNotUsed: No tests are running, so Django skips this middleware.
     """
     if not hasattr(importlib.import_module("django.core.mail"), "outbox"):  # Django's test environment adds it
         raise importlib.import_module("django.core.exceptions").MiddlewareNotUsed
@@ -73,6 +78,6 @@ def _service() -> Service:
         if isinstance(layer, Service):
             return layer
     raise UserError(
-        f"django_test_keys needs the setting ASGI_APPLICATION to name a synod.Service, such as 'shop.asgi.application', "
-        f"got {name!r}"
+        "django_test_keys requires the setting ASGI_APPLICATION to point to a synod.Service, such as "
+        f"'shop.asgi.application', got {name!r}"
     )

@@ -41,11 +41,22 @@ _serving: set[asyncio.Task[None]] = set()  # the loop keeps only weak references
 
 
 class CallFailed(SynodError):
-    """A keyed function raised an exception; its work may be incomplete.
+    """A keyed function raised an exception. Its work may be incomplete.
 
-    Args:
-        kind: the name of the exception's class.
-        text: the exception's message.
+    The function may have run in another process, so you get the name and message of the exception instead of the
+    exception itself. The traceback is in the log of the instance that ran the function.
+
+    Example:
+        ```python
+        try:
+            await pay("o-17", 500)
+        except synod.service.CallFailed as error:
+            print(error.kind, error.text)
+        ```
+
+    Attributes:
+        kind: The class name of the exception, such as `"ValueError"`.
+        text: The message of the exception.
     """
 
     def __init__(self, kind: str, text: str) -> None:
@@ -63,15 +74,22 @@ class RequestServer(Protocol):
 
 
 class KeyedFunction(Generic[P, R]):
-    """A function whose calls run at the owner of their key, one at a time. Arguments and result are JSON.
+    """A function whose calls run one at a time for each key, in the instance that owns the key.
 
-    Args:
-        caller: sends the calls.
-        function: a coroutine function.
-        keyed: the key's template, with names of parameters of the function, and how to run the calls.
+    Create one with the decorator `Service.writes`. Its arguments and result must be JSON-serializable.
 
-    Raises:
-        UserError: the template does not fit the function.
+    Example:
+        ```python
+        @billing.writes(key="/orders/{order_id}")
+        async def pay(order_id: str, cents: int) -> dict: ...
+
+
+        await pay("o-17", 500)
+        ```
+
+    Attributes:
+        name: The name of the function, which is unique within its service.
+        function: The undecorated function. Calling it directly does not acquire the key.
     """
 
     def __init__(self, caller: RequestServer, function: Callable[P, Awaitable[R]], keyed: Keyed) -> None:
@@ -83,7 +101,10 @@ class KeyedFunction(Generic[P, R]):
         self._names = tuple(_PARAMETER.findall(keyed.key))
         missing = [name for name in self._names if name not in self._signature.parameters]
         if missing or not self._names:
-            raise UserError(f"the key {keyed.key!r} needs names of parameters of {function.__name__}{self._signature}")
+            raise UserError(
+                f"the key {keyed.key!r} must contain at least one parameter, and only parameters of "
+                f"{function.__name__}{self._signature}"
+            )
         self.name = function.__name__
         self.function = function
         self.keyed = keyed
@@ -104,19 +125,31 @@ class KeyedFunction(Generic[P, R]):
         return await self.function(*bound.args, **bound.kwargs)  # `*rest` and `**more` are one argument each
 
     async def __call__(self, *args: P.args, **kwargs: P.kwargs) -> R:
-        """Call the function at the owner of the key. Once started, it continues even if this call is cancelled.
+        """Run the function in the instance that owns its key, and wait for the result.
+
+        Once the function has started, it runs to completion even if this call is cancelled.
+
+        Args:
+            *args: The positional arguments of the function.
+            **kwargs: The keyword arguments of the function.
+
+        Returns:
+            The function's result, after a round trip through JSON.
 
         Raises:
-            NotApplied: the key was not free in time; the function has not run.
-            OutcomeUnknown: the owner was lost while the function ran.
-            CallFailed: the function has raised an error.
+            NotApplied: The function did not run, for example because the key stayed busy. It is safe to retry.
+            OutcomeUnknown: The function may have run, but its instance failed or the function was cancelled.
+            CallFailed: The function raised an exception.
+            UserError: The service has not started, or an argument is not JSON-serializable.
         """
         bound = self._signature.bind(*args, **kwargs)
         bound.apply_defaults()
         try:
             body = json.dumps(bound.arguments).encode()
         except (TypeError, ValueError) as error:
-            raise UserError(f"the arguments of {self.name} are sent as JSON; nothing was done: {error}") from error
+            raise UserError(
+                f"the arguments of {self.name} must be JSON-serializable: {error}. The function was not called."
+            ) from error
         sent = json.loads(body)  # the key is made of what the function gets: for an enum, that is its value
         path = FUNCTIONS_PREFIX + "/".join([self.name, *(_segment(sent[name]) for name in self._names)])
         outcome = _CallResult()
@@ -134,11 +167,13 @@ def _segment(value: object) -> str:
     """
     text = str(value).replace("/", "%2F")
     if not text:
-        raise UserError("an argument that is part of the key must not be empty; nothing was done")
+        raise UserError("an argument that is part of the key must not be empty. The function was not called.")
     try:
         text.encode()
     except UnicodeEncodeError:
-        raise UserError(f"{text!r} is part of the key and has no form in UTF-8; nothing was done") from None
+        raise UserError(
+            f"{text!r} is part of the key, but cannot be encoded as UTF-8. The function was not called."
+        ) from None
     return text
 
 
@@ -185,7 +220,7 @@ class _CallResult:
         detail = members.get("detail", f"status {self._status}")
         if members.get("applied") == "no":
             raise NotApplied(f"{name} was not called: {detail}")
-        raise OutcomeUnknown(f"{name} may have run in part: {detail}")
+        raise OutcomeUnknown(f"{name} may have run partially or completely: {detail}")
 
 
 async def call_in(instance: LocalInstance, serve: Callable[[Receive], Coroutine[Any, Any, None]], body: bytes) -> None:
@@ -227,7 +262,7 @@ async def as_request(serve: Callable[[Receive], Coroutine[Any, Any, None]], body
     except asyncio.CancelledError:
         caller = asyncio.current_task()
         if task.cancelled() and caller is not None and not caller.cancelling():
-            raise OutcomeUnknown("the function was cancelled, and may have run in part") from None
+            raise OutcomeUnknown("the function was cancelled. Its work may be incomplete.") from None
         raise
     finally:
         is_left.set()
@@ -246,7 +281,9 @@ class FunctionsApp:
             UserError: there is one of this name.
         """
         if function.name in self.functions:
-            raise UserError(f"the service has a function {function.name} already: give this one another name")
+            raise UserError(
+                f"the service already has a function named {function.name}. Rename one of the two functions."
+            )
         self.functions[function.name] = function
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -268,7 +305,7 @@ class FunctionsApp:
             run = current_run()
             if error is run.refusal or isinstance(error, RunCancelled) or (isinstance(error, LockLost) and run.lost):
                 raise  # `problem_of` chooses the response for these
-            _log.exception("the function %s has failed", name)
+            _log.exception("the function %s raised an exception", name)
             status, encoded = FAILED, json.dumps({"error": type(error).__name__, "text": str(error)}).encode()
         headers = [(b"content-type", b"application/json"), (b"content-length", b"%d" % len(encoded))]
         await send({"type": "http.response.start", "status": status, "headers": headers})

@@ -86,4 +86,7 @@ async def _close(streams: list[_Stream]) -> None:
         try:
             await (asyncio.to_thread(stream.close) if isinstance(stream, GeneratorType) else stream.aclose())
         except Exception:  # noqa: BLE001 -- any error of the application
-            _log.exception("the generator %s of a streamed answer has failed at its end", stream.__qualname__)
+            _log.exception(
+                "the generator %s of a streamed response raised an exception while it was being closed",
+                stream.__qualname__,
+            )

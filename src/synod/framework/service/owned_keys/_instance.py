@@ -193,17 +193,18 @@ class LocalInstance:
         """Warn if the cell is not what the service needs or has asked for."""
         if not is_cell_named(self._hosts):
             _log.warning(
-                "no cell is named: if %s runs in several processes, each of them owns every key, and updates are lost; set "
-                "SYNOD_CELL to one cell for all of them, or to `local` for a single process",
+                "no cell is configured, so %s uses an in-process cell. If the service runs in several processes, "
+                "each of them owns every key, and updates are lost. Set SYNOD_CELL to one cell for all of them, or "
+                "to `local` for a single process.",
                 self.service,
             )
         if cell.is_in_process:
             report_sibling_workers(self.service)
         elif self._session_timeout_ms not in (None, cell.session_timeout_ms) and not _is_private(cell):
             _log.warning(
-                "%s: the cell has granted a session timeout of %d ms instead of the requested %d ms; to allow that value, "
-                "change session.timeout_ms_min or timeout_ms_max of the replicas (ZooKeeper: minSessionTimeout or "
-                "maxSessionTimeout)",
+                "%s: the cell has granted a session timeout of %d ms instead of the requested %d ms. To allow that "
+                "value, change session.timeout_ms_min or timeout_ms_max on the replicas (ZooKeeper: "
+                "minSessionTimeout or maxSessionTimeout).",
                 self.service,
                 cell.session_timeout_ms,
                 self._session_timeout_ms,
@@ -213,10 +214,10 @@ class LocalInstance:
         if state == "suspended" and (stall := stalls.explain()):
             _log.warning("%s: the connection to the cell was lost because %s", self.service, stall)
         elif state == "suspended":
-            after = "go on" if self._fenced else "get 503 if that lasts"
-            _log.warning("%s: the cell does not answer; reads go on, and writes %s", self.service, after)
+            after = "continue too" if self._fenced else "get 503 if this persists"
+            _log.warning("%s: the cell is not responding. Reads continue, and writes %s.", self.service, after)
         elif state == "expired":
-            _log.warning("%s: the session is over; this instance acquires its keys again", self.service)
+            _log.warning("%s: the session expired. This instance is acquiring its keys again.", self.service)
 
     def _client(self, session: SessionInfo | None = None) -> Cell:
         return connect_or_local(self._hosts, session_timeout_ms=self._session_timeout_ms or SESSION_MS, session=session)

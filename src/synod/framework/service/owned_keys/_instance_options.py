@@ -32,7 +32,7 @@ def session_timeout_of(given: int | None) -> int | None:
     digits = re.fullmatch(r"([0-9]{1,10})(?:\.0)?", str(value))
     if digits is None or not SESSION_TIMEOUT_MS_MIN <= int(digits[1]) <= SESSION_TIMEOUT_MS_MAX:
         raise UserError(
-            f"{source} must be a whole number of milliseconds from {SESSION_TIMEOUT_MS_MIN} to "
+            f"{source} must be an integer number of milliseconds from {SESSION_TIMEOUT_MS_MIN} to "
             f"{SESSION_TIMEOUT_MS_MAX}, such as 15000 for 15 seconds, got {value!r}"
         )
     return int(digits[1])

@@ -92,9 +92,7 @@ class InternalPort:
     ) -> None:
         secret = secrets.token_urlsafe() if secret is None else secret
         if len(secret) < SECRET_LENGTH_MIN:
-            raise UserError(
-                f"the internal port's secret needs at least {SECRET_LENGTH_MIN} characters; nothing was started"
-            )
+            raise UserError(f"the internal port's secret must have at least {SECRET_LENGTH_MIN} characters")
         self._secret = secret
         self._host = host
         self._ports = port if isinstance(port, range) else range(port, port + 1)
@@ -131,7 +129,10 @@ class InternalPort:
             found = await loop.getaddrinfo(self._host, 0, type=socket.SOCK_STREAM)
             host = str(found[0][4][0])
             if ipaddress.ip_address(host).is_unspecified:
-                raise UserError(f"{where} is no address that other instances can call: name one of this machine")
+                raise UserError(
+                    f"{where} is not an address that other instances can connect to. Set SYNOD_HOST or host= to a "
+                    "specific address of this machine."
+                )
             pair = await asyncio.to_thread(_new_certificate) if needs_tls(host, self._encrypt) else None
             if not self._config.loaded:
                 self._config.load()
@@ -139,13 +140,14 @@ class InternalPort:
             listener = _listen(found[0][0], found[0][4], self._ports)
             if listener is None:
                 raise UserError(
-                    f"the internal port cannot listen at {where}: every port is in use; nothing was started: widen the "
-                    "range (--internal-ports, SYNOD_INTERNAL_PORTS or internal_ports=). Each instance on this machine needs "
-                    "one port, and a rolling restart needs more, because old instances keep their ports while they drain"
+                    f"the internal port cannot listen on {where}: every port is in use. Widen the range "
+                    "(--internal-ports, SYNOD_INTERNAL_PORTS or internal_ports=). Each instance on this machine "
+                    "needs one port, and a rolling restart needs more, because old instances keep their ports while "
+                    "they drain."
                 )
             self._server = await loop.create_server(self._connected, sock=listener, ssl=context, backlog=_BACKLOG)
         except OSError as failure:
-            raise UserError(f"the internal port cannot listen at {where}: {failure}; nothing was started") from failure
+            raise UserError(f"the internal port cannot listen on {where}: {failure}") from failure
         port = self._server.sockets[0].getsockname()[1]
         self._peer = Peer(str(Address(host, port)), pair.cert if pair else None, self._secret)
 

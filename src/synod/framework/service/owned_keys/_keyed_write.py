@@ -148,7 +148,9 @@ class KeyedWrite:
         instance, key = self._instance, self._key
         if instance.service + key in self._chain and self._keyed.busy != "share":
             raise Problem(
-                409, f"a request that holds {key} waits for this one, which needs {key} too: use the run that there is"
+                409,
+                f"this request needs the key {key}, but it was sent by the request that holds that key, so it "
+                "would wait for itself. Do the work directly in the calling request.",
             )
         try:
             await self._read_body()
@@ -157,7 +159,9 @@ class KeyedWrite:
             until = loop.time() + wait_s
             ids = ids_of(self._scope, self._upload, self._chain)
             if ids.idempotency_key is not None and len(ids.idempotency_key.encode()) > KEY_BYTES_MAX:
-                raise Problem(400, f"the Idempotency-Key is longer than {KEY_BYTES_MAX:,} bytes; nothing was done")
+                raise Problem(
+                    400, f"the Idempotency-Key is longer than {KEY_BYTES_MAX:,} bytes. The request was not applied."
+                )
             losses = 0
             while True:
                 try:
@@ -180,14 +184,16 @@ class KeyedWrite:
                         until = loop.time() + self._keyed.wait_s  # the lost attempt may have exhausted the wait
                 if loop.time() > until:
                     why = unreachable(owner, broken)
-                    what = f"the owner of {key} could not be reached in time; nothing was done: {why}"
+                    what = f"the owner of {key} could not be reached in time: {why}. The request was not applied."
                     raise Problem(503, what, retry_after_s=1)
                 self._upload.rewind()
                 await self._wait_for_owner_change()
                 wait_s = max(until - loop.time(), 0.0)
         except Problem as problem:
             if self._maybe_applied and not problem.applied:  # never report "not applied" after an uncertain attempt
-                raise Problem(502, f"{self._maybe_applied}; the next attempt: {problem.detail}", applied=True) from None
+                raise Problem(
+                    502, f"{self._maybe_applied}. The retry failed too: {problem.detail}", applied=True
+                ) from None
             raise
         finally:
             self._upload.close()
@@ -201,7 +207,7 @@ class KeyedWrite:
         try:
             await self._upload.read(UPLOAD_S, self._app, self._scope, self._max_body_bytes)
         except BodyRejected as refused:
-            raise Problem(refused.status, f"{refused}; nothing was done") from refused.__cause__
+            raise Problem(refused.status, f"{refused}. The request was not applied.") from refused.__cause__
 
     async def _wait_for_owner_change(self) -> None:
         """Wait until the instances or their shards change, for at most `_RETRY_S`."""
@@ -246,7 +252,7 @@ class KeyedWrite:
                         if streams:
                             await close_streams(streams)
         except CallerLeft:
-            raise Problem(LEFT, "the caller has left") from None
+            raise Problem(LEFT, "the client disconnected") from None
         except KeyBusy as busy:
             more = {} if busy.holder is None else {"since": busy.holder.since, "request": busy.holder.what}
             is_repeat = False
@@ -254,7 +260,14 @@ class KeyedWrite:
             if ids.idempotency_key is not None:  # the other attempt may be here, or at the key's former owner
                 is_kept = busy.holder is not None and busy.holder.idempotency_key == ids.idempotency_key
                 is_repeat = is_kept or attempts[attempt] > 1
-            why = "another attempt of this request is under way, and may be applied; this one: " if is_repeat else ""
+            why = (
+                (
+                    "another attempt with the same Idempotency-Key is in progress, and may be applied. This attempt "
+                    "failed: "
+                )
+                if is_repeat
+                else ""
+            )
             raise Problem(status, f"{why}{busy}", applied=is_repeat, retry_after_s=1, more=more) from None
         except Elsewhere:
             raise
@@ -318,7 +331,7 @@ class KeyedWrite:
             Problem: the owner rejected this attempt, but an earlier attempt may have been applied.
         """
         if not owner.address:
-            return NotSent(f"{owner.name} takes no requests")
+            return NotSent(f"{owner.name} does not accept requests")
         instance, keyed = self._instance, self._keyed
         headers = [chain_header(self._chain)] if self._chain else []
         is_begun = False
@@ -352,10 +365,12 @@ class KeyedWrite:
         except (Misdirected, NotSent) as unseen:
             return unseen
         except (Broken, TimeoutError) as error:
-            broken = error if isinstance(error, Broken) else Broken(f"{owner.name} is gone", is_begun=is_begun)
+            broken = (
+                error if isinstance(error, Broken) else Broken(f"{owner.name} stopped responding", is_begun=is_begun)
+            )
             if broken.is_begun:
                 ResponseFinalizer.of(self._scope).is_broken_off = True
-                _log.info("%s: the response to a write to %s broke off: %s", instance.service, self._key, broken)
+                _log.info("%s: the response to a write to %s was cut short: %s", instance.service, self._key, broken)
                 raise expected(broken) from None  # the owner logs the cause
             return broken
         finally:

@@ -87,7 +87,7 @@ class InstanceLifecycle:
         except asyncio.CancelledError:
             task = asyncio.current_task()
             if starting.cancelled() and task is not None and not task.cancelling():
-                raise NotApplied(f"{self._service} was closed while it started; nothing was done") from None
+                raise NotApplied(f"the service {self._service} was closed while it was starting") from None
             raise
 
     def _has_started(self, _starting: asyncio.Task[LocalInstance]) -> None:
@@ -110,7 +110,8 @@ class InstanceLifecycle:
         """
         if self.instance is None and self._refuses_to_join:
             detail = (
-                "this instance has left the service; nothing was done: retry at another one, or start this one again"
+                "this instance has left the service. The request was not applied. Retry on another instance, or "
+                "restart this instance."
             )
             raise Problem(503, detail, retry_after_s=1)
         self.is_unattended = self.is_unattended or (self.instance is None and self._starting is None)

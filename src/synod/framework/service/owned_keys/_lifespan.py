@@ -83,7 +83,8 @@ class Lifespan:
                 raise
             elif "lifespan" not in str(error) and not isinstance(error, AssertionError):  # so say Django and others
                 _log.warning(
-                    "the application has failed in its lifespan, and the instance starts without one", exc_info=error
+                    "the application raised an exception in its lifespan, so the instance starts without a lifespan",
+                    exc_info=error,
                 )
         if not self._is_over:
             await self._run_without_app()
@@ -109,7 +110,7 @@ class Lifespan:
 
     async def _send_from_app(self, message: Message) -> None:
         if not message["type"].startswith("lifespan."):
-            raise _NoRequest(f"{message['type']} is no answer to the lifespan; it was not sent")
+            raise _NoRequest(f"{message['type']} is not a valid response to this lifespan event, and was not sent")
         if message["type"] == "lifespan.startup.complete":
             await self._begin(message)
             return
@@ -178,6 +179,6 @@ class StartupGate:
             await asyncio.wait({asyncio.wrap_future(self._end)}, timeout=STARTUP_S)
         if not self._end.done():
             raise UserError(
-                f"the service {self._service} has not started, because the application's lifespan is still starting; "
-                "nothing was done: do not wait for one of its functions in the lifespan, call it from a task or a job"
+                f"the service {self._service} has not started, because the application's lifespan is still starting. "
+                "The function was not called. Call it from a task or a job, and do not wait for it in the lifespan."
             )

@@ -45,7 +45,8 @@ class MiddlewareDeadline:
         if limit.expired():
             await Problem(
                 503,
-                f"the middleware around the service has not let the request through within {ARRIVAL_S:g} s; nothing was done",
+                f"the middleware around the service did not let the request through within {ARRIVAL_S:g} s. The "
+                "request was not applied.",
                 retry_after_s=1,
             ).respond(send)
 

@@ -24,8 +24,8 @@ def unreachable(owner: Instance, failure: Exception | None) -> str:
     if not isinstance(cause, OSError):  # the instance has responded: its keys are moving
         return f"the last attempt went to {owner.address or owner.name}"
     return (
-        f"{owner.address} accepts no connection ({str(cause) or 'timed out'}); if this lasts, open that port in the "
-        "firewall between the instances"
+        f"{owner.address} is not accepting connections ({str(cause) or 'timed out'}); if this persists, open that "
+        "port in the firewall between the instances"
     )
 
 

@@ -67,36 +67,61 @@ _WITH_KEY: Final = (Keyed, Creates)
 
 
 class Service:
-    """An ASGI application whose writes to one key run one at a time, across all instances.
+    """Wrap an ASGI application so that writes to the same key run one at a time, across all of its instances.
 
-        app = synod.Service("inventory", app, key="/items/{sku}")
+    A key identifies one resource, such as `/items/sku-17`, and is derived from the request's path. Every key is owned
+    by one instance. A write that arrives at another instance is forwarded to the owner. Reads run concurrently wherever
+    they arrive. The instances find each other through the cell, synod's cluster of replicas.
 
-    Every instance runs the same program, and finds the others through the cell that `SYNOD_CELL` names. Requests may reach
-    any instance, and reads run concurrently. `key`, `keys` and the decorator `synod.writes` declare which requests write to
-    which key. The attributes of the application, such as `state` and `dependency_overrides`, are available on the service.
+    The service is itself an ASGI application, and starts and stops with the server's lifespan. Without a server, use
+    `async with service`. Attributes of the wrapped application, such as `state` and `dependency_overrides`, are
+    available on the service.
+
+    Example:
+        ```python
+        import synod
+        from fastapi import FastAPI
+
+        api = FastAPI()
+
+
+        @api.post("/items/{sku}/restock")
+        async def restock(sku: str) -> None: ...  # no other write to this item runs now
+
+
+        app = synod.Service("shop", api, key="/items/{sku}")  # synod run shop:app --instances 3
+        ```
 
     Args:
-        name: the name of the service, the same in all instances.
-        app: the application; None for a service of plain functions: see `writes`.
-        key: a template such as `/items/{sku}`, or several: all writes to that path and below it share a key.
-        keys: an alternative to decorators: `{"POST /chats/{chat}/run": Keyed(busy="refuse"), "POST /login": unkeyed()}`.
-        cell: the cell's addresses; None is the cell that `SYNOD_CELL` or the user's `client.toml` names, else one inside
-            this process, for development.
-        fenced: every write of a request is made in `synod.fenced(connection)`, with the request's own key. Then writes continue
-            while the cell is unreachable, keys move sooner when an instance is lost, and a write whose instance was lost
-            is retried. Checking `synod.current_run().token` yourself is not enough: the retry would be applied again.
-        strict: respond with 500 to a write that has no key and is not `unkeyed`, and do not run it.
-        host: the address at which other instances reach this machine; None uses `SYNOD_HOST`, else the address that this
-            machine has on the way to the cell.
-        weight: the share of the keys, relative to the other instances.
-        drain_s: maximum seconds that shutdown waits for requests in flight; None is 30, or the longest `run_s` that you set.
-        session_timeout_ms: how long the cell waits for an unresponsive instance; None uses `SYNOD_SESSION_TIMEOUT_MS`, else 4,000.
-        internal_ports: the ports for traffic between instances, such as "7200-7210"; None uses `SYNOD_INTERNAL_PORTS`, else
-            any free port.
-        max_body_bytes: the largest body of a keyed write; None is the application's own limit, else 1 GiB.
+        name: The name of the service, which must be the same in all instances.
+        app: The ASGI application. Omit it for a service that has only keyed functions (see `Service.writes`).
+        key: A key template such as `"/items/{sku}"`, or a list of templates. All writes to that path and to the paths
+            below it share a key.
+        keys: Declarations for single routes, as an alternative to decorators. For example,
+            `{"POST /chats/{chat}/run": synod.Keyed(busy="refuse"), "POST /login": synod.unkeyed()}`.
+        cell: The addresses of the cell. By default they come from `SYNOD_CELL` or your client config file. If no cell
+            is configured, the service logs a warning and uses an in-process cell, which does not protect you against
+            writes in other processes.
+        fenced: Set this to `True` if every request makes all of its writes inside `synod.fenced(connection)`, with the
+            request's own key. Writes then continue while the cell is unreachable, failover is faster, and a write
+            with an `Idempotency-Key` is retried if its instance fails. Checking `synod.current_run().token` yourself
+            is not enough, because the retry would be applied twice. All instances must use the same value.
+        strict: Whether to reject a write with 500 if it has no key and is not declared with `synod.unkeyed()`. By
+            default, such a write runs and the service logs a warning.
+        host: The address at which other instances reach this machine. The default is `SYNOD_HOST`, or else this
+            machine's address on the route to the cell.
+        weight: This instance's share of the keys, relative to the other instances. The default is 1.
+        drain_s: How many seconds a graceful shutdown waits for requests in flight. The default is 30, or the longest
+            `run_s` that you set, whichever is greater.
+        session_timeout_ms: How long an unresponsive instance keeps its keys, in milliseconds. The default is
+            `SYNOD_SESSION_TIMEOUT_MS`, or else 4,000.
+        internal_ports: The ports for traffic between instances, such as `"7200-7210"`. The default is
+            `SYNOD_INTERNAL_PORTS`, or else any free port.
+        max_body_bytes: The maximum body size of a keyed write. The default is the application's own limit, or 1 GiB if
+            it has none. A larger body gets 413.
 
     Raises:
-        UserError: an argument is not valid.
+        UserError: An argument is invalid.
     """
 
     def __init__(
@@ -142,23 +167,52 @@ class Service:
     def writes(
         self, *, key: str, busy: Busy = "wait", wait_s: float = WAIT_S, run_s: float = RUN_S, read_only: bool = False
     ) -> Callable[[Callable[P, Awaitable[R]]], KeyedFunction[P, R]]:
-        """Decorate a coroutine function, so that its calls run one at a time in the instance that owns their key.
+        """Turn an `async def` function into a keyed function, whose calls run one at a time for each key.
+
+        You can call the function in any instance once the service has started. It runs in the instance that owns the
+        key, so its arguments and result must be JSON-serializable.
+
+        Example:
+            ```python
+            billing = synod.Service("billing")
+
 
             @billing.writes(key="/orders/{order_id}")
-            async def pay(order_id: str, cents: int) -> dict: ...
+            async def pay(order_id: str, cents: int) -> dict:
+                return {"order": order_id, "paid": cents}
 
-            await pay("o-17", 500)    # in any instance
 
-        Arguments and result are JSON. The service must have started. The other arguments are those of `Keyed`.
+            async with billing:
+                print(await pay("o-17", 500))
+            ```
+
+        Args:
+            key: The key template. Its parameters are names of the function's parameters.
+            busy: What a call does while another call or request holds its key. `"wait"`, the default, waits in line.
+                `"refuse"` raises `NotApplied`. `"replace"` cancels the holder and runs once the holder has finished.
+                `"share"` runs concurrently with the holder.
+            wait_s: The longest wait for the key, in seconds. The default is 4. After that, the call raises
+                `NotApplied`.
+            run_s: The time limit of the function, in seconds. The default is 60. After that, the function is cancelled
+                and the call raises `OutcomeUnknown`.
+            read_only: Whether the function holds the key without writing to your database. A service with
+                `fenced=True` then does not warn about a missing `synod.fenced` block. The default is `False`.
+
+        Returns:
+            A decorator that returns a `KeyedFunction`.
 
         Raises:
-            UserError: the key names no parameter of the function, or the service has started already.
+            UserError: The function is not `async def`, the key does not match its parameters, another keyed function
+                has the same name, or the service has already started.
         """
         keyed = Keyed(key, busy, wait_s, run_s, read_only).checked()
 
         def add(function: Callable[P, Awaitable[R]]) -> KeyedFunction[P, R]:
             if self._keys.table.rules:
-                raise UserError(f"the service {self.name} has started: mark {function.__name__} before that")
+                raise UserError(
+                    f"cannot add {function.__name__}: the service {self.name} has already started. Decorate all "
+                    "functions before the service starts."
+                )
             made = KeyedFunction(self, function, keyed)
             self._keys.functions.add(made)
             return made
@@ -166,13 +220,13 @@ class Service:
         return add
 
     def route_keys(self) -> tuple[list[RouteKey], list[str]]:
-        """List the routes with their keys, as `synod routes` does. The service need not have started.
+        """List the routes with their keys, as `synod routes` does. This works before the service has started.
 
         Returns:
-            The routes, and a warning for each pair of keys that may belong to one resource.
+            A `RouteKey` for each route, and a warning for each pair of keys that may belong to the same resource.
 
         Raises:
-            UserError: the service has no keys, or they contradict each other.
+            UserError: The service has no keys, or its keys contradict each other.
         """
         return self._keys.report()
 
@@ -225,10 +279,18 @@ class Service:
         await self.close()
 
     async def start(self, state: dict[str, Any] | None = None) -> None:
-        """Join the other instances. Servers do this through the lifespan; else the first request does it.
+        """Connect to the cell and join the other instances of the service.
+
+        You rarely need to call this. A server starts the service through the ASGI lifespan, and so does
+        `async with service`. If the server has no lifespan, the first request starts the service.
 
         Args:
-            state: what the application's lifespan has set, for each request.
+            state: The lifespan state that the application should see in forwarded requests. The default is none.
+
+        Raises:
+            UserError: The keys are invalid or conflict with the keys of running instances, or the internal port cannot
+                be opened.
+            SynodError: The cell cannot be reached.
         """
         await self._lifecycle.start(state)
 
@@ -273,7 +335,11 @@ class Service:
         await self._lifecycle.begin_to_leave()
 
     async def close(self) -> None:
-        """Hand the keys off, wait for the requests in flight, and leave the service."""
+        """Shut down gracefully: hand the keys to other instances, wait for requests in flight, and leave the service.
+
+        Requests that are still running after `drain_s` are cancelled. The ASGI lifespan and `async with service`
+        call this method for you.
+        """
         await self._lifecycle.close()
 
     @property
@@ -288,7 +354,7 @@ class Service:
 
     @property
     def drain_s(self) -> float:
-        """Maximum seconds that shutdown waits for requests in flight."""
+        """How many seconds a graceful shutdown waits for requests in flight. You can assign a new value."""
         return max(DRAIN_S, self.longest_run_s or 0.0) if self._drain_s is None else self._drain_s
 
     @drain_s.setter
@@ -302,15 +368,18 @@ class Service:
 
     @property
     def cell(self) -> Cell:
-        """This instance's client of the cell, for locks, rate limits and `Transport`. Do not close it.
+        """This instance's client of the cell, which you can use for locks, rate limits and `Transport`.
+
+        The service owns the client, so do not close it. The client is available in request handlers and inside
+        `async with service`. In the application's lifespan, use `synod.connect()` instead.
 
         Raises:
-            UserError: the service has not started.
+            UserError: The service has not started.
         """
         if self._instance is None:
             raise UserError(
-                f"the service {self.name} has not started, so it has no client yet: use `service.cell` in a request "
-                "handler or inside `async with service`; in the application's lifespan, use `synod.connect()`"
+                f"the service {self.name} has not started, so it has no client yet. Use `service.cell` in a request "
+                "handler or inside `async with service`. In the application's lifespan, use `synod.connect()`."
             )
         return self._instance.cell
 
@@ -334,7 +403,7 @@ class Service:
             await run_without_key(self._app, scope, receive, send)
             return
         if scope["path"].startswith(FUNCTIONS_PREFIX):
-            await Problem(404, "functions are called from inside the cluster").respond(send)
+            await Problem(404, "keyed functions can only be called by instances of the service").respond(send)
             return
         deadline = scope.get(DEADLINE_IN_SCOPE)
         if deadline is not None:  # a forwarded request, which `_serve_internal` sent through the outer application
@@ -370,7 +439,10 @@ class Service:
             await self._startup.wait()
         instance = self._instance
         if instance is None or instance.loop is None:
-            raise UserError(f"the service {self.name} has not started; nothing was done: use `async with` or a server")
+            raise UserError(
+                f"the service {self.name} has not started, so the function was not called. Start the service with "
+                "`async with`, or run it in a server."
+            )
         await call_in(instance, partial(self._serve, scope, send=send, is_internal=False), body)
 
     async def _serve(self, scope: Scope, receive: Receive, send: Send, *, is_internal: bool) -> None:
@@ -389,7 +461,10 @@ class Service:
             if not isinstance(mark, _WITH_KEY):
                 if path.startswith(FUNCTIONS_PREFIX):
                     raise Problem(
-                        503, "the owner runs another version, which does not have this function", retry_after_s=1
+                        503,
+                        "the owner of the key runs another version of the application, which does not have this "
+                        "function",
+                        retry_after_s=1,
                     )
                 respond = without_applied_header(send)
                 if mark is None and writes_by_method(scope):
@@ -425,6 +500,6 @@ class Service:
             await problem.respond(send)
         except CancelledError:  # the server is shutting down, and no longer waits for this request
             with suppress(Exception):  # the response may have started
-                what = "this instance has ended while it processed the request, which may have been applied"
+                what = "this instance shut down while it was handling the request. The request may have been applied."
                 await Problem(503, what, applied=True).respond(send)
             raise

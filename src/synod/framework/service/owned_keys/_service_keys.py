@@ -37,15 +37,22 @@ _DRAWS_MAX: Final = 200
 
 
 class RouteKey(NamedTuple):
-    """One row of `synod routes`.
+    """A route and its key, as returned by `Service.route_keys` and shown by `synod routes`.
 
-    Args:
-        method: the HTTP method; "WEBSOCKET"; or "*" for a template or a mounted application.
-        path: the route's path.
-        kind: "writes" and "creates" have a key. "unkeyed" is exempt, "read" and "websocket" need none, "unprotected" is a write
-            without a key, and "unknown" is an application whose routes cannot be read.
-        key: the template of the key; None unless the kind is "writes".
-        options: how the requests hold their key; None if they have none.
+    Example:
+        ```python
+        routes, warnings = app.route_keys()
+        assert not [route.path for route in routes if route.kind == "unprotected"]
+        ```
+
+    Attributes:
+        method: The HTTP method, `"WEBSOCKET"`, or `"*"` for a key template or a mounted application.
+        path: The route's path.
+        kind: `"writes"` and `"creates"` have a key. `"read"` and `"websocket"` need no key, and `"unkeyed"` is declared
+            to need none. `"unprotected"` is a write without a key. `"unknown"` is an application whose routes synod
+            cannot read.
+        key: The key template, or `None` unless `kind` is `"writes"`.
+        options: The route's options, such as `busy` and `run_s`, or `None` if the route has no key.
     """
 
     method: str
@@ -125,8 +132,8 @@ class ServiceKeys:
         table = self._planned()
         if not any(options_of(rule.mark) for rule in table.rules):
             raise UserError(
-                f"the service {self._service} has no keys; nothing was started: give `key`, such as key='/items/{{id}}', or "
-                "mark its routes with @synod.writes()"
+                f"the service {self._service} has no keys, so it cannot start. Pass `key`, such as "
+                f"key='/items/{{id}}', or decorate its routes with @synod.writes()."
             )
         return table
 

@@ -37,9 +37,9 @@ def warn_unfenced(instance: LocalInstance, scope: Scope, key: str) -> None:
         return
     warned.add((scope["method"], route))
     _log.warning(
-        "%s: %s %s succeeded without a synod.fenced block, although the service has fenced=True. A retry would apply it twice, "
-        "and an instance that has lost the key could overwrite newer data. Write inside `with synod.fenced(connection):`, or "
-        "mark a route that writes nothing with @synod.writes(read_only=True)",
+        "%s: %s %s succeeded without a synod.fenced block, although the service has fenced=True. A retry would apply "
+        "it twice, and an instance that has lost the key could overwrite newer data. Write inside `with "
+        "synod.fenced(connection):`, or decorate a route that writes nothing with @synod.writes(read_only=True)",
         instance.service,
         scope["method"],
         scope["path"],

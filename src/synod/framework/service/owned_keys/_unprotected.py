@@ -18,8 +18,8 @@ UNKNOWN_ROUTES_MAX: Final = 100
 """Maximum number of warnings for paths that match no known route, since callers can invent any number of them."""
 
 CURE: Final = (
-    "add @synod.writes() or @synod.creates() to the handler, or cover its path with `key=` or `keys=`; if it needs no key, "
-    "declare that with synod.unkeyed()"
+    "Add @synod.writes() or @synod.creates() to the handler, or cover its path with `key=` or `keys=`. If it needs "
+    "no key, declare that with synod.unkeyed()."
 )
 
 _ID: Final = re.compile(r"(?<=/)(?!v\d+(?:/|$))[^/]*\d[^/]*")
@@ -62,7 +62,11 @@ class UnprotectedWrites:
         """
         if self._is_strict:
             what = f"{scope['method']} {scope['path']}"
-            raise Problem(500, f"no template of the service {self._service} covers {what}, so it was not run: {CURE}")
+            raise Problem(
+                500,
+                f"no key is declared for {what}, and the service {self._service} has strict=True. The request was not "
+                f"applied. {CURE}",
+            )
         name = f"{scope['method']} {_ID.sub('{id}', scope['path'])[:200]!r}" if route is None else str(route)
         if name in self._reported or (route is None and self._unknown_count >= UNKNOWN_ROUTES_MAX):
             return send
@@ -85,10 +89,12 @@ class UnprotectedWrites:
         self._unknown_count += not is_known
         if is_forwarded:
             _log.warning(
-                "%s: another instance has a template for %s, and this one has none; that ends with a rolling restart, "
-                "unless two applications have the same name",
+                "%s: another instance has a key for %s, but this instance does not. That is normal during a rolling "
+                "restart. Otherwise, check whether two applications use the same service name.",
                 self._service,
                 name,
             )
         else:
-            _log.warning("%s: no template covers %s, so these writes run concurrently: %s", self._service, name, CURE)
+            _log.warning(
+                "%s: no key is declared for %s, so these writes run concurrently. %s", self._service, name, CURE
+            )

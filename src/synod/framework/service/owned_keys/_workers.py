@@ -48,9 +48,9 @@ def report_sibling_workers(service: str) -> None:
         _claims[key] = claim_name(f"synod-{parent_pid}-{hashlib.sha256(service.encode()).hexdigest()[:16]}")
         if _claims[key] is None:
             _log.error(
-                "%s runs in several workers of %s, and each worker has a cell of its own, so writes to one key run at the "
-                "same time and updates are lost; run `synod up` and set SYNOD_CELL to its address, or use `synod run "
-                "--instances N`, or use one worker",
+                "%s runs in several workers of %s, and each worker has a separate cell, so writes to one key run "
+                "concurrently and updates are lost. Run `synod up` and set SYNOD_CELL to its address, or use `synod "
+                "run --instances N`, or use one worker.",
                 service,
                 server,
             )

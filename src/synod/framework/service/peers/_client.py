@@ -116,9 +116,7 @@ class PeerClient:
             try:
                 await response.begin(answer_s)
                 if response.status == 403 and WRONG_SECRET in response.headers:
-                    raise NotSent(
-                        f"{peer.address} is no longer the instance that was meant: the request was not applied"
-                    )
+                    raise NotSent(f"{peer.address} now belongs to a different instance: the request was not applied")
             except BaseException as failure:
                 await response.aclose()
                 if kept is None or response.is_body_taken or not _can_repeat(failure, is_read=is_read):
@@ -161,7 +159,7 @@ class PeerClient:
             pool.connecting -= 1
         if self._is_closed:
             connection.close()
-            raise NotSent("this side is closing: nothing was sent")
+            raise NotSent("this process is closing its connections: nothing was sent")
         return connection
 
     def _close_unused(self) -> None:
@@ -196,7 +194,7 @@ class _Pool:
         self.connecting = 0
         self.context = None if peer.certificate is None else _only(peer.certificate)
         if self.context is None and not is_loopback(self.host):
-            raise ValueError("it has no certificate, and the secret must not leave this machine in plain text")
+            raise ValueError("it has no certificate, and the secret must not leave this machine unencrypted")
 
     def take(self) -> Connection | None:
         """Return the kept connection that was used last, so that the others can be closed."""
@@ -215,7 +213,7 @@ def _only(certificate: str) -> ssl.SSLContext:
     try:
         context.load_verify_locations(cadata=certificate)
     except ssl.SSLError as failure:
-        raise ValueError(f"its certificate is damaged: {failure}") from failure
+        raise ValueError(f"its certificate is invalid: {failure}") from failure
     return context
 
 

@@ -259,7 +259,9 @@ class Connection(asyncio.Protocol):
             if length is None:
                 self._transport.write(b"0\r\n\r\n")
             elif sent != length:
-                raise ValueError(f"the request's body does not have the {length} bytes that its headers promise")
+                raise ValueError(
+                    f"the request body does not have the {length} bytes that its Content-Length header specifies"
+                )
         except Exception as failure:  # noqa: BLE001 - raised again where the response is read
             self._upload = None
             self._end(failure)
@@ -286,7 +288,7 @@ class Connection(asyncio.Protocol):
         if left > 0:
             response.limit = self._loop.call_later(left, self.limit, response, seconds)
             return
-        failure = self._broken(f"gave no answer within {seconds:g} s")
+        failure = self._broken(f"did not respond within {seconds:g} s")
         failure.__cause__ = TimeoutError()
         self._end(failure)
 
@@ -304,7 +306,7 @@ class Connection(asyncio.Protocol):
 
     def abort(self) -> None:
         """Close the connection immediately; its request fails."""
-        self._end(self._broken("is no longer asked, since this side is closing"))
+        self._end(self._broken("was disconnected because this process is closing its connections"))
 
     def _finish(self, response: PeerResponse) -> None:
         """Keep the connection after a complete response, unless something is left over."""
@@ -370,7 +372,7 @@ class Connection(asyncio.Protocol):
             self._response.wake()
             self._end(None)
             return
-        failure = self._broken("closed the connection before its answer was complete")
+        failure = self._broken("closed the connection before its response was complete")
         failure.__cause__ = exc
         self._end(failure)
 

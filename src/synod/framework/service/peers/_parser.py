@@ -85,12 +85,12 @@ class ResponseParser:
         Raises:
             Malformed: the connection must be closed.
         """
-        assert self._parser is not None, "an answer that is complete gets no more data"
+        assert self._parser is not None, "a complete response gets no more data"
         try:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as failure:
             if not self.is_complete:
-                raise Malformed(f"an answer that is not HTTP/1.1 ({failure})") from failure
+                raise Malformed(f"a response that is not HTTP/1.1 ({failure})") from failure
             self.is_reusable = False  # the bytes after the response are junk
         if self.is_complete:
             self._parser = None  # which refers to this object

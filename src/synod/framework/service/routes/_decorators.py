@@ -20,17 +20,24 @@ _BUSY: Final = ("wait", "refuse", "replace", "share")
 
 
 class Keyed(NamedTuple):
-    """How the requests of one template are run.
+    """The key and options of a route, for `Service(keys=...)`. This is `@synod.writes()` without a decorator.
 
-    Args:
-        key: the template of the key, such as `/items/{sku}`. None uses the service's `key` that covers the path, else the
-            path up to its last parameter.
-        busy: what a request does while another one holds its key: "wait" until the key is free; "refuse" responds with 409;
-            "replace" cancels the other request and waits for it to finish; "share" runs concurrently with it.
-        wait_s: maximum seconds to wait for the key.
-        run_s: maximum seconds for the request, including its response.
-        read_only: the request holds the key but writes nothing to the database, like a cancel button. A service with
-            `fenced=True` then expects no `synod.fenced` block in it.
+    Example:
+        ```python
+        app = synod.Service("chat", api, keys={"POST /chats/{chat}/run": synod.Keyed(busy="refuse", run_s=900)})
+        ```
+
+    Attributes:
+        key: The key template, such as `"/items/{sku}"`. By default, the route uses the service's `key` if that covers
+            its path, and otherwise its own path up to the last parameter.
+        busy: What a request does while another request holds its key. `"wait"`, the default, waits in line.
+            `"refuse"` responds with 409. `"replace"` cancels the other request and runs once that request has
+            finished. `"share"` runs concurrently with the other request, in the same instance.
+        wait_s: The longest wait for the key, in seconds. The default is 4. After that, the response is 423.
+        run_s: The time limit of the request in seconds, including its response and background tasks. The default is
+            60. After that, the request is cancelled and the response is 504.
+        read_only: Whether the request holds the key without writing to your database, like a cancel button. A service
+            with `fenced=True` then does not warn about a missing `synod.fenced` block. The default is `False`.
     """
 
     key: str | None = None
@@ -46,9 +53,9 @@ class Keyed(NamedTuple):
             UserError: they are not.
         """
         if self.busy not in _BUSY:
-            raise UserError(f"busy is one of {', '.join(map(repr, _BUSY))}, not {self.busy!r}")
+            raise UserError(f"busy must be one of {', '.join(map(repr, _BUSY))}, got {self.busy!r}")
         return self._replace(
-            wait_s=arguments.seconds(self.wait_s, "the wait for a key"), run_s=arguments.seconds(self.run_s, "a run")
+            wait_s=arguments.seconds(self.wait_s, "wait_s"), run_s=arguments.seconds(self.run_s, "run_s")
         )
 
 
@@ -83,25 +90,35 @@ def writes(
     run_s: float = RUN_S,
     read_only: bool = False,
 ) -> Callable[[F], F]:
-    """Declare that a route writes to a key. `synod.Service` runs the requests for one key one at a time.
+    """Declare that a route writes to a key. A `synod.Service` runs the requests for each key one at a time.
 
-        @app.post("/chats/{chat}/run")
+    Put this decorator below the route decorator of your framework. A GET handler with this decorator holds its key
+    too. On a class or a Django view function, the decorator applies only to POST, PUT, PATCH and DELETE.
+
+    Example:
+        ```python
+        @api.post("/chats/{chat}/run")
         @synod.writes(busy="refuse", run_s=900)
         async def run(chat: str) -> StreamingResponse: ...
+        ```
 
     Args:
-        key: the template of the key. None uses the service's `key` that covers the path, else the path up to its last
-            parameter.
-        busy: what a request does while another one holds its key; see `Keyed`.
-        wait_s: maximum seconds to wait for the key.
-        run_s: maximum seconds for the request, including its response.
-        read_only: the request holds the key but writes nothing to the database; see `Keyed`.
+        key: The key template, such as `"/items/{sku}"`. By default, the route uses the service's `key` if that covers
+            its path, and otherwise its own path up to the last parameter.
+        busy: What a request does while another request holds its key. `"wait"`, the default, waits in line.
+            `"refuse"` responds with 409. `"replace"` cancels the other request and runs once that request has
+            finished. `"share"` runs concurrently with the other request, in the same instance.
+        wait_s: The longest wait for the key, in seconds. The default is 4. After that, the response is 423.
+        run_s: The time limit of the request in seconds, including its response and background tasks. The default is
+            60. After that, the request is cancelled and the response is 504.
+        read_only: Whether the request holds the key without writing to your database, like a cancel button. A service
+            with `fenced=True` then does not warn about a missing `synod.fenced` block. The default is `False`.
 
     Returns:
         A decorator for a handler of FastAPI, Starlette, Litestar or Django.
 
     Raises:
-        UserError: an argument is not valid.
+        UserError: An argument is invalid, or the decorator is used without parentheses.
     """
     if callable(key):
         raise UserError("write @synod.writes() with parentheses")
@@ -110,34 +127,51 @@ def writes(
 
 
 def creates(*, wait_s: float = WAIT_S, run_s: float = RUN_S) -> Creates:
-    """Declare that a route creates a resource, whose id is not in the path yet.
+    """Declare that a route creates a resource, so its path does not contain an ID yet.
 
-        @app.post("/orders")
+    The key is derived from the path and the `Idempotency-Key` header, or is random if there is no such header.
+    Different creations run concurrently, while a retry waits for the first attempt. If the handler writes inside
+    `synod.fenced`, the retry gets the result of the first attempt.
+
+    If the service's `key` covers the route, as `/orders/{order_id}` covers `POST /orders/{order_id}/items`, the route
+    keeps that key.
+
+    Example:
+        ```python
+        @api.post("/orders")
         @synod.creates()
         async def create(order: NewOrder) -> Order: ...
-
-    The key is derived from the path and the `Idempotency-Key` header, and is random without that header. So creations run in
-    parallel, `synod.fenced` works in them, and a retry finds the first attempt's result. If the service's `key` covers the
-    route, as `/orders/{order_id}` covers `POST /orders/{order_id}/items`, the route keeps that key.
+        ```
 
     Args:
-        wait_s: maximum seconds that a retry waits for an earlier attempt.
-        run_s: maximum seconds for the request, including its response.
+        wait_s: How many seconds a retry waits for an earlier attempt. The default is 4.
+        run_s: The time limit of the request in seconds, including its response. The default is 60.
 
     Returns:
-        A decorator for a handler. It is also a value for `Service(keys={"POST /orders": synod.creates()})`.
+        A decorator for a handler. You can also use it as a value in `Service(keys={"POST /orders": synod.creates()})`.
 
     Raises:
-        UserError: an argument is not valid.
+        UserError: An argument is invalid.
     """
     return Creates(Keyed(wait_s=wait_s, run_s=run_s).checked())
 
 
 def unkeyed() -> Unkeyed:
-    """Declare that a write needs no key, such as a login or a search. It runs without a warning, even with `strict=True`.
+    """Declare that a route needs no key, although its method is a write. Examples are a login and a search.
+
+    Requests to the route run concurrently and cause no warning, even with `strict=True`. The declaration also takes the
+    route out of the service's `key`. In that case, use it only for routes that are safe to retry, because `Transport`
+    may retry them if the service has `fenced=True`.
+
+    Example:
+        ```python
+        @api.post("/login")
+        @synod.unkeyed()
+        async def login(credentials: Credentials) -> Token: ...
+        ```
 
     Returns:
-        A decorator for a handler. It is also a value for `Service(keys={"POST /login": synod.unkeyed()})`.
+        A decorator for a handler. You can also use it as a value in `Service(keys={"POST /login": synod.unkeyed()})`.
     """
     return Unkeyed()
 

@@ -38,8 +38,8 @@ def django_routes(mount: Route) -> Iterator[Route]:
         patterns = importlib.import_module("django.urls").get_resolver().url_patterns
     except Exception as error:  # noqa: BLE001 -- Django reports it with each request, or imports the views in a thread
         _log.warning(
-            "cannot read Django's URLconf (%r), so decorators on views and path converters are ignored: fix the import, "
-            "or declare the keys with `keys=`",
+            "cannot read Django's URLconf (%r), so decorators on views and path converters are ignored. Fix the "
+            "import, or declare the keys with `keys=`.",
             error,
         )
         yield mount
@@ -59,8 +59,8 @@ def _routes_in(patterns: Iterable[Any], prefix: Route, *, is_readable: bool) -> 
                 yield from _methods(entry.callback, found)
             elif any(options_of(route.mark) for route in _methods(entry.callback, found)):
                 raise UserError(
-                    f"cannot derive a key from the URL pattern {str(entry.pattern)!r} of {entry.lookup_str}; nothing was "
-                    "started: use django.urls.path for it, or remove the decorator and declare its key with `keys=`"
+                    f"cannot derive a key from the URL pattern {str(entry.pattern)!r} of {entry.lookup_str}. Use "
+                    "django.urls.path for it, or remove the decorator and declare its key with `keys=`."
                 )
 
 

@@ -65,8 +65,8 @@ def _named_keys(rules: Sequence[RouteRule]) -> dict[str, str]:
             other = first.setdefault(resource, rule)
             if paths.shape(other.key) != paths.shape(rule.key):
                 raise UserError(
-                    f"{other.route} has the key {other.key} and {rule.route} has the key {rule.key}, although both write "
-                    "to the same resource; nothing was started: give them the same key"
+                    f"{other.route} has the key {other.key} and {rule.route} has the key {rule.key}, although both "
+                    "write to the same resource. Give them the same key."
                 )
     own = {paths.shape(rule.key): paths.shape(rule.key) for rule in rules if rule.is_named}
     return own | {resource: paths.shape(rule.key) for resource, rule in first.items()}

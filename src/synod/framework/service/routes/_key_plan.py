@@ -90,11 +90,13 @@ def declared(text: str, mark: Mark) -> RouteRule:
         )
     found = _TEMPLATE.fullmatch(text.strip()) if isinstance(text, str) else None
     if found is None:
-        raise UserError(f"{text!r} is no template for keys: its path must begin with a slash, as in '/items/{{sku}}'")
+        raise UserError(
+            f"{text!r} is not a valid key template: its path must start with a slash, as in '/items/{{sku}}'"
+        )
     method, path, named = (found[1] or "").upper(), found[2].rstrip("/") or "/", found[3]
     if isinstance(mark, Keyed):
         if named and mark.key and named != mark.key:
-            raise UserError(f"{text!r} names its key twice, also as {mark.key!r}; nothing was started: keep one")
+            raise UserError(f"{text!r} specifies its key twice, the second time as {mark.key!r}. Remove one of them.")
         mark = mark._replace(key=named or mark.key).checked()
     elif named or (isinstance(mark, Creates) and not method):
         raise UserError(f"{text!r} must be a method and a path without `key=`, such as 'POST /orders'")
@@ -111,9 +113,9 @@ def _rule_of(route: Route) -> RouteRule:
     mark = route.mark
     if route.method == WEBSOCKET and options_of(mark) is not None:
         raise UserError(
-            f"the websocket route {route.path} cannot have a key, because a connection cannot move to the key's owner; "
-            "nothing was started: put the decorator on an HTTP route, and call that route from the websocket with "
-            "synod.Transport(service.cell)"
+            f"the websocket route {route.path} cannot have a key, because a connection cannot move to the key's "
+            "owner. Put the decorator on an HTTP route, and call that route from the websocket with "
+            "synod.Transport(service.cell)."
         )
     if not isinstance(mark, Keyed):
         return RouteRule(route, mark)
@@ -125,14 +127,14 @@ def _rule_of(route: Route) -> RouteRule:
     missing = [name for name in paths.names(mark.key) if name not in paths.names(route.path)]
     if missing or not mark.key.startswith("/") or "{" in paths.PARAMETER.sub("", mark.key) or not mark.key.strip("/"):
         why = f"its path has no parameter {missing[0]!r}" if missing else "a key is a path, such as /orders/{order_id}"
-        raise UserError(f"{route} cannot have the key {mark.key!r}: {why}; nothing was started")
+        raise UserError(f"{route} cannot have the key {mark.key!r}: {why}")
     return RouteRule(route, mark, mark.key.rstrip("/"), is_named=True)
 
 
 def _no_parameter(route: Route) -> UserError:
     return UserError(
-        f"{route} has no parameter from which to derive a key; nothing was started: use synod.creates() if it creates "
-        "something, or give all of its requests one key, such as key='/all'"
+        f"{route} has no parameter from which to derive a key. Use synod.creates() if it creates something, or give "
+        "all of its requests one key, such as key='/all'."
     )
 
 

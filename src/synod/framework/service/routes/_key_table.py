@@ -208,7 +208,7 @@ def _canonical(template: str) -> str:
 def _checked(key: str) -> str:
     if len(key.encode("utf-8", "surrogatepass")) > KEY_BYTES_MAX:
         raise KeyTooLong(
-            f"the key of this request, {key[:40]}..., is longer than {KEY_BYTES_MAX:,} bytes; the request was not run: "
-            "use a shorter id"
+            f"the key of this request, {key[:40]}..., is longer than {KEY_BYTES_MAX:,} bytes. The request was not "
+            "applied. Use a shorter ID."
         )
     return key
