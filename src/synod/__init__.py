@@ -1,4 +1,4 @@
-"""synod: consensus, fenced locks and balanced requests for Python services on several machines.
+"""synod: distributed locks, run-once jobs and load balancing for Python services.
 
     import synod
 
@@ -6,7 +6,7 @@
         async with cell.lock("/locks/report") as lock:
             print(lock.fencing_token)
 
-The packages are loaded when they are first used. Read docs/internals/architecture.md for what is where.
+Subpackages are imported on first use. `docs/internals/architecture.md` describes how the code is organized.
 
 PYTEST_DONT_REWRITE: pytest leaves the asserts of this package as they are; see `synod.testing`.
 """

@@ -33,7 +33,20 @@ from typing import ClassVar, Final
 
 
 class SynodError(Exception):
-    """Base class of all errors that synod raises on purpose."""
+    """The base class of synod's exceptions.
+
+    Most exceptions derive from either `NotApplied` or `OutcomeUnknown`, which tell you whether a retry is safe.
+
+    Example:
+        ```python
+        try:
+            await cell.set("/config", b"v2")
+        except synod.NotApplied as error:
+            print("nothing was changed:", error)
+        except synod.OutcomeUnknown:
+            print("read /config to find out whether the write was applied")
+        ```
+    """
 
     def __reduce__(self) -> tuple[object, ...]:
         """Let pickle and copy restore the error without calling `__init__`, which may take more than the message."""
@@ -45,27 +58,33 @@ def _restored(kind: type[SynodError], args: tuple[object, ...]) -> SynodError:
 
 
 class NotApplied(SynodError):
-    """The operation was not applied and never will be."""
+    """The operation was not applied, and never will be. It is safe to retry once the cause is fixed."""
 
     code: ClassVar[int] = -1
 
 
 class OutcomeUnknown(SynodError):
-    """The operation may have been applied, or may still be applied."""
+    """The operation may have been applied, or may still be applied.
+
+    Retry only if the operation is idempotent, such as a write that is conditional on a version.
+    """
 
     code: ClassVar[int] = -4
 
 
 class UserError(NotApplied):
-    """The caller made a mistake, and nothing was changed. The message says what to correct."""
+    """The call, the configuration or an address is wrong. Nothing was changed, and the message says what to correct.
+
+    This includes a call on a closed client, or on a client that belongs to another event loop or process.
+    """
 
 
 class ConfigError(UserError):
-    """A configuration file or option that cannot be used."""
+    """No cell is configured, or a configuration file, variable or option cannot be used."""
 
 
 class DataDirError(UserError):
-    """A data directory that this replica must not or cannot use."""
+    """A replica cannot use its data directory, for example because another process is using it."""
 
 
 class StorageError(SynodError):
@@ -81,15 +100,19 @@ class NoSpace(StorageError):
 
 
 class ProtocolError(SynodError):
-    """Base class: one side of a connection broke the protocol."""
+    """The base class of `LocalProtocolError` and `RemoteProtocolError`."""
 
 
 class LocalProtocolError(ProtocolError):
-    """This side broke the protocol: nothing was sent."""
+    """Your code used an object in the wrong order, or passed a value that the protocol cannot encode.
+
+    Examples are reading the fencing token of a lock that you do not hold, and committing a transaction twice. This is
+    neither `NotApplied` nor `OutcomeUnknown`: fix the code instead of retrying.
+    """
 
 
 class RemoteProtocolError(ProtocolError):
-    """The other side broke the protocol: the caller must close the connection."""
+    """The other side of a connection violated the protocol, so the connection must be closed."""
 
 
 class InvariantViolation(AssertionError):
@@ -97,13 +120,13 @@ class InvariantViolation(AssertionError):
 
 
 class SystemFailure(NotApplied):
-    """The server failed in a way that it has no better number for."""
+    """The server failed for a reason that has no specific error code."""
 
     code = -1
 
 
 class RuntimeInconsistency(NotApplied):
-    """Inside a failed multi: an operation after the one that failed; it was not tried."""
+    """This operation was skipped, because an earlier operation of the same transaction failed."""
 
     code = -2
 
@@ -115,31 +138,31 @@ class MarshallingError(NotApplied):
 
 
 class Unimplemented(NotApplied):
-    """The server does not know this operation."""
+    """The server does not support this operation."""
 
     code = -6
 
 
 class BadArguments(NotApplied):
-    """A path, flag or value that the server does not accept."""
+    """A path, value or other argument is invalid."""
 
     code = -8
 
 
 class NoNode(NotApplied):
-    """There is no znode at that path."""
+    """The znode does not exist, or its parent is missing when you create it."""
 
     code = -101
 
 
 class NoAuth(NotApplied):
-    """The znode's ACL does not permit this to the session."""
+    """The znode's ACL does not allow this client to perform the operation."""
 
     code = -102
 
 
 class BadVersion(NotApplied):
-    """The znode's version is not the one that the request demands."""
+    """The znode does not have the expected version, so it has changed since you read it."""
 
     code = -103
 
@@ -151,43 +174,46 @@ class NoChildrenForEphemerals(NotApplied):
 
 
 class NodeExists(NotApplied):
-    """There is a znode at that path already."""
+    """The znode already exists."""
 
     code = -110
 
 
 class NotEmpty(NotApplied):
-    """The znode has children."""
+    """The znode cannot be deleted, because it has children."""
 
     code = -111
 
 
 class SessionExpired(NotApplied):
-    """The session is over: its ephemerals and locks are gone. Definite for the refused request."""
+    """The session has expired, so its locks and ephemeral znodes are gone. The request was not applied.
+
+    The client opens a new session automatically.
+    """
 
     code = -112
 
 
 class InvalidACL(NotApplied):
-    """The ACL is empty or names an unknown scheme."""
+    """The ACL is empty, is too long, or has an unknown scheme."""
 
     code = -114
 
 
 class AuthFailed(NotApplied):
-    """The credentials were refused."""
+    """The cell rejected the credentials."""
 
     code = -115
 
 
 class SessionMoved(NotApplied):
-    """The session is attached elsewhere now."""
+    """The session has moved to another connection."""
 
     code = -118
 
 
 class NotReadOnly(NotApplied):
-    """A write was sent to a replica that can only read at the moment."""
+    """The replica is read-only at the moment, because of full disks or a network partition, and rejected a write."""
 
     code = -119
 
@@ -199,16 +225,16 @@ class NoWatcher(NotApplied):
 
 
 class LoginRequired(NotApplied):
-    """The cell wants a login, and this client has none."""
+    """The cell requires a login, and this client has no credentials, or its user was removed."""
 
     code = -124
 
 
 class QuotaExceeded(NotApplied):
-    """A limit of the cell would be crossed.
+    """The request would exceed a quota or a limit of the cell.
 
     Attributes:
-        passes: whether the same request may succeed later, when less is asked for at the same time.
+        passes: whether the same request may succeed later, when the load is lower.
     """
 
     code = -125
@@ -216,16 +242,18 @@ class QuotaExceeded(NotApplied):
 
 
 class ThrottledOp(NotApplied):
-    """The server has too much to do, and did not begin with the operation: try again a little later."""
+    """The server is overloaded and did not start the operation. Retry later. Only Apache ZooKeeper sends this."""
 
     code = -127
 
 
 class TooOld(NotApplied):
-    """A read demanded a younger state than the replica has, which hears no leader or is far behind. Nothing was read.
+    """The replica's data is older than `max_age` allows. Nothing was read.
+
+    The replica has no contact with a leader, or is far behind.
 
     Attributes:
-        age: seconds that the state may be old at most; None if that is unknown.
+        age: an upper bound on the data's staleness in seconds, or None if it is unknown.
     """
 
     code = -900
@@ -233,25 +261,26 @@ class TooOld(NotApplied):
 
 
 class LockNotAcquired(NotApplied):
-    """The caller did not get the lock in time, and does not hold it."""
+    """The lock was not acquired within the timeout. You do not hold it."""
 
 
 class ConnectionLoss(OutcomeUnknown):
-    """The connection went while the request was under way."""
+    """The connection was lost while the request was in flight. The write may or may not have been applied."""
 
     code = -4
 
 
 class OperationTimeout(OutcomeUnknown):
-    """No answer came in time."""
+    """The response did not arrive in time. The write may have been applied, or may still be applied."""
 
     code = -7
 
 
 class LockLost(OutcomeUnknown):
-    """The lease was not renewed in time: another client may hold the lock now.
+    """The lock was lost while you held it, and another client may hold it now.
 
-    A resource that checks fencing tokens refuses late writes under this lock.
+    This normally means that the client could not renew its lease in time. Stop the work that the lock protects. A
+    database that checks fencing tokens rejects your late writes once a later holder has written.
     """
 
 

@@ -58,23 +58,41 @@ async def _release(result: object) -> None:
 
 
 class BlockingCell:
-    """A client for synchronous code. It is safe to share between threads.
+    """The client for sync code. It connects when you create it, and any number of threads can share it.
 
-        with synod.BlockingCell() as cell, cell.lock("/locks/a") as lock:
-            store.write(data, token=lock.fencing_token)
+    It runs a `Cell` on an event loop in a background thread, and reconnects in the same way. Close it with `with` or
+    `close`. Keep a reference for as long as you need its locks and ephemeral znodes, because a client that is
+    garbage-collected is closed. After a fork, the child process needs a new client; `synod.process_cell` handles that
+    for you.
 
     Args:
-        hosts: `host:port,host:port,...`; None uses the cell set in `SYNOD_CELL` or the user's `client.toml`.
-        timeout: seconds that a request waits for its response.
-        session_timeout_ms: how long the cell keeps the session without hearing from this client.
-        auth: (scheme, credentials) pairs, sent before any request. The default is the credentials in `client.toml`.
-        tls: the TLS settings; see `Cell`.
-        session: resume this session instead of opening a new one.
-        read_only: only read, and keep working while the replica is partitioned from its cell; see `Cell`.
+        hosts: the addresses of the replicas, as `"host:port,host:port"`. The default port is 2181, and a host name may
+            resolve to several replicas. A path after the last address, as in `"a:2181,b:2181/team"`, is a chroot: the
+            client sees that znode as `/`, and creates it if it is missing. `"local"` selects a cell inside this
+            process, for development. By default, the addresses come from `SYNOD_CELL` or your `client.toml`.
+        timeout: seconds to wait for the first connection, and for the response to each request. The default is 10.
+        session_timeout_ms: how long the cell keeps the session, with its locks and ephemeral znodes, after it last
+            heard from this client. The default is 10,000. A cell grants between 4,000 and 60,000 unless it is
+            configured otherwise.
+        auth: `(scheme, credentials)` pairs, such as `[("digest", "app:secret")]`. The default is the user and token
+            from `client.toml` or the environment, if any.
+        tls: an `ssl.SSLContext`, or False for a plaintext connection that ignores `client.toml` and the `SYNOD_`
+            variables. The default is the TLS settings from those sources, or plaintext if they have none.
+        session: the result of `Cell.detach`, to resume that session. By default, the client opens a new session.
+        read_only: create a client that cannot write or lock, and that keeps reading while its replica is partitioned
+            from the cell. Its data may be stale: check `age`, or pass `max_age` to a read. The default is False.
 
     Raises:
-        ConfigError: `hosts` is malformed, or the user's credentials are unusable.
-        Unavailable: no replica opened the session in time.
+        ConfigError: no cell is configured, `hosts` is malformed, or `client.toml` cannot be used.
+        Unavailable: no replica accepted the session within `timeout`.
+        AuthFailed: the cell rejected the credentials.
+        SessionExpired: the session to resume has expired.
+
+    Example:
+        ```python
+        with synod.BlockingCell() as cell, cell.lock("/locks/report") as lock:
+            write_report(token=lock.fencing_token)
+        ```
     """
 
     _is_blocking = True  # for the checks in `_arguments`
@@ -114,7 +132,7 @@ class BlockingCell:
 
     @property
     def cell(self) -> Cell:
-        """The client for asyncio that does the work, for recipes and `run`."""
+        """The underlying asyncio client. Pass its coroutines to `run` to use methods that `BlockingCell` lacks."""
         return self._cell
 
     def run(self, work: Coroutine[Any, Any, T], *, give_back: Callable[[T], Awaitable[object]] | None = None) -> T:
@@ -125,12 +143,21 @@ class BlockingCell:
 
         Args:
             work: the coroutine.
-            give_back: undoes the work; called on the loop with the result. By default, a result that has a coroutine method
-                `release` is released.
+            give_back: an `async def` function that takes the result and undoes the work after such an interrupt. By
+                default, a result that has an async `release` method is released, and other results are left alone.
+
+        Returns:
+            The coroutine's result.
 
         Raises:
-            UserError: the client is closed or belongs to the parent process, or the caller is the client's own thread.
-                Nothing was done.
+            UserError: the client is closed or belongs to the parent process, or the caller is a watcher or listener of
+                this client. The coroutine was not run.
+            ConnectionLoss: the client was closed while the coroutine was running.
+
+        Example:
+            ```python
+            acl, stat = cell.run(cell.cell.get_acl("/config"))
+            ```
         """
         try:
             if self._runner.is_current:
@@ -184,10 +211,11 @@ class BlockingCell:
             self.close()
 
     def close(self) -> None:
-        """End the session and the client's thread. Other threads that wait for an answer or a lock get an error.
+        """End the session, which releases its locks, and stop the client's thread.
 
-        A client is also closed when the program ends, and when it is garbage-collected. In a child process this does
-        nothing. A watcher or listener may call it: then it returns without waiting.
+        Other threads that are waiting for a response or a lock get an error. A client is also closed when the process
+        exits, and when it is garbage-collected. In a forked child process, this does nothing. If a watcher or listener
+        calls it, it returns without waiting.
         """
         self._begin_to_close()
         if not self._runner.is_current:
@@ -203,19 +231,82 @@ class BlockingCell:
             self._runner.wait_ended(_CLOSE_S)
 
     def get(self, path: str, *, max_age: float | None = None) -> tuple[bytes, Stat]:
-        """See `Cell.get`."""
+        """Read a znode's value.
+
+        Args:
+            path: the znode's absolute path.
+            max_age: the maximum staleness of the data, in seconds, at the moment when the replica receives the request.
+                By default there is no limit. This matters only for a read-only client, or for a cell with `reads =
+                "sequential"`.
+
+        Returns:
+            The value, and the znode's `Stat`.
+
+        Raises:
+            NoNode: the znode does not exist.
+            NoAuth: the znode's ACL does not allow this client to read it.
+            TooOld: the replica's data is older than `max_age`.
+            Unavailable: no replica responded in time.
+        """
         return self.run(self.cell.get(path, max_age=max_age))
 
     def exists(self, path: str, *, max_age: float | None = None) -> Stat | None:
-        """See `Cell.exists`."""
+        """Check whether a znode exists.
+
+        Args:
+            path: the znode's absolute path.
+            max_age: the maximum staleness of the data, in seconds, at the moment when the replica receives the request.
+                By default there is no limit. This matters only for a read-only client, or for a cell with `reads =
+                "sequential"`.
+
+        Returns:
+            The znode's `Stat`, or None if the znode does not exist.
+
+        Raises:
+            TooOld: the replica's data is older than `max_age`.
+            Unavailable: no replica responded in time.
+        """
         return self.run(self.cell.exists(path, max_age=max_age))
 
     def children(self, path: str, *, max_age: float | None = None) -> list[str]:
-        """See `Cell.children`."""
+        """List a znode's children.
+
+        Args:
+            path: the znode's absolute path.
+            max_age: the maximum staleness of the data, in seconds, at the moment when the replica receives the request.
+                By default there is no limit. This matters only for a read-only client, or for a cell with `reads =
+                "sequential"`.
+
+        Returns:
+            The names of the children, sorted. These are names, not full paths.
+
+        Raises:
+            NoNode: the znode does not exist.
+            NoAuth: the znode's ACL does not allow this client to read it.
+            TooOld: the replica's data is older than `max_age`.
+            Unavailable: no replica responded in time.
+        """
         return self.run(self.cell.children(path, max_age=max_age))
 
     def set(self, path: str, value: bytes, *, version: int = -1) -> Stat:
-        """See `Cell.set`."""
+        """Replace the value of an existing znode.
+
+        Args:
+            path: the znode's absolute path.
+            value: the new value, at most 1,047,552 bytes.
+            version: apply the change only if the znode has this version (`Stat.version`). The default, -1, accepts any
+                version.
+
+        Returns:
+            The znode's new `Stat`.
+
+        Raises:
+            NoNode: the znode does not exist.
+            BadVersion: the znode has a different version. Nothing was changed.
+            NoAuth: the ACL does not allow the change.
+            Unavailable: no replica was reached in time. The request was not sent.
+            OutcomeUnknown: the response was lost or late. The change may or may not have been applied.
+        """
         return self.run(self.cell.set(path, value, version=version))
 
     def create(
@@ -228,7 +319,28 @@ class BlockingCell:
         makepath: bool = False,
         acl: Sequence[ACL] = OPEN_ACL,
     ) -> str:
-        """See `Cell.create`."""
+        """Create a znode.
+
+        Args:
+            path: the znode's absolute path. For a sequential znode, this is the part before the number.
+            value: the znode's value, at most 1,047,552 bytes. The default is empty.
+            ephemeral: delete the znode when this client's session ends.
+            sequential: append an increasing ten-digit number to the path.
+            makepath: create missing parents too.
+            acl: the access control list (ACL) of the znode, and of any parents that this call creates. By default,
+                every client may do everything.
+
+        Returns:
+            The path of the new znode. For a sequential znode, the path includes the number.
+
+        Raises:
+            NodeExists: the znode already exists.
+            NoNode: the parent does not exist, and `makepath` is False.
+            BadArguments: the path is invalid, or the value is too large.
+            NoAuth: the ACL does not allow the change.
+            Unavailable: no replica was reached in time. The request was not sent.
+            OutcomeUnknown: the response was lost or late. The change may or may not have been applied.
+        """
 
         async def undo(made: tuple[str, Stat]) -> None:
             if ephemeral:
@@ -253,15 +365,52 @@ class BlockingCell:
             raise
 
     def ensure_path(self, path: str) -> None:
-        """See `Cell.ensure_path`."""
+        """Create a znode and its parents with empty values, unless they already exist.
+
+        Args:
+            path: the znode's absolute path.
+
+        Raises:
+            NoAuth: a znode is missing, and the ACL does not allow this client to create it.
+            Unavailable: no replica was reached in time.
+            OutcomeUnknown: a response was lost or late. It is safe to call this method again.
+        """
         self.run(self.cell.ensure_path(path))
 
     def delete(self, path: str, *, version: int = -1, recursive: bool = False) -> None:
-        """See `Cell.delete`."""
+        """Delete a znode.
+
+        Args:
+            path: the znode's absolute path.
+            version: apply the change only if the znode has this version (`Stat.version`). The default, -1, accepts any
+                version.
+            recursive: delete all descendants first. They are deleted with separate requests, not atomically, so an
+                error can leave some of them deleted.
+
+        Raises:
+            NoNode: the znode does not exist.
+            BadVersion: the znode has a different version, and was not deleted.
+            NotEmpty: the znode has children, and `recursive` is False.
+            NoAuth: the ACL does not allow the change.
+            Unavailable: no replica was reached in time. The request was not sent.
+            OutcomeUnknown: the response was lost or late. The change may or may not have been applied.
+        """
         self.run(self.cell.delete(path, version=version, recursive=recursive))
 
     def multi(self, changes: Sequence[WireChange]) -> list[str | Stat | None]:
-        """See `Cell.multi`."""
+        """Apply a list of changes atomically: either all of them are applied, or none.
+
+        Args:
+            changes: `Create`, `SetData`, `Delete` and `Check` objects, in the order in which to apply them.
+
+        Returns:
+            One result for each change: the path for a create, the new `Stat` for a set, and None otherwise.
+
+        Raises:
+            NotApplied: one change was rejected, so none was applied. The exception is the one that this change would
+                raise alone, such as `BadVersion`, and its message gives the position of the change.
+            OutcomeUnknown: the response was lost or late. Either all changes were applied, or none.
+        """
         changes = tuple(changes)
 
         async def undo(done: tuple[list[str | Stat | None], int]) -> None:
@@ -270,40 +419,142 @@ class BlockingCell:
         return self._run_create(partial(self.cell._multi, changes), undo)[0]  # noqa: SLF001 -- `multi` drops the zxid
 
     def sync(self, path: str = "/") -> None:
-        """See `Cell.sync`."""
+        """Wait until this client's replica has applied every write that was acknowledged before this call.
+
+        You need this before a read only if the cell has `reads = "sequential"`, or with Apache ZooKeeper. By default, a
+        synod cell's reads are already up to date.
+
+        Args:
+            path: any valid path. The default is `/`.
+
+        Raises:
+            Unavailable: no replica responded in time.
+        """
         self.run(self.cell.sync(path))
 
     def watch(self, path: str, *, children: bool = False) -> Iterator[Change]:
-        """See `Cell.watch`; each step blocks until there is something new."""
+        """Watch a znode: iterate over its current state, and then over each update.
+
+        The watch continues across reconnects and new sessions. Rapid changes may be merged into one `Change`, whose
+        `gap` is then True, but you always receive the latest state. The iteration ends when the client is closed.
+
+        Args:
+            path: the znode's absolute path. The znode does not have to exist yet.
+            children: watch the names of the znode's children instead of its value.
+
+        Returns:
+            An iterator of `Change` objects. Each step blocks until there is an update.
+
+        Raises:
+            NoAuth: from the iterator, if the znode's ACL does not allow this client to read it.
+        """
         return _BlockingChanges(self, self.cell.watch(path, children=children))
 
     @property
     def state(self) -> State:
-        """See `Cell.state`."""
+        """The session's state: `connecting`, `connected`, `suspended`, `expired` or `closed`.
+
+        `suspended` means that the connection is lost, but the session may still be alive. After `expired`, the client
+        immediately opens a new session.
+        """
         return self.cell.state
 
     @property
     def age(self) -> float | None:
-        """See `Cell.age`."""
+        """An upper bound on the staleness of the data that this client reads, in seconds, or None if it is unknown.
+
+        Only a client with `read_only=True` learns this value, once per second. Other clients read current data, unless
+        the cell is configured otherwise.
+        """
         return self.cell.age
 
     @property
     def session_id(self) -> int:
-        """See `Cell.session_id`."""
+        """The session's ID, or 0 while there is no session. The ID changes when a session expires."""
         return self.cell.session_id
 
     def lock(self, path: str, *, identifier: str = "", timeout: float | None = None) -> BlockingLock:
-        """A fenced lock as a context manager; see `Lock`."""
+        """Create a distributed lock on `path`. Use it with `with`, which acquires and releases the lock.
+
+        The lock is not reentrant. A thread cannot be canceled, so the block keeps running if the lock is lost, and
+        `LockLost` is raised when the block ends. Call `lock.check()` between steps to stop earlier, and pass
+        `lock.fencing_token` to your database so that it can reject writes from a stale holder.
+
+        Args:
+            path: the lock's name, an absolute znode path such as `/locks/report`. The znode and its parents are created
+                if they are missing.
+            identifier: a description of this holder, which other clients see in `contenders()`. The default is empty.
+            timeout: seconds that `with` waits for the lock. The default, None, waits forever, and 0 tries once.
+
+        Returns:
+            A `BlockingLock` that is not acquired yet.
+
+        Raises:
+            LockNotAcquired: on entering the block, if the lock was not acquired within `timeout`, because another
+                client holds it or the cell is unreachable. You hold nothing.
+            LockLost: from the block, if the lock was lost while you held it. Another client may hold it now, and your
+                work may be incomplete.
+            LocalProtocolError: on entering the block, if this lock object is already in use, or if the same thread
+                already holds the lock and there is no `timeout`. With a `timeout`, that raises `LockNotAcquired`.
+            NotApplied: on entering the block, if the cell rejects the request, for example with `NoAuth` because of an
+                ACL. You hold nothing.
+            BadArguments: from this call, if `path`, `identifier` or `timeout` is invalid.
+            UserError: from this call, if the client is read-only. On entering the block, if the client is closed.
+
+        Example:
+            ```python
+            with cell.lock("/locks/report", timeout=30) as lock:
+                write_report(token=lock.fencing_token)
+            ```
+        """
         return BlockingLock(self, self.cell.lock(path, identifier=identifier, timeout=timeout))
 
     def elect(self, path: str, *, identifier: str = "", timeout: float | None = None) -> BlockingElection:
-        """Leadership as a context manager: entering waits until this client leads."""
+        """Create a leader election on `path`. `with` waits until this client is the leader.
+
+        The block keeps running if leadership is lost, so call the election's `check()` method between steps.
+
+        Args:
+            path: the election's name, an absolute znode path. The znode is created if it is missing.
+            identifier: a description of this candidate that other clients can read, such as its address. The default is
+                empty.
+            timeout: seconds that `with` waits to become the leader. The default, None, waits forever.
+
+        Returns:
+            A `BlockingElection` that this client has not joined yet.
+
+        Raises:
+            LockNotAcquired: on entering the block, if this client did not become the leader within `timeout`.
+            LockLost: from the block, if leadership was lost. Another client may be the leader now.
+            BadArguments: from this call, if an argument is invalid.
+            UserError: from this call, if the client is read-only.
+        """
         return BlockingElection(self, self.cell.elect(path, identifier=identifier, timeout=timeout))
 
     def limit(
         self, path: str, *, rate: float, burst: float | None = None, without_cell: WithoutCell = "share"
     ) -> BlockingLimit:
-        """A limit over all copies of a program; see `Cell.limit`."""
+        """Create a rate limit that is shared by all processes that use the same `path`.
+
+        To change the limit, call this method again with another `rate` or `burst`. While processes disagree, the lowest
+        values apply. The znode is deleted once the limit is unused and full again.
+
+        Args:
+            path: the rate limit's name, an absolute znode path.
+            rate: permits per second, for all processes together.
+            burst: permits that all processes together can take immediately after an idle period. The default is one
+                second's worth, and at least 1.
+            without_cell: what this process does once the cell has been unreachable for about ten seconds. `"share"`,
+                the default, keeps using the process's last share of the rate. `"refuse"` raises `Unavailable`.
+                `"allow"` stops limiting.
+
+        Returns:
+            The rate limit. Call its `take` method before each operation that you want to limit.
+
+        Raises:
+            BadArguments: an argument is invalid, or `without_cell` differs from an earlier call for the same path.
+            UserError: the client is read-only.
+        """
         return BlockingLimit(self, self.cell.limit(path, rate=rate, burst=burst, without_cell=without_cell))
 
     def claim(
@@ -318,7 +569,34 @@ class BlockingCell:
         revision: str | None = None,
         timeout: float | None = None,
     ) -> BlockingClaim | None:
-        """See `Cell.claim`; `with run:` is the run."""
+        """Claim one scheduled run of a job, so that no other client executes it.
+
+        This is the building block of `synod.Jobs`; use it to integrate a scheduler of your own. Of all clients that
+        claim the same scheduled time, only one succeeds, whatever their clocks show.
+
+        Args:
+            path: the znode that stores the job's record. It is created if it is missing.
+            due: the scheduled time, which identifies the run: a datetime with a time zone, or a Unix timestamp in
+                seconds. The default is now.
+            apart: reject the claim if `due` is less than this many seconds after the last claimed time. The default is
+                0.
+            by: a description of this process for other clients. The default is the host name and process ID.
+            schedule: a description of the job's schedule, stored in the record. By default, the stored one is kept.
+            again: allow the last scheduled time to be claimed again if its run was interrupted, unless 3 processes have
+                already crashed during that run.
+            revision: claim the work for this revision instead of a scheduled time. A revision can be claimed until one
+                of its runs is done.
+            timeout: seconds to wait for the cell. The default is the client's `timeout`.
+
+        Returns:
+            The claim, which you enter with `with` for the duration of the run. None if this time or a later one was
+            already claimed, if it is too soon after the last one, or if the job is running now.
+
+        Raises:
+            BadArguments: an argument has a wrong type or value.
+            Unavailable: the cell did not respond in time. The run has not started.
+            UserError: the client is read-only.
+        """
         made: list[Claim] = []
 
         async def claim() -> Claim | None:

@@ -149,7 +149,24 @@ _TURNS: Final = 5
 
 
 class SessionInfo(NamedTuple):
-    """A snapshot of a client's session. Any client that has `id` and `password` can resume the session."""
+    """A snapshot of a client's session, as returned by `Cell.session` and `Cell.detach`.
+
+    Keep it secret: any client that has `id` and `password` can take over the session.
+
+    Attributes:
+        id: the session's ID.
+        password: the secret that is needed to resume the session.
+        timeout_ms: the session timeout that the cell granted.
+        state: the session's state when the snapshot was taken.
+        address: the replica that the client was connected to, or an empty string.
+        last_zxid: the ID of the latest transaction that the client has seen.
+
+    Example:
+        ```python
+        info = await first.detach()
+        second = await synod.connect(session=info)
+        ```
+    """
 
     id: int
     password: bytes
@@ -160,36 +177,46 @@ class SessionInfo(NamedTuple):
 
 
 class Cell:
-    """A client of a cell, or of an Apache ZooKeeper ensemble, that reconnects automatically.
+    """The asyncio client of a cell, or of an Apache ZooKeeper ensemble. Create it with `synod.connect`.
 
-    When its replica fails, the client connects to another one. Reads in flight are repeated; a write in flight raises
-    `OutcomeUnknown`, as it may or may not have been applied. When the session expires, the client opens a new one. The
-    ephemerals, locks and watches of the old session end with a clear error or a `gap`, never silently.
+    When its replica fails, the client connects to another replica and keeps its session. Reads in flight are retried. A
+    write in flight raises `OutcomeUnknown`, because it may or may not have been applied. When the session expires, the
+    client opens a new one. You are always notified of what ended with the old session: a lock raises `LockLost`, and a
+    watch reports a `gap` if it missed a change.
 
-    Not thread-safe: a client belongs to the event loop and the process that started it, and rejects calls from others.
-    A closed client cannot be started again: create a new one.
+    A client belongs to the event loop and the process that started it. Calls from another loop, thread or process raise
+    `UserError`, and so do calls after `close`. Use `BlockingCell` from threads. Every method that takes a path raises
+    `BadArguments` if the path is invalid.
 
     Args:
-        hosts: `host:port,host:port`. A host name may resolve to several replicas. A path after the last address, as
-            in `a:2181,b:2181/team`, is a chroot: the client sees that znode as `/`, and creates it if it is missing.
-            `local` is a cell inside this process, for development. None uses the cell that `SYNOD_CELL` or the user's
-            `client.toml` names.
-        timeout: seconds that a request waits for its response, unless the call gives another timeout.
-        session_timeout_ms: how long the cell keeps the session when it receives nothing from this client. The cell may
-            grant another value.
-        auth: (scheme, credentials) pairs, sent before any request; without any, the login of `client.toml`.
-        tls: the TLS settings. None uses those of `client.toml`, or plain text if it has none. False uses plain text,
-            and no login.
-        session: a `SessionInfo`: resume this session instead of opening a new one.
-        read_only: only read, from the replica that the client reaches, and continue while it is partitioned from its cell.
-            The cell does not know such a client. What it reads may be old: see `age`.
+        hosts: the addresses of the replicas, as `"host:port,host:port"`. The default port is 2181, and a host name may
+            resolve to several replicas. A path after the last address, as in `"a:2181,b:2181/team"`, is a chroot: the
+            client sees that znode as `/`, and creates it if it is missing. `"local"` selects a cell inside this
+            process, for development. By default, the addresses come from `SYNOD_CELL` or your `client.toml`.
+        timeout: seconds to wait for the first connection, and for the response to each request. The default is 10.
+        session_timeout_ms: how long the cell keeps the session, with its locks and ephemeral znodes, after it last
+            heard from this client. The default is 10,000. A cell grants between 4,000 and 60,000 unless it is
+            configured otherwise.
+        auth: `(scheme, credentials)` pairs, such as `[("digest", "app:secret")]`. The default is the user and token
+            from `client.toml` or the environment, if any.
+        tls: an `ssl.SSLContext`, or False for a plaintext connection that ignores `client.toml` and the `SYNOD_`
+            variables. The default is the TLS settings from those sources, or plaintext if they have none.
+        session: the result of `Cell.detach`, to resume that session. By default, the client opens a new session.
+        read_only: create a client that cannot write or lock, and that keeps reading while its replica is partitioned
+            from the cell. Its data may be stale: check `age`, or pass `max_age` to a read. The default is False.
+        clock: replaces the system clock. Only the simulator needs this.
+        rng: replaces the random number generator. Only the simulator needs this.
 
     Attributes:
         hosts: the addresses of the replicas.
         is_in_process: whether the cell is `local`, which no other process shares.
 
-    `start` raises AuthFailed when the credentials are rejected, and SessionExpired when the session to resume has
-    expired.
+    Example:
+        ```python
+        async with synod.connect("127.0.0.1:2181") as cell:
+            await cell.create("/greeting", b"hello")
+            value, stat = await cell.get("/greeting")
+        ```
     """
 
     _is_blocking = False  # for the checks in `_arguments`
@@ -274,11 +301,11 @@ class Cell:
     # -- opening and closing --------------------------------------------------------------------------
 
     async def start(self) -> None:
-        """Connect, and wait until a replica serves the session; `async with` and `await` do this.
+        """Connect, and wait until a replica has accepted the session. `async with` and `await` call this for you.
 
         Raises:
-            Unavailable: no replica did within the client's timeout, or the client was closed; nothing was done.
-            AuthFailed: the credentials were rejected.
+            Unavailable: no replica accepted the session within the client's `timeout`, or the client is closed.
+            AuthFailed: the cell rejected the credentials.
             SessionExpired: the session to resume has expired.
             ConfigError: the chroot znode is missing, and this client cannot create it.
         """
@@ -389,10 +416,10 @@ class Cell:
                 raise  # an error of the body matters more than this one
 
     async def close(self) -> None:
-        """End the session. The cell immediately deletes its ephemerals and releases its locks.
+        """End the session. The cell immediately releases the session's locks and deletes its ephemeral znodes.
 
-        Calling this again is safe. If the caller is cancelled, closing continues in the background. In a forked child
-        of the process that started the client, this does nothing.
+        You can call this more than once, but you cannot start the client again. If the caller is canceled, closing
+        continues in the background. In a forked child of the process that started the client, this does nothing.
         """
         if self._is_forked_child:
             return
@@ -420,12 +447,15 @@ class Cell:
                 _in_process.leave(self._user)
 
     async def detach(self) -> SessionInfo:
-        """Close the client without ending the session, and return what another client needs to resume it.
+        """Close the client without ending its session, so that another client can resume the session.
 
-        The other client must do so within the session timeout. The session keeps its ephemerals, and so its
-        locks and claimed queue items: release these first, as the other client does not take them over. Callers that
-        wait for a lock or an event get the error that the client was closed. Locks and items that are being released
-        are released first, within a third of the session timeout.
+        The session keeps its ephemeral znodes, including those of its locks and claimed queue items. Release locks and
+        items first, because the next client does not take them over. Releases that are already in progress get up to a
+        third of the session timeout to finish. Callers that are waiting for a lock or an event get an error saying that
+        the client was closed.
+
+        Returns:
+            The value to pass to `connect(session=...)` within the session timeout. Keep it secret.
         """
         if self._driver is not None:
             self.check_owner()
@@ -479,17 +509,21 @@ class Cell:
 
     @property
     def state(self) -> State:
-        """The session's state. `suspended` is jeopardy: no replica is connected, and the session may expire soon."""
+        """The session's state: `connecting`, `connected`, `suspended`, `expired` or `closed`.
+
+        `suspended` means that the connection is lost, but the session may still be alive. After `expired`, the client
+        immediately opens a new session.
+        """
         return self._session.state
 
     @property
     def is_closed(self) -> bool:
-        """Whether `close` or `detach` was called, or the client cannot continue: nothing more is sent."""
+        """Whether the client has stopped permanently, normally because `close` or `detach` was called."""
         return self._leaving or self._session.is_over
 
     @property
     def session_id(self) -> int:
-        """The session's id; it changes after an expiry, and is 0 while there is no session."""
+        """The session's ID, or 0 while there is no session. The ID changes when a session expires."""
         return self._session.session_id
 
     @property
@@ -503,34 +537,34 @@ class Cell:
 
     @property
     def session(self) -> SessionInfo:
-        """The session as it is now."""
+        """A snapshot of the current session, including its password."""
         s = self._session
         address = str(s.address) if s.address and s.state == "connected" else ""
         return SessionInfo(s.session_id, s.password, s.timeout // MILLISECOND, s.state, address, s.last_zxid)
 
     @property
     def session_timeout_ms(self) -> int:
-        """The session timeout that the cell granted; the requested one until then."""
+        """The session timeout that the cell granted, in milliseconds. Before connecting, this is the requested value."""
         if self.is_in_process:  # it applies there only to a client that was abandoned
             return self._session.options.session_timeout_ms
         return self._session.timeout // MILLISECOND
 
     @property
     def refusal(self) -> str:
-        """Why the cell has ended this client, as when its user was removed; empty if it has not."""
+        """Why the cell closed this client, for example because its user was removed. Otherwise an empty string."""
         return self._session.refusal
 
     @property
     def read_only(self) -> bool:
-        """Whether this client only reads."""
+        """Whether this client was created with `read_only=True`."""
         return self._session.options.read_only
 
     @property
     def age(self) -> float | None:
-        """How many seconds the state that this client reads is old at most; None if that is unknown.
+        """An upper bound on the staleness of the data that this client reads, in seconds, or None if it is unknown.
 
-        Only a client with `read_only=True` learns it, once per second. The others read the current state, unless their
-        cell is configured otherwise.
+        Only a client with `read_only=True` learns this value, once per second. Other clients read current data, unless
+        the cell is configured otherwise.
         """
         age = self._session.age(self.now())
         return None if age is None else age / SECOND
@@ -545,17 +579,22 @@ class Cell:
         return f"{self._rng.getrandbits(128):032x}"
 
     def lease(self, what: str, *, session_id: int | None = None) -> Lease:
-        """Return a lease that ends before the session can expire, for something that depends on the session.
+        """Create a lease for something that depends on the session, such as an ephemeral znode in a custom recipe.
+
+        The lease ends before the cell can expire the session. With Apache ZooKeeper, whose servers respond to pings
+        without contacting their leader, it lasts half the session timeout from the last acknowledged write. If the
+        session has no ephemeral znodes there, write something first, or the lease may already have ended.
 
         Args:
-            what: what depends on it, for error messages, such as "the lock /a".
-            session_id: the session that is meant; if it has expired already, the lease has ended.
+            what: a description for error messages, such as `"the lock /a"`.
+            session_id: the session that the lease depends on. The default is the current session. If that session has
+                already expired, the lease has ended.
 
-        Apache ZooKeeper's servers answer pings without asking their leader. There the lease is half as long, and counts
-        from the last answered write of a session that has ephemerals.
+        Returns:
+            The lease. Its `lost` event is set when it ends.
 
         Raises:
-            UserError: the call comes from another event loop or process than the client's, or the client only reads.
+            UserError: the client is read-only, or belongs to another event loop or process.
         """
         self.check_owner()
         demand_writer(self, what)
@@ -576,22 +615,30 @@ class Cell:
             self._driver.guard(change)
 
     def add_listener(self, listener: Listener) -> None:
-        """Call this with every new state of the session. A coroutine function is run as a task."""
+        """Call a function whenever the session's state changes.
+
+        Args:
+            listener: called on the event loop with the new `state`. An `async def` function is run as a task.
+        """
         self._listeners.append(listener)
 
     def remove_listener(self, listener: Listener) -> None:
-        """Stop calling this listener; it may be unknown."""
+        """Stop calling a listener.
+
+        Args:
+            listener: a function that was passed to `add_listener`. An unknown function is ignored.
+        """
         if listener in self._listeners:
             self._listeners.remove(listener)
 
     async def wait_connected(self, *, timeout: float | None = None) -> None:
-        """Wait until a replica serves the session.
+        """Wait until the client is connected to a replica.
 
         Args:
-            timeout: in seconds; None waits without limit.
+            timeout: seconds to wait. The default, None, waits forever.
 
         Raises:
-            Unavailable: no replica did in time, or the client is closed.
+            Unavailable: the client did not connect in time, or is closed.
             UserError: the client was not started, or belongs to another event loop or process.
         """
         self._started()
@@ -639,18 +686,25 @@ class Cell:
         max_age: float | None = None,
         timeout: float | None = None,
     ) -> tuple[bytes, Stat]:
-        """Return a znode's data and stat.
+        """Read a znode's value.
 
         Args:
-            path: of the znode.
-            watch: called once, when the data changes, the znode is deleted, or the session ends.
-            max_age: in seconds: how old the state may be at the moment at which the replica gets the request. For
-                clients that only read, and for a cell with `reads = "sequential"`.
-            timeout: in seconds; None uses the client's timeout.
+            path: the znode's absolute path.
+            watch: a function that is called once, with a `WatcherEvent`, when the value changes, the znode is deleted,
+                or the session ends. To receive all updates, use the `watch` method instead.
+            max_age: the maximum staleness of the data, in seconds, at the moment when the replica receives the request.
+                By default there is no limit. This matters only for a read-only client, or for a cell with `reads =
+                "sequential"`.
+            timeout: seconds to wait for the response. The default is the client's `timeout`.
+
+        Returns:
+            The value, and the znode's `Stat`.
 
         Raises:
-            NoNode: there is no such znode.
-            TooOld: the state is older than `max_age`, and the replica hears no leader or is far behind.
+            NoNode: the znode does not exist.
+            NoAuth: the znode's ACL does not allow this client to read it.
+            TooOld: the replica's data is older than `max_age`.
+            Unavailable: no replica responded in time.
         """
         validate_path(path)
         request = GetData(path, watch is not None)
@@ -664,7 +718,24 @@ class Cell:
         max_age: float | None = None,
         timeout: float | None = None,
     ) -> Stat | None:
-        """Return a znode's stat, or None if there is no such znode; `watch` is set in both cases. See `get`."""
+        """Check whether a znode exists.
+
+        Args:
+            path: the znode's absolute path.
+            watch: a function that is called once, with a `WatcherEvent`, when the znode is created, changed or deleted,
+                or the session ends. The watch is set even if the znode does not exist.
+            max_age: the maximum staleness of the data, in seconds, at the moment when the replica receives the request.
+                By default there is no limit. This matters only for a read-only client, or for a cell with `reads =
+                "sequential"`.
+            timeout: seconds to wait for the response. The default is the client's `timeout`.
+
+        Returns:
+            The znode's `Stat`, or None if the znode does not exist.
+
+        Raises:
+            TooOld: the replica's data is older than `max_age`.
+            Unavailable: no replica responded in time.
+        """
         validate_path(path)
         request = Exists(path, watch is not None)
         try:
@@ -680,10 +751,25 @@ class Cell:
         max_age: float | None = None,
         timeout: float | None = None,
     ) -> list[str]:
-        """Return the names of a znode's children, sorted. See `get`.
+        """List a znode's children.
+
+        Args:
+            path: the znode's absolute path.
+            watch: a function that is called once, with a `WatcherEvent`, when a child is created or deleted, the znode
+                is deleted, or the session ends.
+            max_age: the maximum staleness of the data, in seconds, at the moment when the replica receives the request.
+                By default there is no limit. This matters only for a read-only client, or for a cell with `reads =
+                "sequential"`.
+            timeout: seconds to wait for the response. The default is the client's `timeout`.
+
+        Returns:
+            The names of the children, sorted. These are names, not full paths.
 
         Raises:
-            NoNode: there is no such znode.
+            NoNode: the znode does not exist.
+            NoAuth: the znode's ACL does not allow this client to read it.
+            TooOld: the replica's data is older than `max_age`.
+            Unavailable: no replica responded in time.
         """
         return (await self.children_stat(path, watch=watch, max_age=max_age, timeout=timeout))[0]
 
@@ -695,10 +781,25 @@ class Cell:
         max_age: float | None = None,
         timeout: float | None = None,
     ) -> tuple[list[str], Stat]:
-        """Return the names of a znode's children, sorted, and the znode's own stat. See `get`.
+        """List a znode's children, and read the znode's own `Stat` in the same request.
+
+        Args:
+            path: the znode's absolute path.
+            watch: a function that is called once, with a `WatcherEvent`, when a child is created or deleted, the znode
+                is deleted, or the session ends.
+            max_age: the maximum staleness of the data, in seconds, at the moment when the replica receives the request.
+                By default there is no limit. This matters only for a read-only client, or for a cell with `reads =
+                "sequential"`.
+            timeout: seconds to wait for the response. The default is the client's `timeout`.
+
+        Returns:
+            The sorted names of the children, and the `Stat` of the znode at `path`.
 
         Raises:
-            NoNode: there is no such znode.
+            NoNode: the znode does not exist.
+            NoAuth: the znode's ACL does not allow this client to read it.
+            TooOld: the replica's data is older than `max_age`.
+            Unavailable: no replica responded in time.
         """
         validate_path(path)
         request = GetChildren(path, watch is not None, with_stat=True)
@@ -708,17 +809,24 @@ class Cell:
         return sorted(names), stat
 
     async def set(self, path: str, data: bytes, *, version: int = VERSION_ANY, timeout: float | None = None) -> Stat:
-        """Replace a znode's data.
+        """Replace the value of an existing znode.
 
         Args:
-            path: of the znode.
-            data: the new content.
-            version: the version that the znode must have; -1 accepts any.
-            timeout: in seconds; None uses the client's timeout.
+            path: the znode's absolute path.
+            data: the new value, at most 1,047,552 bytes.
+            version: apply the change only if the znode has this version (`Stat.version`). The default, -1, accepts any
+                version.
+            timeout: seconds to wait for the response. The default is the client's `timeout`.
+
+        Returns:
+            The znode's new `Stat`.
 
         Raises:
-            NoNode, BadVersion: nothing was changed.
-            OutcomeUnknown: the data may have been replaced.
+            NoNode: the znode does not exist.
+            BadVersion: the znode has a different version. Nothing was changed.
+            NoAuth: the ACL does not allow the change.
+            Unavailable: no replica was reached in time. The request was not sent.
+            OutcomeUnknown: the response was lost or late. The change may or may not have been applied.
         """
         validate_path(path)
         return await self._call(SetData(path, data, version), path, take_stat, timeout)
@@ -736,22 +844,32 @@ class Cell:
         acl: Sequence[ACL] = OPEN_ACL,
         timeout: float | None = None,
     ) -> str:
-        """Create a znode and return its path, which for a sequential one includes the number.
+        """Create a znode.
 
         Args:
-            path: of the znode; for a sequential one, the part before the number.
-            data: its content.
-            ephemeral: the cell deletes the znode when the session ends.
-            sequential: the cell appends an increasing ten-digit number to the path.
-            container: the cell deletes the znode some time after its last child was deleted.
-            ttl_ms: the cell deletes the znode when it has had no children and no change for this time.
-            makepath: create missing parents as well.
-            acl: the access control list of the znode, and of parents that are created.
-            timeout: in seconds; None uses the client's timeout.
+            path: the znode's absolute path. For a sequential znode, this is the part before the number.
+            data: the znode's value, at most 1,047,552 bytes. The default is empty.
+            ephemeral: delete the znode when this client's session ends.
+            sequential: append an increasing ten-digit number to the path.
+            container: delete the znode some time after its last child is deleted. This cannot be combined with
+                `ephemeral`, `sequential` or `ttl_ms`.
+            ttl_ms: delete the znode when it has no children and has not been written for this many milliseconds. By
+                default it never expires. This cannot be combined with `ephemeral`.
+            makepath: create missing parents too.
+            acl: the access control list (ACL) of the znode, and of any parents that this call creates. By default,
+                every client may do everything.
+            timeout: seconds to wait for the response. The default is the client's `timeout`.
+
+        Returns:
+            The path of the new znode. For a sequential znode, the path includes the number.
 
         Raises:
-            NodeExists, NoNode: nothing was created.
-            OutcomeUnknown: the znode may have been created.
+            NodeExists: the znode already exists.
+            NoNode: the parent does not exist, and `makepath` is False.
+            BadArguments: the path is invalid, the value is too large, or the options cannot be combined.
+            NoAuth: the ACL does not allow the change.
+            Unavailable: no replica was reached in time. The request was not sent.
+            OutcomeUnknown: the response was lost or late. The change may or may not have been applied.
         """
         path, _ = await self.create_stat(
             path,
@@ -780,10 +898,34 @@ class Cell:
         timeout: float | None = None,
         give_back: bool = True,
     ) -> tuple[str, Stat]:
-        """As `create`, but return the new znode's stat as well.
+        """Create a znode, and return its `Stat` as well as its path.
 
-        If the caller is cancelled, an ephemeral that was created nevertheless is deleted. With `give_back=False` it
-        stays: recipes look for it themselves.
+        Args:
+            path: the znode's absolute path. For a sequential znode, this is the part before the number.
+            data: the znode's value, at most 1,047,552 bytes. The default is empty.
+            ephemeral: delete the znode when this client's session ends.
+            sequential: append an increasing ten-digit number to the path.
+            container: delete the znode some time after its last child is deleted. This cannot be combined with
+                `ephemeral`, `sequential` or `ttl_ms`.
+            ttl_ms: delete the znode when it has no children and has not been written for this many milliseconds. By
+                default it never expires. This cannot be combined with `ephemeral`.
+            makepath: create missing parents too.
+            acl: the access control list (ACL) of the znode, and of any parents that this call creates. By default,
+                every client may do everything.
+            timeout: seconds to wait for the response. The default is the client's `timeout`.
+            give_back: if the call is canceled, delete any ephemeral znode that it has created nevertheless. The default
+                is True. Pass False only if you find and delete such znodes yourself.
+
+        Returns:
+            The path of the new znode, and its `Stat`.
+
+        Raises:
+            NodeExists: the znode already exists.
+            NoNode: the parent does not exist, and `makepath` is False.
+            BadArguments: the path is invalid, the value is too large, or the options cannot be combined.
+            NoAuth: the ACL does not allow the change.
+            Unavailable: no replica was reached in time. The request was not sent.
+            OutcomeUnknown: the response was lost or late. The change may or may not have been applied.
         """
         validate_path(path, sequential=sequential)
         flags = _flags(ephemeral=ephemeral, sequential=sequential, container=container, ttl_ms=ttl_ms)
@@ -805,7 +947,19 @@ class Cell:
                 await self.ensure_path(path.rpartition("/")[0], acl=acl, timeout=self._remaining(until))
 
     async def ensure_path(self, path: str, *, acl: Sequence[ACL] = OPEN_ACL, timeout: float | None = None) -> None:
-        """Create the znode and its parents, where they are missing."""
+        """Create a znode and its parents with empty values, unless they already exist.
+
+        Args:
+            path: the znode's absolute path.
+            acl: the access control list (ACL) of the znodes that this call creates. By default, every client may do
+                everything.
+            timeout: seconds to wait for the response. The default is the client's `timeout`.
+
+        Raises:
+            NoAuth: a znode is missing, and the ACL does not allow this client to create it.
+            Unavailable: no replica was reached in time.
+            OutcomeUnknown: a response was lost or late. It is safe to call this method again.
+        """
         if path in ("", "/"):
             self._started()
             await self._ensure_chroot(timeout)  # it may have been deleted since the start
@@ -880,14 +1034,20 @@ class Cell:
         """Delete a znode.
 
         Args:
-            path: of the znode.
-            version: the version that the znode must have; -1 accepts any.
-            recursive: delete its descendants first, one by one and not in one transaction.
-            timeout: in seconds, for the whole call; None uses the client's timeout for each request.
+            path: the znode's absolute path.
+            version: apply the change only if the znode has this version (`Stat.version`). The default, -1, accepts any
+                version.
+            recursive: delete all descendants first. They are deleted with separate requests, not atomically, so an
+                error can leave some of them deleted.
+            timeout: seconds for the whole call. By default, the client's `timeout` applies to each request.
 
         Raises:
-            NoNode, BadVersion, NotEmpty: the znode was not deleted.
-            OutcomeUnknown: the znode may have been deleted.
+            NoNode: the znode does not exist.
+            BadVersion: the znode has a different version, and was not deleted.
+            NotEmpty: the znode has children, and `recursive` is False.
+            NoAuth: the ACL does not allow the change.
+            Unavailable: no replica was reached in time. The request was not sent.
+            OutcomeUnknown: the response was lost or late. The change may or may not have been applied.
         """
         validate_path(path)
         until = None if timeout is None else self._deadline(timeout)
@@ -925,7 +1085,18 @@ class Cell:
             await self._call(Delete(path), path, None, self._remaining(until))
 
     async def sync(self, path: str = "/", *, timeout: float | None = None) -> None:
-        """Wait until the replica has applied every change that any client knew of when this was called."""
+        """Wait until this client's replica has applied every write that was acknowledged before this call.
+
+        You need this before a read only if the cell has `reads = "sequential"`, or with Apache ZooKeeper. By default, a
+        synod cell's reads are already up to date.
+
+        Args:
+            path: any valid path. The default is `/`.
+            timeout: seconds to wait for the response. The default is the client's `timeout`.
+
+        Raises:
+            Unavailable: no replica responded in time.
+        """
         validate_path(path)
         await self._call(Sync(path), path, take_path, timeout, repeatable=True)
 
@@ -934,14 +1105,21 @@ class Cell:
     async def multi(
         self, changes: Sequence[WireChange], *, timeout: float | None = None, give_back: bool = True
     ) -> list[str | Stat | None]:
-        """Apply all of these changes, or none; for `give_back` see `create_stat`.
+        """Apply a list of changes atomically: either all of them are applied, or none.
+
+        Args:
+            changes: `Create`, `SetData`, `Delete` and `Check` objects, in the order in which to apply them.
+            timeout: seconds to wait for the response. The default is the client's `timeout`.
+            give_back: if the call is canceled, delete any ephemeral znode that it has created nevertheless. The default
+                is True. Pass False only if you find and delete such znodes yourself.
 
         Returns:
-            One result per change: the path of a create, the stat of a set, else None.
+            One result for each change: the path for a create, the new `Stat` for a set, and None otherwise.
 
         Raises:
-            NotApplied: a change was rejected, so none was applied. The error has the type that belongs to that change.
-            OutcomeUnknown: either all or none of the changes were applied.
+            NotApplied: one change was rejected, so none was applied. The exception is the one that this change would
+                raise alone, such as `BadVersion`, and its message gives the position of the change.
+            OutcomeUnknown: the response was lost or late. Either all changes were applied, or none.
         """
         return (await self._multi(tuple(changes), timeout=timeout, give_back=give_back))[0]
 
@@ -972,16 +1150,43 @@ class Cell:
         return [_outcome(result) for result in results], zxid
 
     def transaction(self, *, give_back: bool = True) -> Transaction:
-        """Collect changes that are applied together: call `commit`, or use it as `async with`.
+        """Start a transaction, which collects changes and then applies all of them or none.
 
-        For `give_back` see `create_stat`.
+        Use it with `async with`, or call its `commit` method. The commit uses the client's `timeout`.
+
+        Args:
+            give_back: if the call is canceled, delete any ephemeral znode that it has created nevertheless. The default
+                is True. Pass False only if you find and delete such znodes yourself.
+
+        Returns:
+            An empty `Transaction`.
+
+        Example:
+            ```python
+            async with cell.transaction() as transaction:
+                transaction.set("/stock", b"4", version=stat.version)
+                transaction.create("/orders/order-", b"1 piece", sequential=True)
+            ```
         """
         return Transaction(self.multi if give_back else partial(self.multi, give_back=False))
 
     # -- permissions ----------------------------------------------------------------------------------
 
     async def get_acl(self, path: str, *, timeout: float | None = None) -> tuple[list[ACL], Stat]:
-        """Return a znode's access control list, and its stat."""
+        """Read a znode's access control list (ACL).
+
+        Args:
+            path: the znode's absolute path.
+            timeout: seconds to wait for the response. The default is the client's `timeout`.
+
+        Returns:
+            The entries of the ACL, and the znode's `Stat`.
+
+        Raises:
+            NoNode: the znode does not exist.
+            NoAuth: the ACL does not allow this client to read it.
+            Unavailable: no replica responded in time.
+        """
         validate_path(path)
         acl, stat = await self._call(GetACL(path), path, take_acl, timeout, repeatable=True)
         return list(acl), stat
@@ -989,15 +1194,39 @@ class Cell:
     async def set_acl(
         self, path: str, acl: Sequence[ACL], *, version: int = VERSION_ANY, timeout: float | None = None
     ) -> Stat:
-        """Replace a znode's access control list; `version` is the version of the list (`Stat.aversion`)."""
+        """Replace a znode's access control list (ACL). The ACLs of its children do not change.
+
+        Args:
+            path: the znode's absolute path.
+            acl: the new entries.
+            version: apply the change only if the ACL has this version (`Stat.aversion`). The default, -1, accepts any
+                version.
+            timeout: seconds to wait for the response. The default is the client's `timeout`.
+
+        Returns:
+            The znode's new `Stat`.
+
+        Raises:
+            NoNode: the znode does not exist.
+            BadVersion: the ACL has a different version.
+            InvalidACL: the ACL is empty, too long, or has an unknown scheme.
+            NoAuth: the ACL does not allow the change.
+            Unavailable: no replica was reached in time. The request was not sent.
+            OutcomeUnknown: the response was lost or late. The change may or may not have been applied.
+        """
         validate_path(path)
         return await self._call(SetACL(path, tuple(acl), version), path, take_stat, timeout)
 
     async def add_auth(self, scheme: str, credentials: str | bytes, *, timeout: float | None = None) -> None:
-        """Authenticate, now and after every reconnect.
+        """Authenticate with additional credentials. The client sends them again after every reconnect.
+
+        Args:
+            scheme: the authentication scheme, normally `"digest"`.
+            credentials: for `"digest"`, `"user:password"`.
+            timeout: seconds to wait for the response. The default is the client's `timeout`.
 
         Raises:
-            AuthFailed: the credentials were rejected; the client reconnects without them.
+            AuthFailed: the cell rejected the credentials. The client reconnects without them.
         """
         driver, loop = self._started()
         future: asyncio.Future[None] = loop.create_future()
@@ -1011,21 +1240,45 @@ class Cell:
         await future
 
     async def who_am_i(self, *, timeout: float | None = None) -> list[Id]:
-        """Return the identities of this session, as the cell sees them."""
+        """Ask the cell which identities this session has.
+
+        Args:
+            timeout: seconds to wait for the response. The default is the client's `timeout`.
+
+        Returns:
+            The identities that the cell compares with ACLs.
+
+        Raises:
+            Unavailable: no replica responded in time.
+        """
         return list(await self._call(Bare(OP_WHO_AM_I), "", take_ids, timeout, repeatable=True))
 
     # -- watching -------------------------------------------------------------------------------------
 
     def watch(self, path: str, *, children: bool = False) -> Changes:
-        """Iterate over the states of a znode: first the current one, then one after every change.
+        """Watch a znode: iterate over its current state, and then over each update.
 
-        When changes come faster than they are read, several are merged into one `Change`, whose `gap` is true. `gap` is
-        also true after the session was replaced by a new one. The iterator ends when the client is closed. A step may
-        time out, as in `asyncio.wait_for(anext(changes), 5)`: the next step continues from there.
+        The watch continues across reconnects and new sessions. Rapid changes may be merged into one `Change`, whose
+        `gap` is then True, but you always receive the latest state. The iteration ends when the client is closed.
+
+        You can put a time limit on one step, as in `asyncio.wait_for(anext(changes), 5)`. No change is lost if that
+        step times out.
 
         Args:
-            path: of the znode, which need not exist.
-            children: watch the names of its children instead of its data.
+            path: the znode's absolute path. The znode does not have to exist yet.
+            children: watch the names of the znode's children instead of its value.
+
+        Returns:
+            An async iterator of `Change` objects. Its `aclose` method stops the watch.
+
+        Raises:
+            NoAuth: from the iterator, if the znode's ACL does not allow this client to read it.
+
+        Example:
+            ```python
+            async for change in cell.watch("/config"):
+                print(change.data)
+            ```
         """
         validate_path(path)
         return Changes(self, path, children=children)
@@ -1033,40 +1286,107 @@ class Cell:
     # -- locks, limits and claims ---------------------------------------------------------------------
 
     def lock(self, path: str, *, identifier: str = "", timeout: float | None = None) -> Lock:
-        """Create a distributed lock on `path`; see `Lock`.
+        """Create a distributed lock on `path`. Use it with `async with`, which acquires and releases the lock.
 
-            async with cell.lock("/orders/1") as lock:
-                await store.write(order, lock.fencing_token)
+        The signature is `cell.lock(path, *, identifier="", timeout=None)`. The call itself sends nothing to the cell.
+        Waiting clients get the lock in the order in which they asked for it. The lock is not reentrant.
 
-        The block raises `LockNotAcquired` if `timeout` passes first, and `LockLost` if the lock is lost while you hold
-        it.
+        If the client is disconnected for longer than its lease (15/16 of the session timeout, 9.4 s by default), the
+        lock is lost. The block is then canceled before another client can acquire the lock, and `async with` raises
+        `LockLost`.
 
         Args:
-            path: the lock's znode.
-            identifier: describes this holder to other clients.
-            timeout: seconds to wait for the lock; None waits indefinitely.
+            path: the lock's name, an absolute znode path such as `/locks/report`. The znode and its parents are created
+                if they are missing.
+            identifier: a description of this holder, which other clients see in `contenders()`. The default is empty.
+            timeout: seconds that `async with` waits for the lock. The default, None, waits forever, and 0 tries once.
+
+        Returns:
+            A `Lock` that is not acquired yet. Inside the block, `lock.fencing_token` is a number that is higher for
+            every later holder, so your database can reject writes from a stale holder.
+
+        Raises:
+            LockNotAcquired: on entering the block, if the lock was not acquired within `timeout`, because another
+                client holds it or the cell is unreachable. You hold nothing.
+            LockLost: from the block, if the lock was lost while you held it. Another client may hold it now, and your
+                work may be incomplete.
+            LocalProtocolError: on entering the block, if this lock object is already in use, or if the same task
+                already holds the lock and there is no `timeout`. With a `timeout`, that raises `LockNotAcquired`.
+            NotApplied: on entering the block, if the cell rejects the request, for example with `NoAuth` because of an
+                ACL. You hold nothing.
+            BadArguments: from this call, if `path`, `identifier` or `timeout` is invalid.
+            UserError: from this call, if the client is read-only. On entering the block, if the client is closed.
+
+        Example:
+            ```python
+            try:
+                async with cell.lock("/locks/report", timeout=30) as lock:
+                    await write_report(token=lock.fencing_token)
+            except synod.LockNotAcquired:
+                print("another process is writing the report")
+            except synod.LockLost:
+                print("the lock was lost, so the report may be incomplete")
+            ```
         """
         return Lock(self, path, identifier=identifier, timeout=timeout)
 
     def elect(self, path: str, *, identifier: str = "", timeout: float | None = None) -> Election:
-        """An election: `async with cell.elect(path) as leadership:`; see `Election`."""
+        """Create a leader election on `path`. `async with` waits until this client is the leader.
+
+        The client stays the leader until the block ends. If it loses leadership earlier, the block is canceled.
+
+        Args:
+            path: the election's name, an absolute znode path. The znode is created if it is missing.
+            identifier: a description of this candidate that other clients can read, such as its address. The default is
+                empty.
+            timeout: seconds that `async with` waits to become the leader. The default, None, waits forever.
+
+        Returns:
+            An `Election` that this client has not joined yet.
+
+        Raises:
+            LockNotAcquired: on entering the block, if this client did not become the leader within `timeout`.
+            LockLost: from the block, if leadership was lost. Another client may be the leader now.
+            BadArguments: from this call, if an argument is invalid.
+            UserError: from this call, if the client is read-only.
+
+        Example:
+            ```python
+            async with cell.elect("/elections/mailer", identifier="web1"):
+                await send_mail_forever()
+            ```
+        """
         return Election(self, path, identifier=identifier, timeout=timeout)
 
     def limit(
         self, path: str, *, rate: float, burst: float | None = None, without_cell: WithoutCell = "share"
     ) -> Limit:
-        """Create a rate limit that all processes share: `await cell.limit(path, rate=50).take()`; see `Limit`.
+        """Create a rate limit that is shared by all processes that use the same `path`.
 
-        Call it again with another rate or burst to change the limit; while instances differ, the lowest values apply.
-        The znode is removed once the limit is unused and full again.
+        To change the limit, call this method again with another `rate` or `burst`. While processes disagree, the lowest
+        values apply. The znode is deleted once the limit is unused and full again.
 
         Args:
-            path: the limit's znode.
+            path: the rate limit's name, an absolute znode path.
             rate: permits per second, for all processes together.
-            burst: permits that all processes together can take immediately after an idle period; None means one
-                second's worth.
-            without_cell: what a process does when the cell has not responded for longer than its share lasts, ten
-                seconds: "share" keeps using the last share, "refuse" raises Unavailable, "allow" stops limiting.
+            burst: permits that all processes together can take immediately after an idle period. The default is one
+                second's worth, and at least 1.
+            without_cell: what this process does once the cell has been unreachable for about ten seconds. `"share"`,
+                the default, keeps using the process's last share of the rate. `"refuse"` raises `Unavailable`.
+                `"allow"` stops limiting.
+
+        Returns:
+            The rate limit. Call its `take` method before each operation that you want to limit.
+
+        Raises:
+            BadArguments: an argument is invalid, or `without_cell` differs from an earlier call for the same path.
+            UserError: the client is read-only.
+
+        Example:
+            ```python
+            limit = cell.limit("/limits/partner-api", rate=50)
+            await limit.take()
+            ```
         """
         demand_writer(self, "a rate limit")
         return limit_of(self, path, rate=rate, burst=burst, without_cell=without_cell)
@@ -1083,28 +1403,41 @@ class Cell:
         revision: str | None = None,
         timeout: float | None = None,
     ) -> Claim | None:
-        """Claim one tick of a job, so that only this client runs it: `async with run:` is the run; see `Claim`.
+        """Claim one scheduled run of a job, so that no other client executes it.
 
-        Of all clients that claim the same tick, one gets it, whatever their clocks show.
+        This is the building block of `synod.Jobs`; use it to integrate a scheduler of your own. Of all clients that
+        claim the same scheduled time, only one succeeds, whatever their clocks show.
 
         Args:
-            path: the znode of the job's record; it is created if it is missing, and stays.
-            due: the time at which the job is due, which names the tick: a datetime with a time zone, or seconds since
-                1970. None is now.
-            apart: refuse a tick that is less than this number of seconds after the last one.
-            by: a text that names this process for others; host and process id without it.
-            schedule: a text for the record that tells when the job is due; None keeps the current one.
-            again: also claim the last tick once more if its run was interrupted, unless 3 processes have died in it.
-            revision: claim the work for this revision instead of a tick: it is given out until one run is `done`.
-            timeout: in seconds; None uses the client's timeout.
+            path: the znode that stores the job's record. It is created if it is missing.
+            due: the scheduled time, which identifies the run: a datetime with a time zone, or a Unix timestamp in
+                seconds. The default is now.
+            apart: reject the claim if `due` is less than this many seconds after the last claimed time. The default is
+                0.
+            by: a description of this process for other clients. The default is the host name and process ID.
+            schedule: a description of the job's schedule, stored in the record. By default, the stored one is kept.
+            again: allow the last scheduled time to be claimed again if its run was interrupted, unless 3 processes have
+                already crashed during that run.
+            revision: claim the work for this revision instead of a scheduled time. A revision can be claimed until one
+                of its runs is done.
+            timeout: seconds to wait for the cell. The default is the client's `timeout`.
 
         Returns:
-            None if the tick or a later one was claimed already, comes too soon after the last one, or the job runs at
-            this moment.
+            The claim, which you enter with `async with` for the duration of the run. None if this time or a later one
+            was already claimed, if it is too soon after the last one, or if the job is running now.
 
         Raises:
             BadArguments: an argument has a wrong type or value.
-            Unavailable: the cell did not respond in time; nothing has begun.
+            Unavailable: the cell did not respond in time. The run has not started.
+            UserError: the client is read-only.
+
+        Example:
+            ```python
+            run = await cell.claim("/jobs/shop/report", apart=3600)
+            if run is not None:
+                async with run:
+                    await send_report()
+            ```
         """
         demand_writer(self, "a claim")
         tick = tick_of(due, apart=apart, again=again, by=by, schedule=schedule, revision=revision)
@@ -1250,7 +1583,12 @@ class Cell:
                 del self._watchers[path]
 
     def unwatch(self, path: str, watcher: Watcher) -> None:
-        """Never call this watcher again."""
+        """Cancel a one-time watch, so that its function is not called.
+
+        Args:
+            path: the watched znode.
+            watcher: the function that was passed as `watch` to `get`, `exists` or `children`.
+        """
         if self._session.unwatch(path, watcher) and self._driver is not None and _loop_here() is self._loop:
             self._driver.touched()
 
@@ -1375,12 +1713,43 @@ def connect(
     session: SessionInfo | None = None,
     read_only: bool = False,
 ) -> Cell:
-    """Create a client of a cell; `async with` or `await` starts it.
+    """Create an asyncio client of a cell, or of an Apache ZooKeeper ensemble.
 
-    See `Cell` for the arguments. It works with Apache ZooKeeper as well.
+    The client connects when you enter it with `async with`, which also closes it at the end. You can instead `await`
+    the client, and call `close` yourself. Create one client for your application, and share it between tasks.
+
+    Args:
+        hosts: the addresses of the replicas, as `"host:port,host:port"`. The default port is 2181, and a host name may
+            resolve to several replicas. A path after the last address, as in `"a:2181,b:2181/team"`, is a chroot: the
+            client sees that znode as `/`, and creates it if it is missing. `"local"` selects a cell inside this
+            process, for development. By default, the addresses come from `SYNOD_CELL` or your `client.toml`.
+        timeout: seconds to wait for the first connection, and for the response to each request. The default is 10.
+        session_timeout_ms: how long the cell keeps the session, with its locks and ephemeral znodes, after it last
+            heard from this client. The default is 10,000. A cell grants between 4,000 and 60,000 unless it is
+            configured otherwise.
+        auth: `(scheme, credentials)` pairs, such as `[("digest", "app:secret")]`. The default is the user and token
+            from `client.toml` or the environment, if any.
+        tls: an `ssl.SSLContext`, or False for a plaintext connection that ignores `client.toml` and the `SYNOD_`
+            variables. The default is the TLS settings from those sources, or plaintext if they have none.
+        session: the result of `Cell.detach`, to resume that session. By default, the client opens a new session.
+        read_only: create a client that cannot write or lock, and that keeps reading while its replica is partitioned
+            from the cell. Its data may be stale: check `age`, or pass `max_age` to a read. The default is False.
+
+    Returns:
+        A `Cell` that is not connected yet.
 
     Raises:
-        ConfigError: `hosts` is malformed, or the user's login cannot be used.
+        ConfigError: no cell is configured, `hosts` is malformed, or `client.toml` cannot be used. Also raised when
+            connecting, if the chroot is missing and cannot be created.
+        Unavailable: when connecting, if no replica accepted the session within `timeout`.
+        AuthFailed: when connecting, if the cell rejected the credentials.
+        SessionExpired: when connecting, if the session to resume has expired.
+
+    Example:
+        ```python
+        async with synod.connect("127.0.0.1:2181,127.0.0.1:2182,127.0.0.1:2183") as cell:
+            print(await cell.children("/"))
+        ```
     """
     return Cell(
         hosts,

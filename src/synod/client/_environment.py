@@ -30,7 +30,10 @@ OWNER: Final = ".environment"
 
 
 class WrongEnvironment(ConfigError):
-    """A job or a service belongs to another value of `SYNOD_ENV`. Nothing was run."""
+    """A job or a service belongs to another value of `SYNOD_ENV`. Nothing was started.
+
+    Give each environment its own chroot, as in `SYNOD_CELL=127.0.0.1:2181/staging`.
+    """
 
 
 def current_environment(variables: Mapping[str, str] = os.environ) -> str:

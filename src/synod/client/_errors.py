@@ -6,4 +6,7 @@ from synod.base import NotApplied
 
 
 class Unavailable(NotApplied):
-    """No replica could be reached in time. No write was sent, so nothing was changed: try again later."""
+    """No replica responded in time, or the client is closed. Nothing was changed, so it is safe to retry.
+
+    The request either was never sent, or was a read. Check that the cell is running and has a majority of its replicas.
+    """

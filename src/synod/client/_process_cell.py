@@ -24,18 +24,29 @@ _failure: tuple[float, SynodError] | None = None
 
 
 def process_cell() -> BlockingCell:
-    """Return this process's client of the cell that `SYNOD_CELL` or the user's `client.toml` names.
+    """Return the `BlockingCell` that all threads of this process share.
 
-        def view(request):
-            with synod.process_cell().lock(f"/orders/{request.GET['id']}"):
-                ...
+    Use it in code that has no place to open and close a client, such as a Django view, a Flask route or a Celery task.
+    The first call connects to the cell in `SYNOD_CELL` or your `client.toml`. The client is closed when the process
+    exits.
 
-    Do not close it, as other threads use it; if that happens, the next call makes another one. Call this where the
-    client is used and keep no reference: after a fork, the child needs a client of its own, and gets it here.
+    Call this function wherever you need the client, instead of storing the result in a module: after a fork, it gives
+    the child process its own client. Do not close the client, because other threads use it. If it is closed anyway, the
+    next call creates a new one.
+
+    Returns:
+        A connected client.
 
     Raises:
-        ConfigError: no cell is named, or the login cannot be used.
-        Unavailable: no replica served the session within 10 s; nothing was done. The next call tries again.
+        ConfigError: no cell is configured, or `client.toml` cannot be used.
+        Unavailable: no replica accepted the session within 10 s. The next call tries again.
+
+    Example:
+        ```python
+        def pay(request, order_id):
+            with synod.process_cell().lock(f"/locks/orders/{order_id}", timeout=5):
+                ...
+        ```
     """
     asked = time.monotonic()
     cell = _open_one()

@@ -25,7 +25,23 @@ Results = list[str | Stat | None]
 
 
 class Transaction:
-    """Collects changes; `commit` applies all or none. `async with` commits at its end, unless the body raises."""
+    """Collects changes, and applies all of them or none. Create it with `Cell.transaction`.
+
+    `async with` commits at the end of the block, unless the block raises. The methods that add a change send nothing,
+    and return the transaction so that you can chain them. After the commit, they raise `LocalProtocolError`.
+
+    Attributes:
+        results: after the commit, one result for each change: the path for `create`, the new `Stat` for `set`, and None
+            otherwise.
+
+    Example:
+        ```python
+        async with cell.transaction() as transaction:
+            transaction.check("/stock", version=0)
+            transaction.create("/orders/order-", b"1 piece", sequential=True)
+        print(transaction.results[1])
+        ```
+    """
 
     def __init__(self, commit: Callable[[Sequence[Change]], Awaitable[Results]]) -> None:
         self._commit = commit
@@ -42,20 +58,56 @@ class Transaction:
         sequential: bool = False,
         acl: Sequence[ACL] = OPEN_ACL,
     ) -> Transaction:
-        """Create a znode; its result is the path."""
+        """Add the creation of a znode. Its parent must exist, or be created earlier in the transaction.
+
+        Args:
+            path: the znode's absolute path. For a sequential znode, this is the part before the number.
+            data: the znode's value, at most 1,047,552 bytes. The default is empty.
+            ephemeral: delete the znode when this client's session ends.
+            sequential: append an increasing ten-digit number to the path.
+            acl: the znode's access control list (ACL). By default, every client may do everything.
+
+        Returns:
+            This transaction.
+        """
         flags = (CREATE_EPHEMERAL if ephemeral else 0) | (CREATE_SEQUENTIAL if sequential else 0)
         return self._add(Create(path, data, tuple(acl), flags))
 
     def set(self, path: str, data: bytes, *, version: int = VERSION_ANY) -> Transaction:
-        """Replace a znode's data; its result is the stat."""
+        """Add the replacement of a znode's value.
+
+        Args:
+            path: the znode's absolute path.
+            data: the new value.
+            version: the version that the znode must have. The default, -1, accepts any version.
+
+        Returns:
+            This transaction.
+        """
         return self._add(SetData(path, data, version))
 
     def delete(self, path: str, *, version: int = VERSION_ANY) -> Transaction:
-        """Delete a znode."""
+        """Add the deletion of a znode that has no children.
+
+        Args:
+            path: the znode's absolute path.
+            version: the version that the znode must have. The default, -1, accepts any version.
+
+        Returns:
+            This transaction.
+        """
         return self._add(Delete(path, version))
 
     def check(self, path: str, *, version: int = VERSION_ANY) -> Transaction:
-        """Apply the transaction only if the znode exists and has this version."""
+        """Add a condition: the transaction is applied only if the znode exists and has the given version.
+
+        Args:
+            path: the znode's absolute path.
+            version: the version that the znode must have. The default, -1, accepts any version.
+
+        Returns:
+            This transaction.
+        """
         return self._add(Check(path, version))
 
     def _add(self, change: Change) -> Transaction:
@@ -67,9 +119,14 @@ class Transaction:
     async def commit(self) -> Results:
         """Apply all changes, or none.
 
+        Returns:
+            One result for each change: the path for a create, the new `Stat` for a set, and None otherwise.
+
         Raises:
-            NotApplied: a change was refused, so none was applied. The error has the type that belongs to that change.
-            OutcomeUnknown: either all or none of the changes were applied.
+            NotApplied: one change was rejected, so none was applied. The exception is the one that this change would
+                raise alone, such as `BadVersion`, and its message gives the position of the change.
+            OutcomeUnknown: the response was lost or late. Either all changes were applied, or none.
+            LocalProtocolError: the transaction was already committed.
         """
         if self._done:
             raise LocalProtocolError("this transaction was already committed. Start a new one with cell.transaction().")

@@ -36,16 +36,23 @@ if TYPE_CHECKING:
 
 
 class Change(NamedTuple):
-    """A znode as it was read.
+    """The state of a watched znode, as `Cell.watch` yields it.
 
-    Args:
-        path: of the znode.
-        data: its content; None when the znode does not exist, or when its children are watched.
-        stat: None when the znode does not exist.
-        children: the names of its children, sorted, when they are watched.
-        gap: whether at least one state between the previous change and this one was missed, or may have been: the znode
-            was created or deleted while the client was away, or a sibling was created or deleted right after the znode's
-            deletion. With Apache ZooKeeper before 3.9, a creation and a deletion that cancel each other out may go unnoticed.
+    Attributes:
+        path: the znode's path.
+        data: the znode's value. None if the znode does not exist, or if you watch its children.
+        stat: the znode's `Stat`. None if the znode does not exist.
+        children: the sorted names of the znode's children if you watch them and the znode exists. Otherwise None.
+        gap: True if at least one state was skipped since the previous `Change`, or may have been. The client cannot be
+            sure if the znode was created or deleted while it was disconnected, or if a sibling was created or deleted
+            right after the znode's deletion. With Apache ZooKeeper before 3.9, a creation and a deletion that cancel
+            each other out may go unnoticed.
+
+    Example:
+        ```python
+        async for change in cell.watch("/config"):
+            print("deleted" if change.stat is None else change.data)
+        ```
     """
 
     path: str

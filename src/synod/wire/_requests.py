@@ -92,10 +92,22 @@ def frame(xid: int, op: int, record: bytes = b"") -> bytes:
 
 
 class Create(NamedTuple):
-    """Create a znode; `flags` is one of CREATE_*.
+    """A change for `Cell.multi` that creates a znode.
 
-    `with_stat` asks for the stat in the reply (create2). Containers (flags 4) and znodes with a time to live (`ttl_ms`,
-    flags 5 or 6) have operation codes of their own, and their reply always has the stat.
+    Attributes:
+        path: the znode's absolute path.
+        data: the znode's value. The default is empty.
+        acl: the znode's access control list (ACL). By default, every client may do everything.
+        flags: the kind of znode: 0 for an ordinary znode (the default), 1 for ephemeral, 2 for sequential, 3 for both,
+            and 4 for a container. With `ttl_ms`, use 5, or 6 for sequential.
+        with_stat: ask the server to include the `Stat` in its reply (the protocol's create2). Replies for containers
+            and for znodes with a time to live always include it. `multi` returns only the path.
+        ttl_ms: the time to live in milliseconds. By default, the znode never expires.
+
+    Example:
+        ```python
+        await cell.multi([synod.Create("/orders"), synod.Create("/orders/1", b"new")])
+        ```
     """
 
     path: str
@@ -130,7 +142,17 @@ def _take_create(reader: Reader, op: int) -> Create:
 
 
 class Delete(NamedTuple):
-    """Delete a znode without children. Version -1 matches any."""
+    """A change for `Cell.multi` that deletes a znode without children.
+
+    Attributes:
+        path: the znode's absolute path.
+        version: the version that the znode must have. The default, -1, accepts any version.
+
+    Example:
+        ```python
+        await cell.multi([synod.Delete("/open/1"), synod.Create("/done/1")])
+        ```
+    """
 
     path: str
     version: int = -1
@@ -195,7 +217,18 @@ class GetChildren(NamedTuple):
 
 
 class SetData(NamedTuple):
-    """Set the data of a znode. Version -1 matches any."""
+    """A change for `Cell.multi` that replaces a znode's value.
+
+    Attributes:
+        path: the znode's absolute path.
+        data: the new value.
+        version: the version that the znode must have. The default, -1, accepts any version.
+
+    Example:
+        ```python
+        await cell.multi([synod.SetData("/host", b"db2"), synod.SetData("/port", b"5433")])
+        ```
+    """
 
     path: str
     data: bytes
@@ -259,7 +292,17 @@ class Sync(NamedTuple):
 
 
 class Check(NamedTuple):
-    """Check, inside a multi, that a znode exists and has this version. Version -1 matches any."""
+    """A condition for `Cell.multi`: the changes are applied only if this znode exists and has the given version.
+
+    Attributes:
+        path: the znode's absolute path.
+        version: the version that the znode must have. The default, -1, accepts any version.
+
+    Example:
+        ```python
+        await cell.multi([synod.Check("/stock", version=3), synod.Create("/orders/1")])
+        ```
+    """
 
     path: str
     version: int = -1

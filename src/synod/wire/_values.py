@@ -13,7 +13,29 @@ _STAT: Final = struct.Struct(">qqqqiiiqiiq")
 
 
 class Stat(NamedTuple):
-    """The stat of a znode: everything besides its data. Times are in milliseconds since 1970."""
+    """A znode's metadata.
+
+    A zxid is the ID of a transaction. Later transactions have higher zxids.
+
+    Attributes:
+        czxid: the zxid of the transaction that created the znode.
+        mzxid: the zxid of the transaction that last wrote its value.
+        ctime: when the znode was created, in milliseconds since 1970.
+        mtime: when its value was last written, in milliseconds since 1970.
+        version: how many times its value was set since creation. Pass it to `set` or `delete` for a conditional write.
+        cversion: how many times its list of children has changed.
+        aversion: how many times its ACL was set.
+        ephemeral_owner: the ID of the session that owns an ephemeral znode, or 0 for an ordinary znode.
+        data_length: the size of its value in bytes.
+        children_count: the number of its children.
+        pzxid: the zxid of the transaction that last changed its list of children.
+
+    Example:
+        ```python
+        value, stat = await cell.get("/config")
+        await cell.set("/config", b"new", version=stat.version)
+        ```
+    """
 
     czxid: int
     mzxid: int
@@ -38,7 +60,18 @@ class Stat(NamedTuple):
 
 
 class Id(NamedTuple):
-    """An identity: a scheme (`world`, `digest`, `ip`, ...) and an identity in it."""
+    """One identity of a session, as returned by `Cell.who_am_i`.
+
+    Attributes:
+        scheme: the authentication scheme, such as `digest`, `x509` or `ip`.
+        id: the identity within that scheme, such as a user name or an IP address.
+
+    Example:
+        ```python
+        for identity in await cell.who_am_i():
+            print(identity.scheme, identity.id)
+        ```
+    """
 
     scheme: str
     id: str
@@ -54,7 +87,22 @@ class Id(NamedTuple):
 
 
 class ACL(NamedTuple):
-    """One entry of an access control list: the permissions (a sum of PERM_*) that an identity has."""
+    """One entry of an access control list (ACL): the permissions that one identity has on a znode.
+
+    Attributes:
+        perms: `PERM_ALL`, or any of `PERM_READ`, `PERM_WRITE`, `PERM_CREATE`, `PERM_DELETE` and `PERM_ADMIN` combined
+            with `|`. Import them from `synod.client`.
+        scheme: `world`, `auth`, `digest`, `ip` or `x509`. `auth` stands for the identities of the session that sets the
+            ACL.
+        id: the identity within the scheme, such as `anyone` for `world`, or `10.0.0.0/8` for `ip`.
+
+    Example:
+        ```python
+        from synod.client import ACL, CREATOR_ACL, PERM_READ
+
+        await cell.create("/config", acl=[*CREATOR_ACL, ACL(PERM_READ, "world", "anyone")])
+        ```
+    """
 
     perms: int
     scheme: str
@@ -89,7 +137,19 @@ def take_acls(reader: Reader) -> tuple[ACL, ...]:
 
 
 class WatcherEvent(NamedTuple):
-    """A watch event: the type of the change, the state of the session, and the path."""
+    """The argument of a one-time watch function.
+
+    Attributes:
+        type: `EVENT_CREATED`, `EVENT_DELETED`, `EVENT_DATA_CHANGED` or `EVENT_CHILDREN_CHANGED`, or `EVENT_NONE` if the
+            session has ended. Import them from `synod.client`.
+        state: the session's state, as a number of the ZooKeeper protocol.
+        path: the watched znode.
+
+    Example:
+        ```python
+        await cell.get("/config", watch=lambda event: print(event.type, event.path))
+        ```
+    """
 
     type: int
     state: int

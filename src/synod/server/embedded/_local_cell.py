@@ -39,14 +39,25 @@ _TURNS: Final = 10
 
 
 class LocalCell:
-    """A running cell of one replica, which is also a client of itself. Made by `local`.
+    """A single-replica cell inside this process that also acts as its own client. Create it with `synod.local`.
 
-    Within `async with` it has the methods of `Cell`, and elsewhere those of `BlockingCell`. Use `hosts`, `connect` and
-    `connect_blocking` for more clients.
+    Inside `async with`, it has the methods of `Cell`. In sync code, it has the methods of `BlockingCell`.
 
     Args:
-        directory: for its data; None keeps it in memory.
-        session_timeout_ms_min: as `session.timeout_ms_min` in a config; tests may use short ones.
+        directory: where to store the data, so that a later call finds it again. By default, the data is kept in memory
+            and is lost when the cell stops.
+        session_timeout_ms_min: the shortest session timeout that the cell grants, in milliseconds. The default is
+            1,000.
+
+    Attributes:
+        hosts: the cell's address on a free loopback port. Other clients on this machine can connect to it.
+
+    Example:
+        ```python
+        with synod.local() as cell, cell.connect_blocking() as other:
+            cell.create("/config", b"v1")
+            print(other.get("/config")[0])
+        ```
     """
 
     def __init__(self, directory: str | None = None, *, session_timeout_ms_min: int = 1_000) -> None:
@@ -112,48 +123,62 @@ class LocalCell:
             self._failure = failure
 
     def connect(self, **options: Any) -> Cell:  # noqa: ANN401 -- those of synod.connect
-        """Return an asyncio client of this cell; see `synod.connect` for the options."""
+        """Create another asyncio client of this cell, with its own session.
+
+        Args:
+            **options: the keyword arguments of `synod.connect`.
+
+        Returns:
+            A `Cell` that connects when you use it with `async with` or `await`.
+        """
         return connect(self.hosts, **{"tls": False, **options})
 
     def connect_blocking(self, **options: Any) -> BlockingCell:  # noqa: ANN401 -- those of BlockingCell
-        """Return a blocking client of this cell."""
+        """Create another sync client of this cell, with its own session.
+
+        Args:
+            **options: the keyword arguments of `BlockingCell`.
+
+        Returns:
+            A connected `BlockingCell`.
+        """
         return BlockingCell(self.hosts, **{"tls": False, **options})
 
     def cut(self, session_id: int | None = None, *, seconds: float = 0.0) -> None:
-        """Cut the connections of clients, for tests: as if the network between them and the cell failed.
+        """Simulate a network partition between clients and the cell, for tests.
 
-        They are closed without a word when this returns. Another call for the same session replaces the time, so that
-        `seconds=0` ends a cut.
+        The connections are closed without notice by the time this returns. A later call for the same session replaces
+        the duration, so `seconds=0` ends a partition.
 
         Args:
-            session_id: of the client to cut off; None for all clients.
-            seconds: how long the cell refuses them. With 0 they can reconnect immediately.
+            session_id: the session of the client to disconnect. By default, all clients are disconnected.
+            seconds: how long the cell rejects their connections. With the default, 0, they can reconnect immediately.
 
         Raises:
-            UserError: the cell was closed, or belongs to the parent process.
+            UserError: the cell is closed, or belongs to the parent process.
         """
         seconds = arguments.seconds(seconds, "`seconds`")
         self._run(lambda: self._filter.cut(self._server, session_id, seconds))
 
     def end_cuts(self) -> None:
-        """Let all clients that were cut off connect again, for tests.
+        """End all simulated network partitions, so that the clients can reconnect.
 
         Raises:
-            UserError: the cell was closed, or belongs to the parent process.
+            UserError: the cell is closed, or belongs to the parent process.
         """
         self._run(self._filter.open)
 
     def expire(self, session_id: int | None = None) -> None:
-        """End sessions, for tests: as if their clients had been silent for longer than the session timeout.
+        """Expire sessions immediately, for tests, as if their session timeout had passed.
 
-        When this returns, the ephemerals and locks of these sessions are gone.
+        When this returns, the locks and ephemeral znodes of these sessions are gone.
 
         Args:
-            session_id: the session to end; None ends those of all clients that are not connected, such as those of killed
-                processes.
+            session_id: the session to expire. By default, this expires the sessions of all disconnected clients, such
+                as killed processes.
 
         Raises:
-            UserError: the cell was closed, or belongs to the parent process.
+            UserError: the cell is closed, or belongs to the parent process.
         """
 
         async def expire() -> None:
@@ -177,10 +202,13 @@ class LocalCell:
         self._run(expire)
 
     def advance_clock(self, seconds: float) -> None:
-        """Move the cell's clock, for tests: the times in a `Stat` go by it, and sessions do not.
+        """Move the cell's wall clock forward, for tests. This affects the times in a `Stat`, but not session timeouts.
+
+        Args:
+            seconds: how far to move the clock.
 
         Raises:
-            UserError: the cell was closed, or belongs to the parent process.
+            UserError: the cell is closed, or belongs to the parent process.
         """
         ahead_ms = round(arguments.seconds(seconds, "`seconds`") * 1_000)
 
@@ -279,17 +307,28 @@ class LocalCell:
 
 
 def local(directory: str | None = None, *, session_timeout_ms_min: int = 1_000) -> LocalCell:
-    """Start a cell of one replica inside this process. The result is used like that of `connect`.
+    """Start a single-replica cell inside this process, for development and tests.
 
-        async with synod.local() as cell:  # or `with`, for the blocking client
-            await cell.create("/config", b"v1")
+    Each call starts a separate cell. Use the result with `async with` as an asyncio client, or with `with` as a sync
+    client. The cell stops at the end of the block.
 
     Args:
-        directory: for its data, which a later call finds again; None keeps it in memory.
-        session_timeout_ms_min: minimum session timeout, in milliseconds.
+        directory: where to store the data, so that a later call finds it again. By default, the data is kept in memory
+            and is lost when the cell stops.
+        session_timeout_ms_min: the shortest session timeout that the cell grants, in milliseconds. The default is
+            1,000.
+
+    Returns:
+        The running cell.
 
     Raises:
         DataDirError: the directory is in use or cannot be used.
-        UserError: Python runs with `-O`, which removes the checks of a replica.
+        UserError: Python runs with `-O`, which disables the assertions that a replica needs.
+
+    Example:
+        ```python
+        async with synod.local() as cell:
+            await cell.create("/config", b"v1")
+        ```
     """
     return LocalCell(directory, session_timeout_ms_min=session_timeout_ms_min)
