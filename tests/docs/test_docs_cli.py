@@ -21,7 +21,7 @@ def test_the_example_of_create_works_in_a_new_cell(hosts: str) -> None:
     """The example of `synod rm` then deletes what it has made."""
     empty(hosts)
     for name in ("create", "rm"):
-        [example] = re.findall(rf"^    synod ({name} .*)$", _reference.commands(), flags=re.MULTILINE)
+        [example] = re.findall(rf"^synod ({name} .*)$", _reference.commands(), flags=re.MULTILINE)
         assert not app([*example.split(), "--cell", hosts], standalone_mode=False)
     with synod.BlockingCell(hosts) as cell:
         assert cell.children("/") == ["zookeeper"]
@@ -35,7 +35,7 @@ def test_the_list_of_commands_is_that_of_the_code() -> None:
 
 def test_the_reference_says_that_run_makes_a_cell_of_its_own() -> None:
     """Other commands fall back to the cell of `synod up`. `synod run` does not, so its `--cell` is not the shared one."""
-    section = _reference.commands().partition("### `synod run ")[2].partition("###")[0]
+    section = _reference.commands().partition("### `synod run`")[2].partition("###")[0]
     assert re.search(r"^\| `--cell HOSTS` \| .* a new one ", section, flags=re.MULTILINE)
 
 
@@ -47,7 +47,7 @@ def test_the_reference_leaves_out_hidden_commands() -> None:
 def test_help_cuts_off_no_summary() -> None:
     """On a terminal of 80 columns, each list of commands shows the first sentence of each in full."""
     for group in (app, *(command for command in app.commands.values() if isinstance(command, click.Group))):
-        listed = group.get_help(click.Context(group, terminal_width=78)).partition("Commands:")[2]
+        listed = group.get_help(click.Context(group, terminal_width=78)).partition("Options:")[2]
         assert "..." not in listed
 
 

@@ -1,7 +1,7 @@
 """The root of the `synod` command: the table of its subcommands, and the messages for usage errors.
 
 A subcommand's module is imported only when that subcommand is selected, so a command pays only for its own imports. To add a
-command, declare it in a module of its own and list it in `SUBCOMMANDS`.
+command, declare it in a module of its own and list it in `SECTIONS`.
 """
 
 from __future__ import annotations
@@ -35,44 +35,60 @@ class Subcommand(NamedTuple):
     hidden: bool = False
 
 
-SUBCOMMANDS: Final = {
-    "format": Subcommand("_format:format_", "Format a replica's data directory before its first start."),
-    "serve": Subcommand("_serve_command:serve", "Run one replica in the foreground, until SIGTERM."),
-    "stoppable": Subcommand("_stoppable:stoppable", "Check that a replica can be stopped."),
-    "up": Subcommand("_up:up", "Run a local cell, and stop it with Ctrl-C."),
-    "init": Subcommand("_init:init", "Prepare a cell on several machines."),
-    "install": Subcommand("_install:install_command", "Make this machine a replica that systemd runs."),
-    "get": Subcommand("_znodes:get", "Print a znode's value, with a newline at the end."),
-    "set": Subcommand("_znodes:set_", "Replace a znode's value."),
-    "create": Subcommand("_znodes:create", "Create a znode and print its path. An ephemeral one lives until Ctrl-C."),
-    "ls": Subcommand("_znodes:list_", "List a znode's children."),
-    "rm": Subcommand("_znodes:remove", "Delete a znode."),
-    "status": Subcommand("_status:status", "Show role, progress and last election of each replica."),
-    "transfer-leader": Subcommand("_transfer_leader:transfer_leader", "Make another replica the leader."),
-    "backup": Subcommand("_backup:backup", "Write the state of a running cell to one file."),
-    "restore": Subcommand("_restore:restore", "Restore a backup as a new cell, or into a running one."),
-    "verify": Subcommand("_verify:verify_command", "Check a backup, or a data directory that is not in use."),
-    "locks": Subcommand("_locks:locks", "Show locks, their holders and waiting clients."),
-    "services": Subcommand("_services:services", "Show the instances of each service, and their shares."),
-    "plan": Subcommand("_plan:plan", "Say how many replicas a cell needs, and where."),
-    "lock": Subcommand("_lock:lock", "Run a command while holding a lock."),
-    "once": Subcommand("_once:once", "Run a command on one host, though several start it."),
-    "cron": Subcommand("_cron:cron_", "Run a command on a schedule, each time on one host."),
-    "migrate": Subcommand("_migrate:migrate", "Run alembic's migrations on one host."),
-    "jobs": Subcommand("_jobs:jobs", "List the jobs that run once in the cluster."),
-    "run": Subcommand("_run:run_service", "Run several instances of a service with one public port."),
-    "instance": Subcommand("_instance:instance", "Run one instance for `synod run`.", hidden=True),
-    "routes": Subcommand("_routes:routes", "List the routes of a service with their keys."),
-    "settings": Subcommand("_settings:settings", "Show and change the live settings of running programs."),
-    "sim": Subcommand("_sim:sim", "Run whole cells in a simulator that injects faults."),
-    "replay": Subcommand("_replay:replay", "Replay a replica's recording and compare every output."),
-    "demo": Subcommand("_demo:demo", "Run a cell and a service under load, and audit them."),
-    "torment": Subcommand("_torment:torment", "Inject faults into a real cell under load."),
-    "user": Subcommand("_user:user", "Manage users that log in with a name and a token."),
-    "certs": Subcommand("_certs:certs", "Issue, renew and check the certificates of a cell."),
-    "member": Subcommand("_member:member", "Show and change the members of a cell, one at a time."),
+SECTIONS: Final = {
+    "Get started": {
+        "up": Subcommand("_up:up", "Run a local cell for development."),
+        "demo": Subcommand("_demo:demo", "Kill processes under load, and audit the result."),
+    },
+    "Run commands once across hosts": {
+        "lock": Subcommand("_lock:lock", "Run a command while holding a distributed lock."),
+        "once": Subcommand("_once:once", "Run a command on only one of several hosts."),
+        "cron": Subcommand("_cron:cron_", "Run a command on a schedule, on one host each time."),
+        "migrate": Subcommand("_migrate:migrate", "Run Alembic migrations on only one host."),
+    },
+    "Run and inspect applications": {
+        "run": Subcommand("_run:run_service", "Run several instances of a service on one port."),
+        "instance": Subcommand("_instance:instance", "Run one instance for `synod run`.", hidden=True),
+        "routes": Subcommand("_routes:routes", "List the routes of a service with their keys."),
+        "services": Subcommand("_services:services", "Show service instances, or drain one."),
+        "jobs": Subcommand("_jobs:jobs", "List jobs with their last and next runs."),
+        "locks": Subcommand("_locks:locks", "Show locks and their waiters, or break a lock."),
+        "settings": Subcommand("_settings:settings", "Show and change dynamic configuration."),
+    },
+    "Read and write data": {
+        "get": Subcommand("_znodes:get", "Print a znode's value."),
+        "set": Subcommand("_znodes:set_", "Replace a znode's value."),
+        "create": Subcommand("_znodes:create", "Create a znode and print its path."),
+        "ls": Subcommand("_znodes:list_", "List a znode's children."),
+        "rm": Subcommand("_znodes:remove", "Delete a znode."),
+    },
+    "Set up a cell": {
+        "plan": Subcommand("_plan:plan", "Estimate how many replicas you need, and where."),
+        "init": Subcommand("_init:init", "Create the configs and certificates of a new cell."),
+        "install": Subcommand("_install:install_command", "Install a replica as a systemd service."),
+        "format": Subcommand("_format:format_", "Format a replica's data directory."),
+        "serve": Subcommand("_serve_command:serve", "Run one replica in the foreground."),
+        "certs": Subcommand("_certs:certs", "Issue, renew and check TLS certificates."),
+        "user": Subcommand("_user:user", "Manage users who log in with a name and a token."),
+    },
+    "Operate a cell": {
+        "status": Subcommand("_status:status", "Show each replica's state, lag and last election."),
+        "member": Subcommand("_member:member", "List, add, replace and remove replicas."),
+        "transfer-leader": Subcommand("_transfer_leader:transfer_leader", "Make another replica the leader."),
+        "stoppable": Subcommand("_stoppable:stoppable", "Check whether a replica is safe to stop."),
+        "backup": Subcommand("_backup:backup", "Back up a running cell to a file."),
+        "restore": Subcommand("_restore:restore", "Restore a backup into a new or a running cell."),
+        "verify": Subcommand("_verify:verify_command", "Check a backup or data directory for corruption."),
+    },
+    "Test synod itself": {
+        "sim": Subcommand("_sim:sim", "Test synod in a deterministic simulator."),
+        "torment": Subcommand("_torment:torment", "Inject faults into a real cell under load."),
+        "replay": Subcommand("_replay:replay", "Replay a replica's recording, and compare outputs."),
+    },
 }
-"""In the order of `synod --help`."""
+"""The subcommands by audience, in the order of `synod --help` and of the reference."""
+
+SUBCOMMANDS: Final = {name: one for section in SECTIONS.values() for name, one in section.items()}
 
 _ON_WINDOWS = {
     "create",
@@ -117,14 +133,20 @@ class _Root(Group):
             if not IS_POSIX and cmd_name not in _ON_WINDOWS:
                 if ctx.resilient_parsing:  # shell completion
                     return None
-                instead = "serve the application with uvicorn, or use WSL" if cmd_name == "run" else "use WSL"
-                raise UserError(f"`synod {cmd_name}` needs Linux or macOS: {instead}")
+                instead = (
+                    "Serve the application with uvicorn, or use WSL." if cmd_name == "run" else ("On Windows, use WSL.")
+                )
+                raise UserError(f"`synod {cmd_name}` needs Linux or macOS. {instead}")
             return self.commands[cmd_name]
 
-    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:
-        """List the subcommands from the table."""
-        stubs = [click.Command(name, help=one.summary, hidden=one.hidden) for name, one in SUBCOMMANDS.items()]
-        Group(commands=stubs).format_commands(ctx, formatter)
+    def format_commands(self, ctx: click.Context, formatter: click.HelpFormatter) -> None:  # noqa: ARG002 -- click's
+        """List the subcommands by audience, with the summaries of all sections in one column."""
+        width = max(map(len, SUBCOMMANDS))
+        for title, section in SECTIONS.items():
+            with formatter.section(title):
+                formatter.write_dl(
+                    [(name.ljust(width), one.summary) for name, one in section.items() if not one.hidden]
+                )
 
 
 def _print_version(context: click.Context, _parameter: click.Parameter, wanted: bool) -> None:
@@ -139,10 +161,14 @@ def _print_version(context: click.Context, _parameter: click.Parameter, wanted: 
     callback=_print_version,
     is_eager=True,
     expose_value=False,
-    about="print the version and which core runs",
+    about="print the version, and whether this is the compiled or the pure-Python build",
 )
 def app() -> None:
-    """Consensus, fenced locks and balanced requests for Python services on several machines."""
+    """Distributed locks, run-once jobs and load balancing for Python services.
+
+    Most commands talk to a cell, a cluster of synod replicas. Start a local cell with `synod up`. Run
+    `synod COMMAND --help` for a command's options and an example.
+    """
 
 
 def main() -> None:
@@ -159,11 +185,9 @@ def main() -> None:
         if not said or "\n" in said or mistake.ctx is None:  # no argument at all: print the help
             mistake.show()
         elif isinstance(mistake, click.NoSuchOption) and mistake.option_name[1:2].isdigit():
-            print_error(
-                f"{mistake.option_name} begins with a dash; nothing was done: put `--` before it if it is a value"
-            )
+            print_error(f"{mistake.option_name} is not an option. If it is a value, put `--` before it.")
         else:
-            print_error(f"{said.rstrip('.?')}; nothing was done: `{mistake.ctx.command_path} -h` shows how it is used")
+            print_error(f"{said.rstrip('.?')}. See `{mistake.ctx.command_path} -h` for usage.")
         raise SystemExit(USER) from None
     except click.Abort:
         raise SystemExit(INTERRUPTED) from None

@@ -48,7 +48,7 @@ def load(
     if isinstance(app, Service):
         if name not in (None, app.name) or keys:
             raise UserError(
-                f"{target} is already the synod.Service {app.name!r}; nothing was started: omit --name and --key"
+                f"{target} is already the synod.Service {app.name!r}. Nothing was started. Omit --name and --key."
             )
         return app, app
     services = [each for each in _all_services() if name in (None, each.name)]
@@ -56,18 +56,18 @@ def load(
         if service.is_around(app):
             raise UserError(
                 f"{target} is the application inside the synod.Service {service.name!r}, so its writes would run "
-                "concurrently; nothing was started: name the variable that has the service"
+                "concurrently. Nothing was started. Specify the variable that holds the service instead."
             )
     if name is None:
         raise UserError(
-            f"{target} is not a synod.Service; nothing was started: pass --name, and also --key if no route has "
-            "@synod.writes. If the application contains a service, pass the name of that service"
+            f"{target} is not a synod.Service. Nothing was started. Pass --name, and also --key if no route has "
+            "@synod.writes. If the application contains a service, pass the name of that service."
         )
     if not services:
         service = Service(name, app, key=keys)
         return service, service
     if keys:
-        raise UserError(f"{target} contains the synod.Service {name!r}; nothing was started: omit --key")
+        raise UserError(f"{target} contains the synod.Service {name!r}. Nothing was started. Omit --key.")
     if len(services) > 1:  # a module may call its factory as well, and the command's own call came later
         services.sort(key=lambda each: not _contains(app, each))
     return app, services[0]
@@ -101,17 +101,17 @@ def _import_application(target: str, *, factory: bool) -> Any:  # noqa: ANN401 -
     try:
         found = import_from_string(target.removesuffix("()"))
     except ImportFromStringError as error:
-        raise UserError(f"{str(error).rstrip('.')}; nothing was started") from error
+        raise UserError(f"{str(error).rstrip('.')}. Nothing was started.") from error
     what = target
     if factory or target.endswith("()") or _is_factory(found):
         if not _accepts(found, 0) or _is_async(found):
             raise UserError(
-                f"{target} cannot be used as an application factory; nothing was started: a factory is a `def` function "
-                "that needs no arguments. Do asynchronous setup in the application's lifespan"
+                f"{target} cannot be used as an application factory. Nothing was started. A factory is a `def` "
+                "function that needs no arguments. Do asynchronous setup in the application's lifespan."
             )
         found, what = found(), f"the result of {target.removesuffix('()')}()"
     if not _accepts(found, 3) or _is_factory(found):
-        raise UserError(f"{what} is not an ASGI application; nothing was started: {_advice(found)}")
+        raise UserError(f"{what} is not an ASGI application. Nothing was started. {_advice(found)}.")
     return found
 
 
@@ -145,12 +145,12 @@ def _is_async(found: object) -> bool:
 def _advice(found: object) -> str:
     """Say how to get an ASGI application instead of this object."""
     if found is None:
-        return "it is None. A factory must return the application"
+        return "It is None. A factory must return the application"
     if not callable(found):
-        return f"its type is {type(found).__name__}. Name the application, or a function that returns it"
+        return f"Its type is {type(found).__name__}. Specify the application, or a function that returns it"
     if _accepts(found, 2) and not _is_async(found):
         return (
-            "it looks like a WSGI application. For Django, name the `application` in asgi.py; wrap Flask and others in "
-            "asgiref.wsgi.WsgiToAsgi"
+            "It looks like a WSGI application. For Django, specify the `application` in asgi.py; wrap Flask and "
+            "others in asgiref.wsgi.WsgiToAsgi"
         )
-    return "an application takes (scope, receive, send), and a factory takes no arguments and returns an application"
+    return "An application takes (scope, receive, send), and a factory takes no arguments and returns an application"

@@ -30,14 +30,14 @@ FIND_S: Final = 10.0
 
 
 @click.command(cls=Command)
-@argument("file", "FILE", "to write; it must not exist yet")
+@argument("file", "FILE", "the file to write; it must not exist, unless you pass --force")
 @flag("--force", about="replace FILE once the new backup is complete")
 @cell_options(600.0)
 def backup(file: str, force: bool, cell: str, as_json: bool, timeout: float) -> None:
-    """Write the state of a running cell to one file.
+    """Back up a running cell to a file.
 
-    It contains every write that was acknowledged before the command began, and a quorum of the replicas agrees on its
-    digest.
+    The backup contains every write that was acknowledged before the command started. A quorum of the replicas confirms
+    its checksum.
 
     Example: synod backup --cell 127.0.0.1:2181,127.0.0.1:2182,127.0.0.1:2183 monday.synod
     """
@@ -55,16 +55,18 @@ def make_backup(hosts: str, target: str, *, force: bool, timeout: float, as_json
     """
     path = Path(target)
     if path.is_dir():
-        raise UserError(f"{path} is a directory; nothing was written: give the name of a file")
+        raise UserError(f"{path} is a directory. Nothing was written. Specify a file name.")
     if path.exists() and not force:
-        raise UserError(f"{path} exists already, and was left as it is: give another name, or --force to replace it")
+        raise UserError(
+            f"{path} already exists and was not changed. Choose another name, or pass --force to replace it."
+        )
     temporary = path.with_name(f".{path.name}.{os.getpid()}.tmp")
     replica = find_replicas(hosts, Deadline(min(timeout, FIND_S)))[-1]  # the latest follower
     try:
         with raise_on_signals():
             with _new_file(temporary) as fd:
                 size = _fetch(replica, fd, timeout)
-            with open_backup(str(temporary), called=f"what replica {replica.id} sent") as (reader, summary):
+            with open_backup(str(temporary), called=f"the backup from replica {replica.id}") as (reader, summary):
                 header = reader.header
             os.replace(temporary, path)  # noqa: PTH105 -- as everywhere in storage
             _sync_directory(path.parent)
@@ -97,11 +99,15 @@ def _fetch(replica: ReplicaEndpoint, fd: int, timeout: float) -> int:
     is_writing = False  # an OSError is then the disk's, and otherwise the connection's
     try:
         connection = connected(address, timeout, replica.tls)
-        with _progress_line("the replica writes a snapshot ..."):
+        with _progress_line("waiting for the replica to write a snapshot ..."):
             answer = connection.stream("/operator/backup", {})
         if answer.status != 200:
             text = str(json.loads(answer.read()).get("error", f"HTTP status {answer.status}"))
-            raise RefusedByCell(text) if answer.status in REFUSALS else OutcomeUnknown(f"{text}; there is no backup")
+            raise (
+                RefusedByCell(text)
+                if answer.status in REFUSALS
+                else OutcomeUnknown(f"{text.rstrip('.')}. No backup was written.")
+            )
         promised, size, told_at = int(answer.headers["Content-Length"]), 0, 0.0
         while part := answer.read(PART_BYTES):
             done, is_writing = 0, True
@@ -117,14 +123,19 @@ def _fetch(replica: ReplicaEndpoint, fd: int, timeout: float) -> int:
     except REQUEST_ERRORS as failure:
         if is_writing:
             raise
-        raise OutcomeUnknown(f"the replica at {address} broke off ({failure!r}); there is no backup") from failure
+        raise OutcomeUnknown(
+            f"the download from the replica at {address} was interrupted ({failure!r}). No backup was written."
+        ) from failure
     finally:
         if connection is not None:
             connection.close()
         if sys.stderr.isatty():
             sys.stderr.write("\r\x1b[K")
     if size != promised:
-        raise OutcomeUnknown(f"the replica at {address} broke off after {size:,} of {promised:,} bytes; no backup")
+        raise OutcomeUnknown(
+            f"the download from the replica at {address} was interrupted after {size:,} of {promised:,} bytes. No "
+            "backup was written."
+        )
     return size
 
 

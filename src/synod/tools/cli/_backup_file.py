@@ -56,7 +56,7 @@ def open_backup(
         except OSError as failure:
             raise UserError(f"{called} cannot be read: {failure.strerror}") from failure
         if summary.digest != int.from_bytes(reader.header.digest, "big"):
-            raise Damaged(f"{called}: the digest of its state is not the one that the cell agreed on")
+            raise Damaged(f"{called}: the digest of its state does not match the digest that the cell agreed on")
         yield reader, summary
     finally:
         os.close(fd)

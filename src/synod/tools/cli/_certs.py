@@ -20,7 +20,9 @@ from ._options import Group, argument, days_option, flag, json_option, option
 from ._text import format_list
 from ._user import marks, marks_in, records
 
-MANUAL_INSTALL_HINT: Final = "replace ca.pem, replica.pem and replica.key beside its config by those of the .tar"
+MANUAL_INSTALL_HINT: Final = (
+    "replace ca.pem, replica.pem and replica.key next to its config with the files from the .tar"
+)
 """How a replica that `synod install` has not set up gets a new certificate."""
 
 STEPS: Final = 3
@@ -32,13 +34,20 @@ QUERY_S: Final = 3.0
 CONFIGURATIONS: Final = ("/zookeeper/synod", "/zookeeper/config")
 """The znode with the cell's configuration, from feature level 2 on and before."""
 
-_bundle = option("--bundle", metavar="DIR", about="made by `synod init`; by default the only one in this directory")
-
-_bundle_argument = argument(
-    "bundle", "DIR", "made by `synod init`; by default the only one in this directory", required=False
+_bundle = option(
+    "--bundle",
+    metavar="DIR",
+    about="the directory from `synod init`; defaults to the only one in the working directory",
 )
 
-_bundle_option = option("--bundle", "named", metavar="DIR", about="the same as DIR")
+_bundle_argument = argument(
+    "bundle",
+    "DIR",
+    "the directory from `synod init`; defaults to the only one in the working directory",
+    required=False,
+)
+
+_bundle_option = option("--bundle", "named", metavar="DIR", about="an alternative way to pass DIR")
 
 
 def _one_of(bundle: str | None, named: str | None) -> str | None:
@@ -48,13 +57,13 @@ def _one_of(bundle: str | None, named: str | None) -> str | None:
         UserError: both were given, and differ.
     """
     if None not in (bundle, named) and bundle != named:
-        raise UserError(f"{bundle} and {named} are two directories; nothing was changed: name one")
+        raise UserError(f"{bundle} and {named} are different directories. Nothing was changed. Specify only one.")
     return named if bundle is None else bundle
 
 
 @click.group(cls=Group)
 def certs() -> None:
-    """Issue, renew and check the certificates of a cell.
+    """Issue, renew and check TLS certificates.
 
     Example: synod certs check
     """
@@ -62,13 +71,13 @@ def certs() -> None:
 
 
 @certs.command("user")
-@argument("name", "NAME", "of the user or program that logs in")
+@argument("name", "NAME", "the name of the user or application")
 @_bundle
 @days_option
 def certs_user(name: str, bundle: str | None, days: int) -> None:
-    """Issue a login with a certificate.
+    """Issue a client certificate.
 
-    Writes one file for SYNOD_CONFIG, and the same as PEM for other clients.
+    Writes a client config file for SYNOD_CONFIG, and PEM files for other ZooKeeper clients.
 
     Example: synod certs user app
     """
@@ -76,15 +85,21 @@ def certs_user(name: str, bundle: str | None, days: int) -> None:
 
 
 @certs.command("replica")
-@argument("id_", "ID", "of the replica, 1 to 255", type=click.IntRange(1, 255))
-@argument("host", "HOST", "its machine: name or address")
-@option("--name", "names", metavar="HOST", multiple=True, about="another name or address that clients use")
+@argument("id_", "ID", "the replica's id, 1 to 255", type=click.IntRange(1, 255))
+@argument("host", "HOST", "the host name or IP address of its machine")
+@option(
+    "--name",
+    "names",
+    metavar="HOST",
+    multiple=True,
+    about="an additional host name or IP address that clients use; can be repeated",
+)
 @_bundle
 @days_option
 def certs_replica(id_: int, host: str, names: tuple[str, ...], bundle: str | None, days: int) -> None:
-    """Issue the certificate of one replica.
+    """Issue a certificate for one replica.
 
-    Use it for a replica that joins later, or that needs other names.
+    Use it for a replica that joins later, or that needs other host names.
 
     Example: synod certs replica 1 db1.example.com --name db1
     """
@@ -97,7 +112,7 @@ def certs_replica(id_: int, host: str, names: tuple[str, ...], bundle: str | Non
 def certs_shared(bundle: str | None, days: int) -> None:
     """Issue one certificate for all replicas of a cell.
 
-    Use it for pods that share a secret.
+    Use it for Kubernetes pods that share a Secret.
 
     Example: synod certs shared
     """
@@ -109,9 +124,9 @@ def certs_shared(bundle: str | None, days: int) -> None:
 @_bundle_option
 @days_option
 def certs_renew(bundle: str | None, named: str | None, days: int) -> None:
-    """Issue new certificates for all replicas of a cell.
+    """Renew the certificates of all replicas.
 
-    The logins in its directory are renewed too.
+    The client certificates in the cell's directory are renewed too.
 
     Example: synod certs renew prod
     """
@@ -122,14 +137,12 @@ def certs_renew(bundle: str | None, named: str | None, days: int) -> None:
 @_bundle_argument
 @_bundle_option
 @days_option
-@flag("--force", about="continue even if programs that log in with a token would be locked out")
+@flag("--force", about="continue even if clients that log in with a token would be locked out")
 def certs_new_ca(bundle: str | None, named: str | None, days: int, force: bool) -> None:
-    """Replace the CA in three steps while the cell runs.
+    """Rotate the certificate authority (CA) without downtime.
 
-    Use it after a key was stolen, for example.
-
-    Run it three times, and install the issued files on all machines each time. Between the first and the second run,
-    renew the logins of `synod user add`.
+    Use it if a private key was stolen, for example. Run it three times, and install the new files on all machines after
+    each run. Between the first and the second run, run `synod user renew` for every user from `synod user add`.
 
     Example: synod certs new-ca prod
     """
@@ -140,12 +153,15 @@ def certs_new_ca(bundle: str | None, named: str | None, days: int, force: bool) 
 @argument(
     "paths",
     "PATH...",
-    "a replica's config, a file of `synod init` or its directory, or a client.toml; by default what this machine uses",
+    "a replica's config, a file or directory from `synod init`, or a client.toml; defaults to the files that this "
+    "machine uses",
     nargs=-1,
 )
 @json_option
 def certs_check(paths: tuple[str, ...], as_json: bool) -> None:
-    """Find certificates that other machines would refuse. Exit code 1 if there are any.
+    """Check for invalid or expiring certificates.
+
+    Finds certificates that other machines would reject, or that expire soon. The exit code is 1 if there are any.
 
     Example: synod certs check /etc/synod/replica.toml
     """
@@ -159,8 +175,8 @@ def make_user(given: str | None, name: str, *, days: int) -> None:
     path = find_bundle(given).issue_user(name, days=days)
     print(path)
     sys.stderr.write(
-        f"copy it to where {name} works, and set SYNOD_CONFIG to it there; {name}.pem and ca.pem beside it are for "
-        f"other clients\n"
+        f"copy this file to the machine where {name} runs, and point SYNOD_CONFIG to it. Other ZooKeeper clients "
+        f"can use {name}.pem and ca.pem from the same directory.\n"
     )
 
 
@@ -175,21 +191,22 @@ def make_replica(given: str | None, id_: int, host: str, names: Sequence[str], *
     lost = [name for name in known if name not in machine.names]
     if lost:
         sys.stderr.write(
-            f"the certificate no longer has {format_list(lost)}: if clients use that, run this again with --name for every name\n"
+            f"the certificate no longer covers {format_list(lost)}. If clients still use that name, run this "
+            "command again with --name for every name.\n"
         )
     if not bundle.is_installed(machine):
-        sys.stderr.write(f"copy it to {host}, and {MANUAL_INSTALL_HINT}; no restart is needed\n")
+        sys.stderr.write(f"copy this file to {host}, and {MANUAL_INSTALL_HINT}. No restart is needed.\n")
     elif machine.is_first:
-        sys.stderr.write(f"copy it to {host} and run `sudo synod install FILE` there; no restart is needed\n")
+        sys.stderr.write(f"copy this file to {host} and run `sudo synod install FILE` there. No restart is needed.\n")
         if runs:
             sys.stderr.write(
-                f"if replica {id_} has lost its data, it needs another file: `synod member replace {id_} --bundle "
-                f"{bundle.directory}` writes it\n"
+                f"if replica {id_} has lost its data, it needs a different file: run `synod member replace {id_} "
+                f"--bundle {bundle.directory}`\n"
             )
     else:
         sys.stderr.write(
-            f"copy it to {host} and run `sudo synod install FILE` there. If it is no replica yet, `synod member add --bundle "
-            f"{bundle.directory}` writes a file that also has its config\n"
+            f"copy this file to {host} and run `sudo synod install FILE` there. If that machine is not a replica "
+            f"yet, `synod member add --bundle {bundle.directory}` writes a file that also has its config.\n"
         )
 
 
@@ -204,7 +221,7 @@ def renew(given: str | None, *, days: int) -> None:
     """Issue all certificates and logins of a directory again."""
     bundle = _without_removed(find_bundle(given))
     _issue_all(bundle, days)
-    sys.stderr.write(f"{_install_all(bundle)}. Old certificates stay valid until they expire\n")
+    sys.stderr.write(f"{_install_all(bundle)}. Old certificates stay valid until they expire.\n")
 
 
 def change_authority(given: str | None, *, days: int, force: bool) -> None:
@@ -219,37 +236,42 @@ def change_authority(given: str | None, *, days: int, force: bool) -> None:
     late = [name for name, known in (users or {}).items() if coming is not None and not {*marks(coming)} <= known]
     if late and not force:
         raise UserError(
-            f"the logins of {format_list(late)} do not know the new CA, and could no longer connect; nothing was changed: run "
-            f"`SYNOD_CONFIG={bundle.login} synod user renew NAME --out FILE` for each, copy the file to its program, and "
-            f"run this again. --force locks them out"
+            f"the credentials of {format_list(late)} do not trust the new CA, so those clients could no longer "
+            f"connect. Nothing was changed. Run `SYNOD_CONFIG={bundle.login} synod user renew NAME --out FILE` for "
+            "each user, copy the file to its application, then run this command again. Pass --force to lock them "
+            "out instead."
         )
     if users is not None:
         bundle = _without_removed(bundle)
     with bundle.step_to_authority() as step:
         _issue_all(bundle, days)
     then = (
-        "when all machines and users have the new files, run this again"
+        "When all machines and users have the new files, run this command again"
         if step < STEPS
-        else "a machine that has the new files refuses every certificate of the old CA. Open connections stay: to close them, "
-        "then restart the replicas one at a time"
+        else (
+            "A machine that has the new files rejects every certificate from the old CA. Existing connections stay "
+            "open; to close them, restart the replicas one at a time"
+        )
     )
-    sys.stderr.write(f"step {step} of {STEPS}: {_install_all(bundle)}; {then}\n")
+    sys.stderr.write(f"step {step} of {STEPS}: {_install_all(bundle)}. {then}.\n")
     if step == STEPS:
         sys.stderr.write(
-            "logins of `synod user add` still trust the old CA, and so a machine that has one of its certificates: run `synod "
-            f"user renew NAME --out FILE` for each once more. Other clients need the new {bundle.directory}/ca/ca.pem\n"
+            "credentials from `synod user add` still trust the old CA, and therefore any machine with one of its "
+            "certificates. Run `synod user renew NAME --out FILE` once more for each user. Other clients need the "
+            f"new {bundle.directory}/ca/ca.pem\n"
         )
     if step == STEPS - 1 and users is None:
         sys.stderr.write(
-            "the cell was not reached: a login of `synod user add` that was not renewed since step 1 cannot connect once the "
-            "machines have these files, so renew it first\n"
+            "the cell is unreachable, so its users were not checked. Credentials from `synod user add` that were "
+            "not renewed since step 1 stop working once the machines have these files, so renew them first.\n"
         )
     if step == 1 and users != {}:
         names = "NAME" if users is None else format_list(users)
-        which = "each name of `synod user list`" if users is None else "each of them"
+        which = "each user in `synod user list`" if users is None else "each of them"
         sys.stderr.write(
-            f"before the next step, the logins of `synod user add` ({names}) must know the new CA: run `synod user renew NAME "
-            f"--out FILE` for {which}, and copy the file to its program. Other clients need the new {bundle.directory}/ca/ca.pem\n"
+            f"before the next step, the credentials from `synod user add` ({names}) must trust the new CA. Run "
+            f"`synod user renew NAME --out FILE` for {which}, and copy the file to its application. Other clients "
+            f"need the new {bundle.directory}/ca/ca.pem\n"
         )
 
 
@@ -258,13 +280,13 @@ def _install_all(bundle: Bundle) -> str:
     own = [machine.host for machine in bundle.machines if not bundle.is_installed(machine)]
     if not own:
         return (
-            "copy each .tar to its machine and run `sudo synod install FILE` there, and each client.toml to its user; no "
-            "restart is needed"
+            "copy each .tar to its machine and run `sudo synod install FILE` there. Copy each client.toml to its "
+            "user. No restart is needed"
         )
-    others = " On the others run `sudo synod install FILE`." if len(own) < len(bundle.machines) else ""
+    others = " On the other machines, run `sudo synod install FILE`." if len(own) < len(bundle.machines) else ""
     return (
-        f"copy each .tar to its machine, and each client.toml to its user. `synod install` has not set up {format_list(own)}: "
-        f"there, {MANUAL_INSTALL_HINT}.{others} No restart is needed"
+        "copy each .tar to its machine, and each client.toml to its user. `synod install` has not set up "
+        f"{format_list(own)}. For each of those replicas, {MANUAL_INSTALL_HINT}.{others} No restart is needed"
     )
 
 
@@ -302,8 +324,8 @@ def _without_removed(bundle: Bundle) -> Bundle:
         if member.id not in present:
             host = host_of(member.address)
             sys.stderr.write(
-                f"replica {member.id} at {host} is not in {bundle.directory}, which may be an older copy: `synod certs replica "
-                f"{member.id} {host} --bundle {bundle.directory}` issues its certificate\n"
+                f"replica {member.id} at {host} is not in {bundle.directory}, which may be out of date. To issue "
+                f"its certificate, run `synod certs replica {member.id} {host} --bundle {bundle.directory}`\n"
             )
     members, retired = {member.id for member in known.members}, {id_ for id_, _ in known.retired}
     return drop(
@@ -323,8 +345,8 @@ def drop(bundle: Bundle, removed: Sequence[Machine]) -> Bundle:
     changed = bundle.without(removed)
     for machine in removed:
         sys.stderr.write(
-            f"replica {machine.id} was removed from the cell: {bundle.directory / machine.file} is deleted, and new logins do "
-            f"not name {machine.host}\n"
+            f"replica {machine.id} was removed from the cell. Deleted {bundle.directory / machine.file}; new client "
+            f"config files will not list {machine.host}\n"
         )
     return changed
 
@@ -355,7 +377,7 @@ def _issue_all(bundle: Bundle, days: int) -> None:
 def pods_command(secret_dir: Path) -> str:
     """Return the command that gives pods a certificate, whether or not they have one."""
     secret = f"kubectl create secret generic synod-tls --from-file={secret_dir} --dry-run=client -o yaml"
-    return f"{secret} | kubectl apply -f - gives it to the pods"
+    return f"to give the certificate to the pods, run: {secret} | kubectl apply -f -"
 
 
 def find_bundle(given: str | None) -> Bundle:
@@ -371,9 +393,9 @@ def find_bundle(given: str | None) -> Bundle:
         return Bundle.open(found[0])
     if found:
         raise UserError(
-            f"{format_list(sorted(found))} are cells; nothing was changed: name the one that you mean with --bundle DIR"
+            f"found several cells: {format_list(sorted(found))}. Nothing was changed. Choose one with --bundle DIR."
         )
     raise UserError(
-        "no CA of a cell is here; nothing was changed: go to where `synod init` was run, or name its directory with "
-        "--bundle DIR"
+        "no cell's CA was found in this directory. Nothing was changed. Go to where you ran `synod init`, or pass "
+        "its directory with --bundle DIR."
     )

@@ -71,7 +71,7 @@ def _default_paths() -> list[str]:
     login = credentials_file()
     used = [str(path) for path in (CONFIG, login) if path is not None and path.exists()]
     if not used:
-        raise UserError(f"this machine has no {CONFIG} and no client.toml: name the files to check")
+        raise UserError(f"this machine has no {CONFIG} and no client.toml. Specify the files to check.")
     return used
 
 
@@ -100,7 +100,7 @@ def _read_toml(path: Path) -> dict[str, Any]:
     except OSError as failure:
         raise UserError(f"cannot be read: {failure.strerror}") from failure
     except ValueError as broken:
-        raise UserError(f"is neither a .tar of `synod init` nor TOML: {broken}") from broken
+        raise UserError(f"is neither a .tar from `synod init` nor TOML: {broken}") from broken
 
 
 def _check_tar(path: Path) -> Finding:
@@ -132,14 +132,14 @@ def _check_replica(path: Path, at: Path) -> Finding:
 
     config = load_config(str(at))
     if config.tls is None:
-        return Finding(str(path), f"replica {config.id} uses plain text", is_good=True)
+        return Finding(str(path), f"replica {config.id} does not use TLS", is_good=True)
     if path == CONFIG:
         _check_key_permissions(config.tls.key)
     identity = load(config.tls)
     if replica_uri(config.cell_id, config.id) not in identity.names:
         raise CertError(
             f"{config.tls.cert} belongs to {' and '.join(sorted(identity.names)) or 'no replica'}, not to replica "
-            f"{config.id} of the cell {config.cell_id}: install each machine's own file"
+            f"{config.id} of the cell {config.cell_id}. Install each machine's own file."
         )
     # A config that the cell has written names its first members, and this replica may be on another machine by now.
     own = () if config.contacts else (peer for peer in config.peers if peer.id == config.id)
@@ -163,8 +163,8 @@ def _check_key_permissions(key: Path) -> None:
     is_owner, is_group = status.st_uid == service.pw_uid, status.st_gid == service.pw_gid
     if status.st_mode & 0o007 or not (is_owner or (is_group and status.st_mode & 0o040)):
         raise CertError(
-            f"{key} must be readable by the service, and by no other user: run `sudo chown root:{USER} {key} && sudo chmod "
-            f"640 {key}`"
+            f"{key} must be readable by the service, and by no other user. Run `sudo chown root:{USER} {key} && "
+            f"sudo chmod 640 {key}`"
         )
 
 
@@ -177,7 +177,7 @@ def _check_login(path: Path) -> Finding:
     login = credentials_in(path)
     _check_authorities(path, login)
     validity = login.validity
-    what = "a login"
+    what = "client credentials"
     return Finding(str(path), what, is_good=True) if validity is None else _verdict(path, validity, what)
 
 
@@ -192,10 +192,10 @@ def _check_authorities(path: Path, login: Credentials) -> None:
     known = {*certificates_in(login.authorities)}
     bundle = bundle_here(login.hosts, known, *path.resolve().parent.parent.glob("ca/cell.toml"))
     if bundle is not None and (present := {*certificates_in(bundle.authorities)}) != known:
-        what = "trusts another CA beside the one" if present < known else "does not know the CA"
+        what = "trusts an old CA in addition to the current CA" if present < known else "does not trust the current CA"
         raise CertError(
-            f"{what} that {bundle.directory} has by now: run `synod user renew NAME --out {path.name}` "
-            f"for a login of `synod user add`, or copy the client.toml of its user again"
+            f"{what} of {bundle.directory}. For a user from `synod user add`, run `synod user renew NAME --out "
+            f"{path.name}`. Otherwise, copy the user's client.toml again."
         )
 
 
@@ -204,6 +204,10 @@ def _verdict(path: Path, validity: tuple[datetime, datetime], what: str) -> Find
     text = f"{what}, valid until {expires:%Y-%m-%d}"
     is_good = not expires_soon(datetime.now(UTC), begins=begins, expires=expires)
     if not is_good:
-        how = "copy the new one here" if what == "a login" else "run `sudo synod install FILE` here with the new file"
+        how = (
+            "copy the new file here"
+            if what == "client credentials"
+            else "run `sudo synod install FILE` here with the new file"
+        )
         text += f": run `synod certs renew` where the CA is, and {how}"
     return Finding(str(path), text, is_good=is_good, expires=expires.isoformat())

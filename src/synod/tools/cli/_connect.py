@@ -44,8 +44,9 @@ def with_cell(hosts: str, timeout: float, work: Callable[[Cell], Awaitable[T]]) 
         except Unavailable as failure:
             if await is_read_only(hosts):
                 raise Unavailable(
-                    "the disks of a majority of the replicas are full, so the cell is read-only and accepts no new clients; "
-                    "nothing was changed: free some space, see `synod status`"
+                    "a majority of the replicas have full disks, so the cell is read-only and accepts no new "
+                    "clients. Nothing was changed. Free some disk space; `synod status` shows which replicas need "
+                    "it."
                 ) from failure
             raise
 
@@ -63,7 +64,7 @@ async def explain_delay(hosts: str, timeout: float | None) -> AsyncIterator[None
     try:
         yield
     except Unavailable as failure:
-        raise Unavailable(f"{failure} {CELL_OPTION_HINT}") from failure
+        raise Unavailable(f"{str(failure).rstrip('.')}. {CELL_OPTION_HINT}") from failure
     finally:
         task.cancel()
         await asyncio.wait({task})
@@ -76,4 +77,4 @@ async def _explain_delay(hosts: str, timeout: float | None) -> None:  # noqa: AS
     login = StatusCredentials.find(hosts)
     reasons = await asyncio.gather(*(why_waiting(address, PROBE_S, login) for address in parse_hosts(hosts)))
     for_how_long = "" if timeout is None else f" for {timeout:g} s"
-    print_error(f"no replica of {hosts} serves yet ({', '.join(dict.fromkeys(reasons))}); trying again{for_how_long}")
+    print_error(f"no replica of {hosts} is available yet ({', '.join(dict.fromkeys(reasons))}); retrying{for_how_long}")

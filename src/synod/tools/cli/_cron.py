@@ -55,12 +55,15 @@ supervisor of this process: if it is killed, they are."""
 
 @click.command("cron", cls=OptionsAround, context_settings={"allow_interspersed_args": False})
 @argument(
-    "schedule", "SCHEDULE", "minute, hour, day, month and weekday in quotes, or a name such as @daily", required=False
+    "schedule",
+    "SCHEDULE",
+    "a quoted cron expression (minute, hour, day, month, weekday), or a name such as @daily",
+    required=False,
 )
 @argument("command", "-- COMMAND...", nargs=-1)
-@option("--tz", metavar="ZONE", default="UTC", about="time zone of the schedule, such as Europe/Berlin")
-@option("--file", metavar="CRONTAB", about="read schedules and commands from a file, as `crontab -l` prints it")
-@flag("--check", about="only check the schedules, and print when each is due next")
+@option("--tz", metavar="ZONE", default="UTC", about="the schedule's time zone, such as Europe/Berlin")
+@option("--file", metavar="CRONTAB", about="read schedules and commands from a file in the format of `crontab -l`")
+@flag("--check", about="only check the schedules, and print the next scheduled time of each")
 @time_limit_option
 @job_name_option
 @app_option
@@ -80,12 +83,12 @@ def cron_(
     timeout: float,
     session_timeout: float,
 ) -> None:
-    """Run a command on a schedule, each time on one host.
+    """Run a command on a schedule, on one host each time.
 
-    Start it on every host. It stays in the foreground until SIGTERM. SIGHUP reloads the file, and lets running
-    commands finish.
+    Start it on every host. It stays in the foreground until SIGTERM. SIGHUP reloads --file, and lets running commands
+    finish.
 
-    The time at which the run was due is in SYNOD_DUE, and its token in SYNOD_FENCING_TOKEN.
+    The command gets its scheduled time in SYNOD_DUE, and a fencing token in SYNOD_FENCING_TOKEN.
 
     Example: synod cron "0 3 * * *" --tz Europe/Berlin -- ./nightly.sh
     """
@@ -95,16 +98,16 @@ def cron_(
     def reread() -> list[Entry]:
         if file is None or (Path(file).exists() and not Path(file).is_file()):
             raise UserError(
-                "SIGHUP reloads a regular file that --file names; restart this command to change its schedule"
+                "SIGHUP can only reload a regular file passed with --file. Restart this command to change its schedule."
             )
         return load_crontab(file, tz if is_tz_given else None, time_limit=limit, warn=print_error)
 
     if file is not None:
         if schedule is not None or name is not None:
-            raise UserError("--file has schedules and commands; nothing was started: leave out the others and --name")
+            raise UserError("--file cannot be combined with SCHEDULE, COMMAND or --name. Nothing was started.")
         entries = load_crontab(file, tz if is_tz_given else None, time_limit=limit, warn=print_error)
     elif schedule is None:
-        raise UserError("`synod cron` wants a SCHEDULE and a COMMAND, or --file; nothing was started")
+        raise UserError("`synod cron` needs a SCHEDULE and a COMMAND, or --file. Nothing was started.")
     else:
         words = words_of(command, "synod cron", "SCHEDULE")
         named = name_of(words) if name is None else name

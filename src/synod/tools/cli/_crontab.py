@@ -241,7 +241,7 @@ def _without_escapes(command: str) -> str:
     r"""Return a command with `%` for `\%`. A plain `%` begins the standard input there, which is refused."""
     if re.search(r"(?<!\\)%", command):
         raise UserError(
-            "it has a %, after which cron expects standard input, and `synod cron` gives none: write \\% for a percent sign, "
-            "or put the command into a script"
+            "it has a %, which cron treats as the start of standard input; `synod cron` does not support that. "
+            "Write \\% for a percent sign, or put the command into a script"
         )
     return command.replace("\\%", "%")

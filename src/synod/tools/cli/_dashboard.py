@@ -25,7 +25,7 @@ TIME_FIELDS: Final = frozenset({"now_ms", "looked_ms", "silent_ms", "passes_in_m
 
 CLEAR: Final = "\x1b[H\x1b[2J"
 
-NO_QUORUM_NOTICE: Final = "the replica hears no majority of the cell: this is what it last knew\n"
+NO_QUORUM_NOTICE: Final = "the replica cannot reach a majority of the cell, so this information may be stale\n"
 
 
 def fetch_page(hosts: str, page: str, timeout: float) -> dict[str, Any]:
@@ -47,15 +47,13 @@ def fetch_page(hosts: str, page: str, timeout: float) -> dict[str, Any]:
     try:
         answer = connection.request(f"/page/{page}", headers=headers)
         if answer.status != 200:
-            raise Unavailable(f"replica {replica.id} shows nothing: {answer.text[:300]}")
+            raise Unavailable(f"replica {replica.id} rejected the request: {answer.text[:300]}")
         if chroot and "X-Chroot" not in answer.headers:
-            raise UserError(
-                f"replica {replica.id} cannot show a chroot; nothing was changed: upgrade the cell to synod 0.3.0 or later"
-            )
+            raise UserError(f"replica {replica.id} cannot show a chroot. Upgrade the cell to synod 0.3.0 or later.")
         document: dict[str, Any] = {**answer.json(), "now_ms": int(answer.headers["X-Time"])}
         document["readable"] = answer.headers["X-Readable"] != "false"
     except REQUEST_ERRORS as failure:
-        raise Unavailable(f"replica {replica.id} did not answer: {failure}") from failure
+        raise Unavailable(f"replica {replica.id} did not respond: {failure}") from failure
     finally:
         connection.close()
     return document

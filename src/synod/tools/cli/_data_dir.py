@@ -44,9 +44,9 @@ def format_replica(config: Config, data_dir: str, path: str | None = None) -> No
     has_run = first.holds(config.id, config.incarnation)
     if has_run and {contact.id for contact in config.contacts} - {member.id for member in first.members}:
         raise DataDirError(
-            f"the config of replica {config.id} lists members that have joined its cell since it began, so that its data is "
-            f"elsewhere or lost; nothing was changed: copy its data to {data_dir}, or re-admit it with `synod member replace "
-            f"{config.id}`"
+            f"the config of replica {config.id} lists members that joined after the cell was created, so this "
+            f"replica's data is elsewhere or lost. Nothing was changed. Copy its data to {data_dir}, or add it back "
+            f"with `synod member replace {config.id}`."
         )
     identity = Identity(config.id, config.incarnation, config.configuration, secrets.randbits(62) + 1)
     backup = None if path is None else Path(path).parent / BACKUP
@@ -57,8 +57,8 @@ def format_replica(config: Config, data_dir: str, path: str | None = None) -> No
         return
     if identity.needs_snapshot:
         raise DataDirError(
-            f"replica {config.id} begins with a backup, which formatting does not put into {data_dir}; nothing was "
-            f"changed: run `synod restore FILE CONFIG` with that backup"
+            f"replica {config.id} must start from a backup, so {data_dir} cannot be formatted empty. Nothing was "
+            "changed. Run `synod restore FILE CONFIG` with that backup."
         )
     format_directory(RealFileSystem(), data_dir, identity)
 

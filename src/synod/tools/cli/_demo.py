@@ -10,22 +10,28 @@ from ._options import Command, flag, json_option, option
 
 
 @click.command(cls=Command)
-@option("--requests", metavar="FILE|-", about="JSON lines")
-@flag("--keep", about="keep serving after the stream")
-@option("--seed", type=int, metavar="SEED", default=0, about="of the generated stream")
+@option(
+    "--requests",
+    metavar="FILE|-",
+    about="send your own requests from this file, one JSON object per line; - reads standard input",
+)
+@flag("--keep", about="keep serving after the audit, and print curl commands to try")
+@option("--seed", type=int, metavar="SEED", default=0, about="the random seed for the generated requests")
 @option(
     "--without",
     "broken",
     type=click.Choice(["guard", "duplicates"]),
-    about="turn a safeguard off, to see the audit fail",
+    about="turn off a safeguard to see the audit fail: the fencing token check (guard), or the detection of "
+    "duplicate requests",
 )
 @json_option
 def demo(
     requests: str | None, keep: bool, seed: int, broken: Literal["guard", "duplicates"] | None, as_json: bool
 ) -> None:
-    """Run a cell and a service under load, and audit them.
+    """Kill processes under load, and audit the result.
 
-    Three instances get thousands of requests while processes are killed.
+    Starts a cell and three instances of a small service, and sends them thousands of requests while it kills processes.
+    Then it checks that every acknowledged write was applied exactly once.
 
     Example: synod demo
     """

@@ -38,10 +38,10 @@ def why_not_found(name: str) -> str:
     """Say what is missing: the kernel reports a missing interpreter as it reports a missing command."""
     found = _read_beginning(name)
     if found is None:
-        return f"{name}: there is no such command"
+        return f"{name}: command not found"
     first = found[1].partition(b"\n")[0]
     if not first.startswith(b"#!"):
         return f"{name} cannot be run: the dynamic loader that it needs is not on this machine"
     interpreter = first[2:].strip(b" \t").partition(b" ")[0]
-    hint = ": the file has Windows line ends (CRLF); convert them to line feeds" if first.endswith(b"\r") else ""
-    return f"{name} cannot be run: its first line names {os.fsdecode(interpreter)!r}, which does not exist{hint}"
+    hint = ". The file has Windows line endings (CRLF); convert them to LF." if first.endswith(b"\r") else ""
+    return f"{name} cannot be run: its interpreter {os.fsdecode(interpreter)!r} does not exist{hint}"

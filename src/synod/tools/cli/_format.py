@@ -15,11 +15,12 @@ from ._options import Command, argument, flag, settings_option
 @click.command("format", cls=Command)
 @argument("config", "CONFIG", "the replica's TOML file", required=False)
 @flag("--new-cell", about="print a new random cell_id for the configs")
-@settings_option("override a key of the config")
+@settings_option("override a config key; can be repeated")
 def format_(config: str | None, new_cell: bool, settings: tuple[str, ...]) -> None:
-    """Format a replica's data directory before its first start.
+    """Format a replica's data directory.
 
-    Run it once. For a new cell, first put the cell_id that --new-cell prints into every config.
+    Run it once, before the replica's first start. For a new cell, first put the cell_id that --new-cell prints into
+    every replica's config.
 
     Example: synod format replica-1.toml
     """
@@ -28,7 +29,7 @@ def format_(config: str | None, new_cell: bool, settings: tuple[str, ...]) -> No
         if config is None:
             return
     if config is None:
-        raise UserError("format wants a CONFIG, or --new-cell")
+        raise UserError("format needs a CONFIG, or --new-cell")
     from synod.server import load_config
 
     from ._data_dir import format_replica, give_to_service

@@ -277,22 +277,26 @@ class _GuardedCommand:
         self._is_beyond_reach = True
         if lost:
             print_error(
-                f"a process of the command runs on without the lock: {NOT_OURS}; stop process group {self._started.group}"
+                f"a process of the command is still running without the lock: {NOT_OURS}. Stop process group "
+                f"{self._started.group} yourself."
             )
         else:
             print_error(
-                f"the command would run on if the lock were lost: {NOT_OURS}; to prevent that, put sudo before synod"
+                f"the command cannot be stopped if the lock is lost: {NOT_OURS}. To fix that, put sudo before synod."
             )
 
     def _why_lost(self) -> str:
-        becomes = "is stopped"
+        becomes = "is being stopped"
         if self._started.are_beyond_reach():
-            becomes = f"runs on without the lock, as {NOT_OURS} (stop process group {self._started.group})"
+            becomes = (
+                f"keeps running without the lock, because {NOT_OURS} (stop process group {self._started.group} "
+                "yourself)"
+            )
         lost = self._loss()
         if self._must_die and lost is None:
-            return f"the command {becomes}: its time to end is over"
+            return f"the command {becomes}: it did not exit in time"
         return (
-            f"the lease of {self._name} cannot be kept; the command {becomes}"
+            f"the lease on {self._name} could not be renewed, so the command {becomes}"
             if lost is None
             else f"the command {becomes}: {lost}"
         )

@@ -110,15 +110,14 @@ WantedBy=multi-user.target
 
 
 @click.command("install", cls=Command)
-@argument("file", "FILE", "of this machine, made by synod init")
+@argument("file", "FILE", "this machine's .tar file, created by `synod init`")
 @flag("--no-service", about="only install the files, for machines without systemd")
 @option("--root", default="/", hidden=True)
 def install_command(file: str, no_service: bool, root: str) -> None:
-    """Make this machine a replica that systemd runs.
+    """Install a replica as a systemd service.
 
-    Creates the user, the files in /etc/synod, the data directory and the service.
-
-    Can be run again: with a file of `synod certs renew` it replaces only the certificate.
+    Creates the system user, the files in /etc/synod, the data directory and the service. It is safe to run again: with
+    a file from `synod certs renew`, it replaces only the certificate.
 
     Example: sudo synod install synod.tar
     """
@@ -140,19 +139,22 @@ def install(file: Path, root: Path, *, service: bool) -> None:
     moves = files.pop(MOVES, None) is not None
     is_system = root == Path("/")
     if is_system and os.geteuid() != 0:
-        raise UserError(f"install writes to {ETC} and creates a user; nothing was changed: run it with sudo")
+        raise UserError(
+            f"install needs root to write to {ETC} and create a user. Nothing was changed. Run it with sudo."
+        )
     if service and is_system and not SYSTEMD_RUNS.exists():
-        raise UserError("systemd does not run on this machine; nothing was changed: use --no-service")
+        raise UserError("systemd is not running on this machine. Nothing was changed. Use --no-service.")
     if service and is_system:
         _check_readable()
     etc = _in_root(root, ETC)
     known = _config_in(etc / CONFIG)
     if not known and CONFIG not in files:
         raise UserError(
-            f"{file} has no config, and {etc / CONFIG} is missing; nothing was changed: if this replica has run before and its "
-            f"data is lost, it needs the file of `synod member replace ID --bundle DIR`, from where `synod init` was run; if it "
-            f"runs here with a config elsewhere, {MANUAL_INSTALL_HINT}; for one that joins a cell, write what `synod member add` prints "
-            f"there first; for a cell that has never run, `synod certs replica ID HOST` writes a file with the config"
+            f"{file} has no config, and {etc / CONFIG} is missing. Nothing was changed. If this replica lost its "
+            "data, run `synod member replace ID --bundle DIR` where you ran `synod init`, and install the new "
+            f"file. If it runs here with a config in another location, {MANUAL_INSTALL_HINT}. If it is joining a "
+            "cell, first save the output of `synod member add` as its config. If the cell has never run, `synod "
+            "certs replica ID HOST` writes a file that includes the config."
         )
     backup = backup_in(file)
     starts_from_backup = _starts_from_backup(known, files.get(CONFIG, ""))
@@ -173,8 +175,8 @@ def install(file: Path, root: Path, *, service: bool) -> None:
     has_data = _has_own_data(config, data, stop, had_data=had_data)
     if moves and not has_data:
         raise UserError(
-            f"replica {config.id} moves to this machine and keeps its data, which is not in {data}; nothing was changed: "
-            f"stop it where it runs, copy its data directory, and run this again"
+            f"replica {config.id} is moving to this machine, but its data is not in {data}. Nothing was changed. "
+            "Stop the replica on its old machine, copy its data directory here, and run this command again."
         )
 
     if (
@@ -184,8 +186,9 @@ def install(file: Path, root: Path, *, service: bool) -> None:
         and config.configuration.holds(config.id, config.incarnation)
     ):
         raise UserError(
-            f"replica {config.id} begins with a backup, and {file} does not hold it; nothing was changed: `synod restore "
-            f"BACKUP --bundle DIR`, where `synod init` was run, writes new files for all machines"
+            f"replica {config.id} must start from a backup, but {file} does not contain it. Nothing was changed. "
+            "Run `synod restore BACKUP --bundle DIR` where you ran `synod init` to write new files for all "
+            "machines."
         )
 
     if is_system and not known and not has_data:
@@ -220,7 +223,7 @@ def install(file: Path, root: Path, *, service: bool) -> None:
         _install_unit(root, config, is_system=is_system, is_new=is_begun)
     unfinished.unlink(missing_ok=True)
     if has_moved:
-        print(f"replica {config.id} has the config for its new address; the one before is {etc / CONFIG}.old")
+        print(f"replica {config.id} now has the config for its new address; the previous config is {etc / CONFIG}.old")
     _print_result(config, etc, is_new=is_begun or not has_data, has_data=has_data, runs=service and is_system)
 
 
@@ -233,7 +236,7 @@ def _config_in(path: Path) -> str:
     try:
         return text_of(path.read_bytes()) if path.exists() else ""
     except (OSError, ValueError) as wrong:
-        raise UserError(f"{path} cannot be read, and nothing was changed: {wrong}") from wrong
+        raise UserError(f"{path} cannot be read: {wrong}. Nothing was changed.") from wrong
 
 
 def _check_unused(config: Config) -> None:
@@ -249,10 +252,12 @@ def _check_unused(config: Config) -> None:
             listening_socket(address).close()
         except UserError as taken:
             if getattr(taken.__cause__, "errno", 0) != errno.EADDRINUSE:
-                raise UserError(f"{taken}; nothing was changed: install each machine's own file") from taken
+                raise UserError(
+                    f"{str(taken).rstrip('.')}. Nothing was changed. Check that this file is the one for this machine."
+                ) from taken
             raise UserError(
-                f"{taken}. Nothing was changed: if that process is replica {config.id}, with a config and data of its own, "
-                f"{MANUAL_INSTALL_HINT}"
+                f"{str(taken).rstrip('.')}. Nothing was changed. If that process is replica {config.id} and was set "
+                f"up by hand, {MANUAL_INSTALL_HINT}."
             ) from taken
 
 
@@ -269,7 +274,8 @@ def _check_installed(config: Config, unit: Path, data: Path, *, service: bool, i
         reason = f"{data} belongs to the user {uid}, not to {USER}"
     if reason:
         raise UserError(
-            f"replica {config.id} was set up by hand here: {reason}. Nothing was changed: {MANUAL_INSTALL_HINT}"
+            f"replica {config.id} was set up by hand here: {reason}. Nothing was changed. To renew its certificate, "
+            f"{MANUAL_INSTALL_HINT}."
         )
     if service and is_system and not unit.exists():
         _check_unused(config)
@@ -347,8 +353,8 @@ def _check_newer(file: Path, files: Mapping[str, str], etc: Path) -> None:
     is_same_ca = certificates_in(files["ca.pem"]) == certificates_in((etc / "ca.pem").read_text())
     if given.begins < present.begins - (CLOCKS_DIFFER if is_same_ca else timedelta(0)):
         raise UserError(
-            f"{file} is older than the certificate that this machine has, and other replicas may refuse it; nothing was "
-            f"changed: copy the file again from where `synod certs` was run"
+            f"{file} is older than the installed certificate, so other replicas may reject it. Nothing was changed. "
+            "Copy the file again from where you ran `synod certs`."
         )
 
 
@@ -374,25 +380,25 @@ def _load_checked(file: Path, files: Mapping[str, str], stop: str, *, source: Pa
             config = load_config(str(staging / CONFIG))
         except UserError as wrong:
             where = str(wrong).replace(f"{staging}/", "")
-            raise UserError(f"{source} cannot be used, and nothing was changed: {where}") from wrong
+            raise UserError(f"{source} cannot be used: {where.rstrip('.')}. Nothing was changed.") from wrong
         beside = Files(staging / "ca.pem", staging / "replica.pem", staging / "replica.key")
         if config.tls not in (None, beside):
             raise UserError(
-                f"{source} names other files of certificates than install writes; nothing was changed: copy ca.pem, replica.pem "
-                f"and replica.key of the .tar over them"
+                f"{source} uses certificate files other than the ones that install writes. Nothing was changed. "
+                "Overwrite those files with ca.pem, replica.pem and replica.key from the .tar."
             )
         try:
             names = load(Files(staging / "ca.pem", staging / "replica.pem", staging / "replica.key")).names
         except UserError as wrong:
             where = str(wrong).replace(f"{staging}/", "")
-            raise UserError(f"{file} cannot be used, and nothing was changed: {where}") from wrong
+            raise UserError(f"{file} cannot be used: {where.rstrip('.')}. Nothing was changed.") from wrong
         if Path(config.data_dir).is_relative_to(staging):  # a relative path: the config belongs into another directory
             config = replace(config, data_dir=str(ETC / Path(config.data_dir).relative_to(staging)))
     if replica_uri(config.cell_id, config.id) not in names:
         raise UserError(
-            f"this machine is replica {config.id} of the cell {config.cell_id}, and {file} belongs to "
-            f"{' and '.join(sorted(names))}; nothing was changed: install each machine's own file. If you want another "
-            f"replica on this machine, and its data is not needed, first run `{stop}sudo rm -r {ETC} && "
+            f"this machine is replica {config.id} of the cell {config.cell_id}, but {file} belongs to "
+            f"{' and '.join(sorted(names))}. Nothing was changed. Install each machine's own file. To run a "
+            f"different replica here and delete the current replica's data, first run `{stop}sudo rm -r {ETC} && "
             f"{_empty_command(config.data_dir)}`"
         )
     return config
@@ -430,21 +436,23 @@ def _has_own_data(config: Config, data: Path, stop: str, *, had_data: bool) -> b
             return True
         if (found.cell_id, found.replica_id) == (config.cell_id, config.id) and found.incarnation < config.incarnation:
             raise UserError(
-                f"{data} has the data that replica {config.id} had before it was replaced, which its cell refuses for good; "
-                f"nothing was changed: run `{stop}{_empty_command(data)}`, and then this again"
+                f"{data} holds the data that replica {config.id} had before it was replaced, which the cell no "
+                f"longer accepts. Nothing was changed. Run `{stop}{_empty_command(data)}`, then run this command "
+                "again."
             )
         raise UserError(
-            f"{data} has the data of replica {found.replica_id} of the cell {found.cell_id}, and this would be replica "
-            f"{config.id} of {config.cell_id}; nothing was changed: if its data is not needed, run "
-            f"`{stop}{_empty_command(data)}`, and then this again"
+            f"{data} holds the data of replica {found.replica_id} of the cell {found.cell_id}, but this file is for "
+            f"replica {config.id} of {config.cell_id}. Nothing was changed. If you do not need that data, run "
+            f"`{stop}{_empty_command(data)}`, then run this command again."
         )
     if had_data:
         elsewhere = (
-            "" if stop else f"if it runs with its data elsewhere, as in a container, {MANUAL_INSTALL_HINT}. Else "
+            "" if stop else f"If the replica keeps its data elsewhere, such as in a container, {MANUAL_INSTALL_HINT}. "
         )
         raise UserError(
-            f"this machine was replica {config.id}, and its data in {data} is gone; nothing was changed: {elsewhere}`synod "
-            f"member replace {config.id} --bundle DIR`, where `synod init` was run, writes a new file for this machine"
+            f"this machine was replica {config.id}, but its data in {data} is gone. Nothing was changed. "
+            f"{elsewhere}If the data is lost, run `synod member replace {config.id} --bundle DIR` where you ran "
+            "`synod init`, and install the new file."
         )
     return False
 
@@ -463,16 +471,16 @@ def _check_readable() -> None:
                     "/usr/bin/python3 -m venv --clear" if is_elsewhere else "python3 -m venv"
                 )  # not that of pyenv or uv
                 raise UserError(
-                    f"{place} is in a home directory, which services cannot read; nothing was changed: install synod elsewhere, as "
-                    f"with `sudo {how} /opt/synod`"
+                    f"{place} is in a home directory, which the service cannot read. Nothing was changed. Install "
+                    f"synod elsewhere, for example with `sudo {how} /opt/synod`."
                 )
             closed = _closed(place)
             if closed is not None:
                 is_in_venv = sys.prefix != sys.base_prefix and closed.is_relative_to(sys.prefix)
                 how = f"-R a+rX {sys.prefix}" if is_in_venv else f"a+rX {closed}"
                 raise UserError(
-                    f"{closed} is closed to the service, perhaps because of the umask with which it was made; nothing was changed: "
-                    f"run `sudo chmod {how}`, and then this again"
+                    f"the service cannot read {closed}, perhaps because it was created with a strict umask. Nothing "
+                    f"was changed. Run `sudo chmod {how}`, then run this command again."
                 )
 
 
@@ -546,10 +554,10 @@ def _start(unit: str, id_: int, *, is_new: bool) -> None:
     except FileNotFoundError:
         logged = []
     reasons = [line.removeprefix("synod: ") for line in logged if line.startswith("synod: ")]
-    reason = (reasons or done.stderr.strip().splitlines() or ["systemd gives no reason"])[-1]
+    reason = (reasons or done.stderr.strip().splitlines() or ["systemd reported no reason"])[-1]
     raise UserError(
-        f"replica {id_} is installed, and its service does not start: {reason}. `journalctl -u {unit}` has more; after "
-        f"fixing it, run: sudo systemctl restart {unit}"
+        f"replica {id_} is installed, but its service does not start: {reason.rstrip('.')}. See `journalctl -u "
+        f"{unit}` for details. After fixing the problem, run: sudo systemctl restart {unit}"
     )
 
 
@@ -569,15 +577,17 @@ def _run(*command: str) -> None:
     try:
         done = subprocess.run(command, capture_output=True, text=True, check=False)
     except FileNotFoundError:
-        raise UserError(f"there is no `{command[0]}` here, which install needs: see `synod install --help`") from None
+        raise UserError(
+            f"install needs the `{command[0]}` command, which was not found. See `synod install --help`."
+        ) from None
     if done.returncode:
-        said = (done.stderr.strip() or "it says nothing").splitlines()[-1]
-        raise UserError(f"`{' '.join(command)}` failed: {said}; fix that, and run this command again")
+        said = (done.stderr.strip() or "no error output").splitlines()[-1]
+        raise UserError(f"`{' '.join(command)}` failed: {said.rstrip('.')}. Fix that, then run this command again.")
 
 
 def _print_result(config: Config, etc: Path, *, is_new: bool, has_data: bool, runs: bool) -> None:
     if not is_new:
-        print(f"replica {config.id} has its new certificate; if it runs, it uses it within 10 s")
+        print(f"replica {config.id} has its new certificate; a running replica loads it within 10 s")
         return
     begins = config.configuration.holds(config.id, config.incarnation)
     others = [str(member.id) for member in (config.peers if begins else config.known_members) if member.id != config.id]
@@ -585,7 +595,7 @@ def _print_result(config: Config, etc: Path, *, is_new: bool, has_data: bool, ru
     if others and not has_data:
         waits = f" and {'waits for' if begins else 'joins'} replica{'s' if others[1:] else ''} {format_list(others)}"
     elif begins and not has_data:
-        waits = " and begins a new cell"
+        waits = " and starts a new cell"
     listens = {"clients": config.client, "replicas": config.peer, "HTTP": config.http}
     ports = [f"{at.port} ({what})" for what, at in listens.items() if at is not None and not is_loopback(at.host)]
     how = (

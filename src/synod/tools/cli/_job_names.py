@@ -35,9 +35,9 @@ def job_path(app: str, name: str) -> str:
         UserError: the application cannot be named so.
     """
     if not app or "/" in app or app.startswith("."):
-        raise UserError(f"--app: an application's name has no '/' and does not begin with a dot, unlike {app!r}")
+        raise UserError(f"--app must not be empty, contain '/' or start with a dot, got {app!r}")
     if not name:
-        raise UserError("--name is empty; nothing was run: a job needs a name")
+        raise UserError("--name must not be empty. Nothing was run.")
     return f"{JOBS_PATH}/{app}/{znode_of(name)}"
 
 

@@ -38,7 +38,7 @@ _TITLES: Final = ("SCHEDULE", "NEXT", "LAST", "OUTCOME", "TOOK", "BY", "JOB")
 """The job is the last one, as its name may be a long command."""
 
 
-_any_app = option("--app", metavar="NAME", about="only jobs of this application")
+_any_app = option("--app", metavar="NAME", about="consider only the jobs of this application")
 
 
 @click.group(cls=Group, invoke_without_command=True)
@@ -46,29 +46,28 @@ _any_app = option("--app", metavar="NAME", about="only jobs of this application"
 @cell_options()
 @click.pass_context
 def jobs(context: click.Context, app: str | None, cell: str, as_json: bool, timeout: float) -> None:
-    """List the jobs that run once in the cluster.
+    """List jobs with their last and next runs.
 
-    Shows when each is due, and the outcome of its last run.
-
-    Times are those of this machine's zone; with --json they are in UTC.
+    Shows the jobs of `synod.Jobs`, `synod once` and `synod cron`. Times are in this machine's time zone, or in UTC with
+    --json.
 
     Example: synod jobs --app shop
     """
     if context.invoked_subcommand is not None:
         given = [p for p in context.params if context.get_parameter_source(p) is click.core.ParameterSource.COMMANDLINE]
         if given:
-            raise UserError(f"options of `synod jobs {context.invoked_subcommand}` come behind it; nothing was changed")
+            raise UserError(f"put the options after `synod jobs {context.invoked_subcommand}`. Nothing was changed.")
         return
 
     show_jobs(with_cell(cell, timeout, lambda c: find_jobs(c, app)), as_json=as_json)
 
 
 @jobs.command("forget")
-@argument("name", "NAME", "of the job, as `synod jobs` shows it")
+@argument("name", "NAME", "the job's name, as `synod jobs` shows it")
 @_any_app
 @cell_options()
 def jobs_forget(name: str, app: str | None, cell: str, as_json: bool, timeout: float) -> None:
-    """Delete the cell's record of a job.
+    """Delete a job's record from the cell.
 
     Use it for a job that no longer exists, or whose work must be done again.
 
@@ -84,15 +83,15 @@ def jobs_forget(name: str, app: str | None, cell: str, as_json: bool, timeout: f
 
 
 @jobs.command("adopt")
-@argument("name", "NAME", "of one job; by default all jobs of the application", required=False)
-@option("--app", metavar="NAME", required=True, about="the application whose jobs change their environment")
-@flag("--force", about="also while processes of the application are up")
+@argument("name", "NAME", "the job to adopt; defaults to all jobs of the application", required=False)
+@option("--app", metavar="NAME", required=True, about="the application whose jobs move to this environment")
+@flag("--force", about="adopt the jobs even if processes of the application are still running")
 @cell_options()
 def jobs_adopt(name: str | None, app: str, force: bool, cell: str, as_json: bool, timeout: float) -> None:
     """Transfer job records to this SYNOD_ENV.
 
-    Use it after an environment was renamed, or has moved to a chroot. Finished revisions still count. Stop the processes of
-    the previous environment first.
+    Use it after you rename an environment, or move it to a chroot. Finished revisions stay finished. Stop the previous
+    environment's processes first.
 
     Example: synod jobs adopt --app shop
     """
@@ -254,16 +253,16 @@ async def adopt(cell: Cell, app: str, name: str | None, environment: str, *, for
     """
     found = [job for job in await find_jobs(cell, app) if name in (None, job.name, job.znode, f"{app}/{job.name}")]
     if not found:
-        raise NoNode(f"{app} has no such job; nothing was changed: `synod jobs` lists them")
+        raise NoNode(f"{app} has no such job. Nothing was changed. Run `synod jobs` to list the jobs.")
     foreign = [job for job in found if job.record.environment not in (None, environment)]
     for job in foreign:
         if job.is_running:  # its outcome would restore the owner
-            raise NotEmpty(f"{job.record.by} is running {job.name!r}; nothing was changed: stop that process first")
+            raise NotEmpty(f"{job.record.by} is running {job.name!r}. Nothing was changed. Stop that process first.")
     if foreign and not force and await _children(cell, f"{JOBS_PATH}/{app}/{MEMBERS}"):
         raise NotEmpty(
-            f"processes of {app} are still up, and those with SYNOD_ENV={foreign[0].record.environment!r} would lose their "
-            "jobs; nothing was changed. If that environment is in use, give yours a chroot instead, as in "
-            "SYNOD_CELL=host:2181/staging. Otherwise stop its processes first, or add --force"
+            f"processes of {app} are still running, and those with SYNOD_ENV={foreign[0].record.environment!r} "
+            "would lose their jobs. Nothing was changed. If that environment is in use, give yours a chroot "
+            "instead, as in SYNOD_CELL=host:2181/staging. Otherwise, stop its processes first, or add --force."
         )
     for job in found:
         await _set_environment(cell, job.path, environment)
@@ -293,16 +292,19 @@ async def forget(cell: Cell, name: str, app: str | None) -> JobStatus:
     """
     found = [job for job in await find_jobs(cell, app) if name in (job.name, job.znode, f"{job.app}/{job.name}")]
     if not found:
-        raise NoNode(f"no job is called {name!r}; nothing was deleted: `synod jobs` lists them")
+        raise NoNode(f"no job is called {name!r}. Nothing was deleted. Run `synod jobs` to list the jobs.")
     if len(found) > 1:
         apps = ", ".join(job.app for job in found)
-        raise UserError(f"several applications have a job {name!r} ({apps}); nothing was deleted: name one with --app")
+        raise UserError(
+            f"several applications have a job {name!r} ({apps}). Nothing was deleted. Choose one with --app."
+        )
     [job] = found
     below = [Delete(f"{job.path}/{name}") for name in await _children(cell, job.path) if name == LEADER]
     try:
         await cell.multi([*below, Delete(job.path, job.version)])
     except NotEmpty:
         raise NotEmpty(
-            f"{name!r} runs at this moment, begun by {job.record.by}; nothing was deleted: stop it first, or wait"
+            f"{name!r} is currently running on {job.record.by}. Nothing was deleted. Stop it first, or wait for it "
+            "to finish."
         ) from None
     return job

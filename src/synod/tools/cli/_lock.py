@@ -37,30 +37,30 @@ RELEASE_AFTER_LOSS_S: Final = 0.5
 
 
 @click.command(cls=OptionsAround, context_settings={"allow_interspersed_args": False})
-@argument("path", "PATH", "of the lock")
+@argument("path", "PATH", "the lock's path, such as /locks/backup")
 @argument("command", "-- COMMAND...", nargs=-1, required=True)
 @cell_option
 @option(
     "--timeout",
     type=Seconds(),
     metavar="SECONDS",
-    about="longest wait for the cell and the lock; by default 10 for the cell, and no limit for the lock",
+    about="how long to wait for the cell and the lock; by default 10 s for the cell, and no limit for the lock",
 )
-@flag("--try", "try_", about="do not wait for the lock")
+@flag("--try", "try_", about="fail immediately if the lock is held")
 @option(
     "-E",
     "code",
     type=click.IntRange(0, 255),
     metavar="N",
     default=3,
-    about="exit code when the lock was not acquired, or was lost",
+    about="the exit code to use if the lock was not acquired, or was lost",
 )
 @option(
     "--at-least",
     type=Seconds(is_finite=True),
     metavar="SECONDS",
     default=0.0,
-    about="hold the lock for this time, also when the command ends sooner",
+    about="hold the lock for at least this long, even if the command exits sooner",
 )
 @session_timeout_option
 def lock(
@@ -73,11 +73,10 @@ def lock(
     at_least: float,
     session_timeout: float,
 ) -> None:
-    """Run a command while holding a lock.
+    """Run a command while holding a distributed lock.
 
-    The lock's token is in SYNOD_FENCING_TOKEN.
-
-    The command is stopped (TERM, then KILL) before another client could acquire the lock.
+    The command gets the lock's fencing token in SYNOD_FENCING_TOKEN. If the lock cannot be kept, the command is stopped
+    (SIGTERM, then SIGKILL) before another client can acquire the lock.
 
     Example: synod lock --timeout 30 /locks/backup -- ./backup.sh
     """
@@ -144,7 +143,7 @@ async def run_locked(
             print_error(f"the lock {path} was not acquired: {failure}")
             return failure_code
         if not got:
-            print_error(f"the lock {path} was not acquired in time; the command was not run")
+            print_error(f"the lock {path} was not acquired in time. The command was not run.")
             return failure_code
         until = asyncio.get_running_loop().time() + at_least
         ended = await run_command(cell, lock, command, signals, name=path)
@@ -161,7 +160,10 @@ async def run_locked(
                     await lock.release()
             except (OutcomeUnknown, TimeoutError):
                 if not ended.is_lost:
-                    print_error(f"the release of {path} was not confirmed; it becomes free when the session ends")
+                    print_error(
+                        f"the cell did not confirm the release of {path}. The lock will be released when the "
+                        "session expires."
+                    )
         with contextlib.suppress(TimeoutError):
             async with asyncio.timeout(wait_s):
                 await cell.close()
@@ -177,5 +179,7 @@ async def _stay(lock: Lock, signals: Signals, until: float) -> None:
     early, _ = await asyncio.wait(first, timeout=left, return_when=asyncio.FIRST_COMPLETED)
     losing.cancel()
     if early:
-        why = "it was lost" if lock.lost.is_set() else "a signal arrived"
-        print_error(f"the command has ended, and the lock {lock.path} is free before the time of --at-least: {why}")
+        why = "the lock was lost" if lock.lost.is_set() else "a signal was received"
+        print_error(
+            f"the command finished, but the lock {lock.path} was released before the --at-least time had passed: {why}"
+        )

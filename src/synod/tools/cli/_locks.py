@@ -19,18 +19,18 @@ from ._text import format_duration
 
 
 @click.command(cls=Command)
-@argument("path", "PATH", "of one lock, to see its whole queue", required=False)
-@option("--find", metavar="TEXT", default="", about="all locks with this text in their path or their clients")
-@flag("--break", "breaks", about="take the lock at PATH from its holder")
-@option("--why", metavar="TEXT", default="", about="with --break: the reason, for the log")
+@argument("path", "PATH", "show this lock with all of its waiters", required=False)
+@option("--find", metavar="TEXT", default="", about="show all locks with this text in their path or in a client's name")
+@flag("--break", "breaks", about="force the release of the lock at PATH")
+@option("--why", metavar="TEXT", default="", about="with --break: the reason, which is logged")
 @watch_option
 @cell_options()
 def locks(
     path: str | None, find: str, breaks: bool, why: str, watch: bool, cell: str, as_json: bool, timeout: float
 ) -> None:
-    """Show locks, their holders and waiting clients.
+    """Show locks and their waiters, or break a lock.
 
-    Deadlocks come first.
+    Deadlocks are listed first. Locks without waiters are only counted, unless you pass PATH or --find.
 
     Example: synod locks /locks/nightly
     """
@@ -54,7 +54,7 @@ def _break(cell: str, path: str, why: str, timeout: float) -> None:
     """
     found = fetch_locks(cell, path=path, find="", timeout=timeout)["locks"] if path else []
     if not found:
-        raise RefusedByCell(f"no client holds a lock at {path or 'a path that you did not name'}; nothing was changed")
+        raise RefusedByCell(f"no client holds a lock at {path or 'PATH (none was given)'}. Nothing was changed.")
     replica = find_member(cell, Deadline(timeout))
     asked = {"path": in_cell(cell, path), "node": found[0]["queue"][0]["node"], "why": why}
     operate(replica.http, "break-lock", asked, timeout, replica.tls)
@@ -91,19 +91,24 @@ def locks_text(found: dict[str, Any], path: str, *, finds: bool = False) -> str:
         finds: whether the list has what a search has found.
     """
     now = found["now_ms"]
-    cycles = [f"stuck: the holders of {' and '.join(cycle)} wait for each other" for cycle in found["deadlocks"]]
-    cycles += [f"check: the holders of {' and '.join(cycle)} may wait for each other" for cycle in found["suspected"]]
+    cycles = [f"deadlock: the holders of {' and '.join(cycle)} wait for each other" for cycle in found["deadlocks"]]
+    cycles += [
+        f"possible deadlock: the holders of {' and '.join(cycle)} may wait for each other"
+        for cycle in found["suspected"]
+    ]
     lines = [*map(printable, cycles)]
     if path:
         for lock in found["locks"]:
             lines += [
-                f"token {lock['token']}, its holder came {format_ms(now - lock['since_ms'])} ago",
+                f"token {lock['token']}, requested by its holder {format_ms(now - lock['since_ms'])} ago",
                 *_queue(lock, now),
             ]
             left = lock["holders"] + lock["waiting"] - len(lock["queue"])
             lines += [f"{counted(left, 'more client')} {'waits' if left == 1 else 'wait'}"] * bool(left)
         if not found["locks"]:
-            lines.append("your login may not read this lock" if found.get("is_hidden") else "no client holds this lock")
+            lines.append(
+                "your credentials cannot read this lock" if found.get("is_hidden") else "no client holds this lock"
+            )
         return "\n".join([*lines, *_former(found.get("before", ()), now)])
     rows = [
         (
@@ -112,26 +117,25 @@ def locks_text(found: dict[str, Any], path: str, *, finds: bool = False) -> str:
             format_ms(now - lock["since_ms"]),
             str(lock["waiting"]),
             format_ms(now - lock["waiting_since_ms"]) if lock["waiting"] else "",
-            f"not heard for {format_ms(lock['queue'][0]['silent_ms'])}" if lock["queue"][0]["silent_ms"] else "",
+            f"last seen {format_ms(lock['queue'][0]['silent_ms'])} ago" if lock["queue"][0]["silent_ms"] else "",
         )
         for lock in found["locks"]
     ]
     if rows:
-        lines += escaped_table([("lock", "held by", "here for", "waiting", "longest", ""), *rows])
+        lines += escaped_table([("lock", "held by", "age", "waiting", "longest wait", ""), *rows])
     if found["more"]:
         lines.append(
-            f"{counted(found['more'], 'more lock')} {'matches' if found['more'] == 1 else 'match'}: name more of the path"
+            f"{counted(found['more'], 'more lock')} {'matches' if found['more'] == 1 else 'match'}; use a longer "
+            "search text"
             if finds
-            else f"clients wait for {counted(found['more'], 'more lock')}: use --find"
+            else f"clients are waiting for {counted(found['more'], 'more lock')}; use --find to see them"
         )
     if finds:
         return "\n".join(lines or ["no lock matches"])
     idle = found["idle"]
     if idle:
         more = "lock is" if idle == 1 else "more locks are" if rows else "locks are"
-        lines.append(
-            f"{idle} {more} held, and no client waits for {'it' if idle == 1 else 'them'}: name a path to see one"
-        )
+        lines.append(f"{idle} {more} held with no waiters; pass a path to see one")
     return "\n".join(lines or ["no lock is held"])
 
 
@@ -139,7 +143,7 @@ def _queue(lock: dict[str, Any], now: int) -> Iterator[str]:
     rows = []
     for number, one in enumerate(lock["queue"]):
         place = "holds" if number < lock["holders"] else str(number - lock["holders"] + 1)
-        silent = f"not heard for {format_ms(one['silent_ms'])}" if one["silent_ms"] else ""
+        silent = f"last seen {format_ms(one['silent_ms'])} ago" if one["silent_ms"] else ""
         rows.append((place, _client_name(one), format_ms(now - one["since_ms"]), silent))
     yield from escaped_table(rows)
 
@@ -147,12 +151,12 @@ def _queue(lock: dict[str, Any], now: int) -> Iterator[str]:
 def _former(before: Sequence[dict[str, Any]], now: int) -> Iterator[str]:
     """Yield who lost a lock, and why."""
     for one in before:
-        reason = f"not heard for {format_ms(one['silent_ms'])}"
+        reason = f"unresponsive for {format_ms(one['silent_ms'])}"
         if one["reason"] == "operator":
-            reason = f"taken by {one['by'] or 'an operator'}" + (f": {one['why']}" if one["why"] else "")
+            reason = f"broken by {one['by'] or 'an operator'}" + (f": {one['why']}" if one["why"] else "")
         elif one["reason"] == "client":
             reason = f"deleted by the client of session {one['by']}"
-        yield printable(f"before: {_client_name(one)} lost it {format_ms(now - one['lost_ms'])} ago, {reason}")
+        yield printable(f"previously: {_client_name(one)} lost it {format_ms(now - one['lost_ms'])} ago, {reason}")
 
 
 def format_ms(ms: float) -> str:

@@ -25,24 +25,28 @@ LEADERS_ASKED_MAX: Final = 5
 election may happen at the same time."""
 
 _http = option(
-    "--http", metavar="HOST:PORT", about="where it will serve HTTP; by default the port after that for peers"
+    "--http", metavar="HOST:PORT", about="the replica's HTTP address; defaults to the port after its peer port"
 )
 
-_bundle = option("--bundle", metavar="DIR", about="made by `synod init`: write a file for `synod install` into it")
+_bundle = option(
+    "--bundle", metavar="DIR", about="the directory from `synod init`; write a file for `synod install` into it"
+)
 
-_id = argument("id_", "ID", "of the replica, 1 to 255", type=int)
+_id = argument("id_", "ID", "the replica's id, 1 to 255", type=int)
 
 
 _client = option(
     "--client",
     metavar="HOST:PORT",
-    about="where it will serve clients; by default port 2181, or the next one that no member uses",
+    about="the replica's client address; defaults to port 2181, or the next port that no member uses",
 )
 
 
 @click.group(cls=Group)
 def member() -> None:
-    """Show and change the members of a cell, one at a time.
+    """List, add, replace and remove replicas.
+
+    Each command changes at most one member of the cell.
 
     Example: synod member list
     """
@@ -51,7 +55,7 @@ def member() -> None:
 @member.command("list")
 @cell_options()
 def member_list(cell: str, as_json: bool, timeout: float) -> None:
-    """Show the members, and how far each is behind the leader.
+    """List the members, with each one's lag behind the leader.
 
     Example: synod member list --cell 127.0.0.1:2181
     """
@@ -59,14 +63,14 @@ def member_list(cell: str, as_json: bool, timeout: float) -> None:
     replica = find_member(cell, deadline)
     answer = operate(replica.http, "member-list", {}, deadline.left, replica.tls)
     if answer["leader"] is None:
-        sys.stderr.write(f"no replica leads the cell: these are its members as replica {replica.id} knows them\n")
+        sys.stderr.write(f"the cell has no leader; showing the members as last known to replica {replica.id}\n")
     show_members(answer, as_json=as_json)
 
 
 @member.command("add")
 @_id
-@argument("address", "HOST:PORT", "where its peers will reach it")
-@flag("--observer", about="it serves clients and never votes")
+@argument("address", "HOST:PORT", "the address at which other replicas will reach this replica")
+@flag("--observer", about="add an observer, which serves clients and never votes")
 @_client
 @_http
 @_bundle
@@ -84,9 +88,8 @@ def member_add(
 ) -> None:
     """Add a replica that does not vote yet.
 
-    Prints its config and the two commands that start it.
-
-    With --bundle, write one file with config and certificate for its machine, as `synod init` does.
+    Prints its config and the two commands that start it. With --bundle, writes one file with the config and certificate
+    instead, as `synod init` does.
 
     Example: synod member add 4 127.0.0.1:7004 --client 127.0.0.1:2184 --http 127.0.0.1:8004 > replica-4.toml
     """
@@ -114,11 +117,16 @@ def member_promote(id_: int, cell: str, as_json: bool, timeout: float) -> None:
 @member.command("remove")
 @_id
 @option(
-    "--bundle", metavar="DIR", about="made by `synod init`: drop the replica there, too; by default where one is found"
+    "--bundle",
+    metavar="DIR",
+    about="the directory from `synod init`, from which to remove the replica too; found automatically in the working "
+    "directory",
 )
 @cell_options()
 def member_remove(id_: int, bundle: str | None, cell: str, as_json: bool, timeout: float) -> None:
-    """Remove a replica for good; its process ends. A leader hands over first.
+    """Remove a replica permanently.
+
+    The replica's process exits. If it is the leader, it transfers the leadership first.
 
     Example: synod member remove 2
     """
@@ -127,9 +135,13 @@ def member_remove(id_: int, bundle: str | None, cell: str, as_json: bool, timeou
 
 @member.command("replace")
 @_id
-@option("--address", metavar="HOST:PORT", about="where its peers will reach it, if that changes")
-@option("--client", metavar="HOST:PORT", about="where it serves clients; if omitted, add it to the config")
-@option("--http", metavar="HOST:PORT", about="where it serves HTTP; if omitted, add it to the config")
+@option("--address", metavar="HOST:PORT", about="the replica's new peer address, if it changes")
+@option(
+    "--client", metavar="HOST:PORT", about="the replica's client address; if you omit it, add it to the config yourself"
+)
+@option(
+    "--http", metavar="HOST:PORT", about="the replica's HTTP address; if you omit it, add it to the config yourself"
+)
 @_bundle
 @cell_options()
 def member_replace(
@@ -142,7 +154,10 @@ def member_replace(
     as_json: bool,
     timeout: float,
 ) -> None:
-    """Re-admit a replica that lost its disk, and print its config. Promote it once it has caught up.
+    """Replace a replica that lost its disk or its machine.
+
+    Prints the replica's new config, or writes a file for `synod install` with --bundle. Once the replica has caught up,
+    run `synod member promote`.
 
     Example: synod member replace 2 --client 127.0.0.1:2182 --http 127.0.0.1:8002 > replica-2.toml
     """
@@ -151,7 +166,7 @@ def member_replace(
 
 @member.command("move")
 @_id
-@argument("address", "HOST:PORT", "where its peers will reach it")
+@argument("address", "HOST:PORT", "the address at which other replicas will reach this replica")
 @_client
 @_http
 @_bundle
@@ -168,7 +183,7 @@ def member_move(
 ) -> None:
     """Change the address of a replica that keeps its data.
 
-    Prints its new config. The replica may run or be down.
+    Prints its new config. The replica can be running or down.
 
     Example: synod member move 3 127.0.0.1:7009 > replica-3.toml
     """
@@ -196,9 +211,9 @@ def change(hosts: str, action: str, document: dict[str, Any], timeout: float) ->
             return answer
         if answer["leader"] != answer["from"]:
             sys.stderr.write(
-                f"replica {answer['leader']} leads in place of replica {answer['from']}, and gets the request\n"
+                f"replica {answer['leader']} took over as leader from replica {answer['from']}; retrying there\n"
             )
-    raise OutcomeUnknown("the leader changed during each attempt; nothing was changed: try again later")
+    raise OutcomeUnknown("the leader changed during each attempt. Nothing was changed. Try again later.")
 
 
 def add_machine(hosts: str, directory: str, asked: dict[str, Any], timeout: float) -> tuple[dict[str, Any], Path]:
@@ -236,14 +251,17 @@ def for_machine(
     deadline = Deadline(timeout)
     member = find_member(hosts, deadline)
     if member.cell_id != bundle.cell_id:
-        raise UserError(f"{directory} is not the directory of the cell at {hosts}; nothing was changed: name that one")
+        raise UserError(
+            f"{directory} is not the directory of the cell at {hosts}. Nothing was changed. Pass that cell's "
+            "directory with --bundle."
+        )
     if "address" not in asked:
         known = operate(member.http, "member-list", {}, deadline.left, member.tls)["members"]
         address = next((one["address"] for one in known if one["id"] == asked["id"]), None)
         if address is None:
             ids = ", ".join(str(one["id"]) for one in known)
             raise UserError(
-                f"there is no replica {asked['id']} in this cell; nothing was changed: its members are {ids}"
+                f"there is no replica {asked['id']} in this cell. Nothing was changed. The members are {ids}."
             )
         asked = {**asked, "address": address}
     check_address(asked["address"], "the address")
@@ -260,12 +278,13 @@ def for_machine(
             answer = change(hosts, action, {**bundle.listens(host), **asked}, deadline.left)
         except OutcomeUnknown as unknown:
             raise OutcomeUnknown(
-                f"{unknown}. No file was written: if `synod member list` shows the change, `{again}` writes it; else run this "
-                f"again"
+                f"{str(unknown).rstrip('.')}. No file was written. If `synod member list` shows the change, run "
+                f"`{again}` to write the file. Otherwise, run this command again."
             ) from unknown
         except (KeyboardInterrupt, SystemExit):
             print_error(
-                f"interrupted, and no file was written: if `synod member list` shows the change, `{again}` writes it"
+                f"interrupted. No file was written. If `synod member list` shows the change, run `{again}` to write "
+                "the file."
             )
             raise
         try:
@@ -277,8 +296,8 @@ def for_machine(
                     (bundle.directory / left.file).unlink(missing_ok=True)
         except OSError as failure:
             raise OutcomeUnknown(
-                f"the cell has made the change, and {bundle.directory} cannot be written ({failure.strerror}): when it can, "
-                f"`{again}` writes the file for the machine of replica {machine.id}"
+                f"the cell has made the change, but {bundle.directory} cannot be written ({failure.strerror}). Fix "
+                f"that, then run `{again}` to write the file for the machine of replica {machine.id}."
             ) from failure
     with contextlib.suppress(OSError, UserError):  # the change is made, and its file written
         changed.drop_first_configs()
@@ -304,7 +323,10 @@ def remove_member(hosts: str, id_: int, directory: str | None, timeout: float) -
             if directory is not None:
                 raise
     if directory is not None and bundles[0].cell_id != cell_id:
-        raise UserError(f"{directory} is not the directory of the cell at {hosts}; nothing was changed: name that one")
+        raise UserError(
+            f"{directory} is not the directory of the cell at {hosts}. Nothing was changed. Pass that cell's "
+            "directory with --bundle."
+        )
     answer = change(hosts, "member-remove", {"id": id_}, deadline.left)
     for bundle in bundles:
         if bundle.cell_id == cell_id:
@@ -312,8 +334,8 @@ def remove_member(hosts: str, id_: int, directory: str | None, timeout: float) -
                 drop(bundle, [machine for machine in bundle.machines if machine.id == id_])
             except OSError as failure:
                 print_error(
-                    f"replica {id_} was removed, and {bundle.directory} still lists it ({failure.strerror}): run `synod certs "
-                    f"renew` when it can be written"
+                    f"replica {id_} was removed, but {bundle.directory} still lists it ({failure.strerror}). Run "
+                    "`synod certs renew` once the directory is writable."
                 )
     return answer
 
@@ -329,14 +351,14 @@ def show_machine(answer: dict[str, Any], path: Path, *, as_json: bool, has_data:
         from synod.certs import DATA_DIR
 
         sys.stderr.write(
-            f"if replica {id_} stays on its machine, copy this file there and run `sudo synod install FILE`. Else stop it for "
-            f"good (sudo systemctl disable --now synod), copy its data directory to {DATA_DIR} on the new machine and this file "
-            f"as well, and run `sudo synod install FILE` there\n"
+            f"if replica {id_} stays on its machine, copy this file there and run `sudo synod install FILE`. "
+            "Otherwise, disable it on the old machine (sudo systemctl disable --now synod), copy its data "
+            f"directory to {DATA_DIR} on the new machine, and run `sudo synod install FILE` there with this file.\n"
         )
         return
     sys.stderr.write(
-        f"copy it to the machine of replica {id_} and run `sudo synod install FILE` there; when it has caught up: synod "
-        f"member promote {id_}\n"
+        f"copy this file to the machine of replica {id_} and run `sudo synod install FILE` there. When the replica "
+        f"has caught up, run: synod member promote {id_}\n"
     )
 
 
@@ -392,7 +414,7 @@ def check_address(text: str, name: str) -> None:
     """
     host, _, port = text.rpartition(":")
     if not host or not port.isdecimal():
-        raise UserError(f"{name} is HOST:PORT, not {text!r}; nothing was changed")
+        raise UserError(f"{name} must be HOST:PORT, got {text!r}. Nothing was changed.")
 
 
 def show_members(answer: dict[str, Any], *, as_json: bool) -> None:
@@ -403,7 +425,7 @@ def show_members(answer: dict[str, Any], *, as_json: bool) -> None:
     titles = ["id", "role", "incarnation", "address", "connected", "slots behind"]
     rows = [titles]
     for member in answer["members"]:
-        role = f"{member['role']}, leads" if member["id"] == answer["leader"] else member["role"]
+        role = f"{member['role']}, leader" if member["id"] == answer["leader"] else member["role"]
         lag = "" if member["lag"] is None else str(member["lag"])
         connected = _connected(member, answer)
         rows.append([str(member["id"]), role, str(member["incarnation"]), member["address"], connected, lag])
@@ -427,7 +449,8 @@ def show_config(answer: dict[str, Any], *, as_json: bool, has_data: bool = False
     name = f"replica-{id_}.toml"
     if has_data:
         print(
-            f"# The config of replica {id_} at its new address. Stop the replica, take its data directory there, save this"
+            f"# The config of replica {id_} at its new address. Stop the replica, move its data directory there, "
+            "save this"
         )
         print(f"# as {name} with that directory as data_dir, and start it: synod serve {name}")
         print(answer["config"], end="")
@@ -439,8 +462,8 @@ def show_config(answer: dict[str, Any], *, as_json: bool, has_data: bool = False
     print(f"#   synod serve {name}")
     if "\ntls = " in answer["config"]:
         print(
-            f"# Beside it must be ca.pem, replica.pem and replica.key: `synod certs replica {id_} HOST` issues them, and with "
-            f"`--bundle DIR` this command writes everything into one file"
+            f"# Put ca.pem, replica.pem and replica.key next to it. `synod certs replica {id_} HOST` issues them. "
+            "With `--bundle DIR`, this command writes everything into one file."
         )
-    print(f"# It does not vote. Unless it is an observer, `synod member promote {id_}` makes it a voter.")
+    print(f"# The replica does not vote yet. Unless it is an observer, `synod member promote {id_}` makes it a voter.")
     print(answer["config"], end="")

@@ -11,17 +11,17 @@ from ._output import REFUSED
 
 
 @click.command(cls=Command)
-@option("-c", "--alembic-config", "config", metavar="FILE", default="alembic.ini", about="alembic's configuration")
+@option("-c", "--alembic-config", "config", metavar="FILE", default="alembic.ini", about="Alembic's config file")
 @option(
-    "--wait", type=Seconds(), metavar="SECONDS", default=3600.0, about="longest wait for another host that migrates"
+    "--wait", type=Seconds(), metavar="SECONDS", default=3600.0, about="how long to wait while another host migrates"
 )
-@option("--lock", metavar="PATH", about="path of the lock; by default derived from the project's first revision")
+@option("--lock", metavar="PATH", about="the lock's path; by default it is derived from the project's first revision")
 @cell_or_local_option
 def migrate(config: str, wait: float, lock: str | None, cell: str) -> None:
-    """Run alembic's migrations on one host.
+    """Run Alembic migrations on only one host.
 
-    Each host first checks the database, and needs the cell only if a revision is missing. Then one host migrates while the
-    others wait.
+    Each host first checks the database, and needs the cell only if a revision is missing. Then one host migrates while
+    the others wait.
 
     Example: synod migrate -c alembic.ini
     """

@@ -55,13 +55,15 @@ _REVISION_CHARS_MIN: Final = 5
 @click.command(cls=Command, context_settings={"allow_interspersed_args": False})
 @argument("command", "-- COMMAND...", nargs=-1, required=True)
 @option(
-    "--revision", metavar="TEXT", about="run it once for this text, such as a commit; other hosts wait until it is done"
+    "--revision",
+    metavar="TEXT",
+    about="run the command once for this revision, such as a commit id; other hosts wait until it has finished",
 )
 @option(
     "--within",
     type=Seconds(is_finite=True),
     metavar="SECONDS",
-    about="run it unless a host has begun it within this time before, or runs it now; other hosts do not wait",
+    about="skip the command if any host started it within this period, or is still running it; other hosts do not wait",
 )
 @time_limit_option
 @job_name_option
@@ -71,7 +73,8 @@ _REVISION_CHARS_MIN: Final = 5
     "--timeout",
     type=Seconds(),
     metavar="SECONDS",
-    about="longest wait for the cell and other hosts; by default 10 for the cell, and no limit for hosts",
+    about="how long to wait for the cell and for other hosts; by default 10 s for the cell, and no limit for other "
+    "hosts",
 )
 @option(
     "-E",
@@ -79,7 +82,7 @@ _REVISION_CHARS_MIN: Final = 5
     type=click.IntRange(0, 255),
     metavar="N",
     default=3,
-    about="exit code when the cell was not reached, or contact to it was lost",
+    about="the exit code to use if the cell is unreachable, or the connection is lost during the run",
 )
 @session_timeout_option
 def once(
@@ -94,27 +97,30 @@ def once(
     code: int,
     session_timeout: float,
 ) -> None:
-    """Run a command on one host, though several start it.
+    """Run a command on only one of several hosts.
 
-    It runs once for each revision, or once within a time, as in a crontab with `--within 1h`.
+    Start it on every host. With --revision, the command runs once per revision, as for a migration. With --within, it
+    runs once per period, as in a crontab.
 
-    The exit code is that of the command, and 0 if nothing was left to do. It is 1 if another host has failed for this revision
-    while this one waited, and 124 if the command was stopped at its time limit.
+    The exit code is the command's, or 0 if another host ran it. It is 1 if this host waited for another host's run and
+    that run failed, and 124 if the command was stopped at its time limit.
 
     Example: synod once --revision "$(git rev-parse HEAD)" -- ./migrate.sh
     """
     words = words_of(command, "synod once", "COMMAND")
     if (revision is None) == (within is None):
-        raise UserError("`synod once` wants --revision or --within, and not both; nothing was run")
+        raise UserError("`synod once` needs exactly one of --revision and --within. Nothing was run.")
     if revision is not None and not revision.strip():
-        raise UserError("--revision is empty: has the command failed that prints it? Nothing was run")
+        raise UserError(
+            "--revision is empty. Nothing was run. Check whether the command that prints the revision failed."
+        )
     if within == 0:
-        raise UserError("--within is a time above 0, such as 1h; nothing was run")
+        raise UserError("--within must be greater than 0, such as 1h. Nothing was run.")
 
     if name is None and revision is not None and len(revision) >= _REVISION_CHARS_MIN and revision in name_of(words):
         print_error(
-            "the command contains the revision, so each release is a separate job: its record stays in the cell, and "
-            "releases do not wait for each other. Add a --name with the next release"
+            "the command contains the revision, so each release is a separate job: its record stays in the cell, "
+            "and releases do not wait for each other. Add a --name with the next release."
         )
 
     raise SystemExit(
@@ -180,25 +186,29 @@ class _Once:
                 ago = _now() - record.due
                 if ago < -2 * self._apart_max:
                     raise NotApplied(
-                        f"{record.by} began it {format_option_duration(-ago, rounded=True)} in the future, by its clock; nothing will run until then: set "
-                        "that clock, and use `synod jobs forget`"
+                        f"{record.by} recorded a start {format_option_duration(-ago, rounded=True)} in the future, "
+                        "so the job cannot run until then. Correct that host's clock, and run `synod jobs forget`."
                     )
                 if stat.children_count and ago > self._within:
                     print_error(
-                        f"{self._name} was not run, because the run that {record.by} began {format_option_duration(ago, rounded=True)} ago is still "
-                        "running. If it hangs, stop it there, and add --time-limit"
+                        f"{self._name} was not run, because the run that {record.by} started "
+                        f"{format_option_duration(ago, rounded=True)} ago is still running. If it hangs, stop it "
+                        "there, and add --time-limit."
                     )
                 elif sys.stderr.isatty():  # cron sends everything that is printed by mail
                     print_error(
-                        f"{record.by} began {self._name} {format_option_duration(max(0.0, ago), rounded=True)} ago; nothing was run here"
+                        f"{record.by} started {self._name} {format_option_duration(max(0.0, ago), rounded=True)} "
+                        "ago. Nothing was run here."
                     )
                 return None
             if stat.children_count:
-                print_error(f"{record.by} runs {self._name} for revision {self._revision}; this host waits for it")
+                print_error(
+                    f"{record.by} is running {self._name} for revision {self._revision}; waiting for it to finish"
+                )
             with printed():
                 is_done = await wait_done(self._cell, self.path, self._name, self._revision)
             if is_done:
-                print_error(f"{self._name} was done for revision {self._revision}; nothing was run here")
+                print_error(f"{self._name} has already run for revision {self._revision}. Nothing was run here.")
                 return None
 
     @property
@@ -216,8 +226,8 @@ class _Once:
         ahead = await CheckedClock().ahead(self._cell, waiting.parent_of(self.path))
         if abs(ahead) > self._apart_max:
             raise NotApplied(
-                f"this host's clock is {format_option_duration(abs(ahead), rounded=True)} {'ahead of' if ahead > 0 else 'behind'} the cell's; set it, and try "
-                "again"
+                f"this host's clock is {format_option_duration(abs(ahead), rounded=True)} "
+                f"{'ahead of' if ahead > 0 else 'behind'} the cell's. Correct the clock, and try again."
             )
 
     async def run(self, claim: Claim, command: list[str], signals: Signals, time_limit: float | None) -> CommandResult:
@@ -225,8 +235,8 @@ class _Once:
 
         def report(elapsed: float) -> None:
             print_error(
-                f"{self._name} is still running after {format_option_duration(elapsed, rounded=True)}, and no host can run it again until it ends. If it "
-                "hangs, add --time-limit"
+                f"{self._name} is still running after {format_option_duration(elapsed, rounded=True)}, and no host "
+                "can run it again until it exits. If it hangs, add --time-limit."
             )
 
         ended = CommandResult(DONE, is_lost=True)
@@ -255,7 +265,8 @@ class _Once:
         except (SynodError, TimeoutError):
             if not ended.is_lost:
                 print_error(
-                    f"the cell did not confirm that {self._name} has ended ({outcome}); another host may run it again"
+                    f"the cell did not confirm that {self._name} has finished ({outcome}). Another host may run it "
+                    "again."
                 )
 
 
@@ -277,7 +288,9 @@ async def run_once(
     wait_s = CONNECT_S if timeout is None else max(timeout, REACH_S)
     cell = connect(hosts, timeout=wait_s, session_timeout_ms=session_timeout_ms)
     if is_local(hosts):
-        print_error("the cell `local` ends with this command, so the command runs every time and on every host")
+        print_error(
+            "the cell `local` exists only while this command runs, so the command runs every time and on every host"
+        )
     once = _Once(cell, app, name, revision=revision, within=within)
 
     async def begin() -> Claim | None:
@@ -302,7 +315,7 @@ async def run_once(
         except (SynodError, TimeoutError) as failure:
             if exit_code(failure) == USER:
                 raise
-            where = "another host still runs it" if cell.state == "connected" else "the cell did not answer"
+            where = "another host is still running it" if cell.state == "connected" else "the cell did not respond"
             why = str(failure) or f"{where} after {wait_s:g} s"
             print_error(f"{name} was not run: {why}")
             return failure_code

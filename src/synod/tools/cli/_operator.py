@@ -103,7 +103,9 @@ def find_replicas(hosts: str, deadline: Deadline) -> list[ReplicaEndpoint]:
             found = [_found(row, hosts) for row in serving if _is_reachable(row)] or [_found(serving[0], hosts)]
             return sorted(found, key=lambda replica: (not replica.leads, replica.applied))
         if deadline.is_over:
-            raise Unavailable(f"no replica of {hosts} serves; nothing was changed: `synod status` shows what they do")
+            raise Unavailable(
+                f"no replica of {hosts} is available. Nothing was changed. Run `synod status` to see their state."
+            )
         time.sleep(min(POLL_S, deadline.left))  # polling: replicas do not announce the leader
 
 
@@ -122,11 +124,11 @@ def find_leader(hosts: str, deadline: Deadline) -> ReplicaEndpoint:
             leader = next((row["leader"] for row in rows if row["leader"] is not None), None)
             if leader is None:
                 raise Unavailable(
-                    "no replica leads the cell; nothing was changed: `synod status` shows whether a majority is there"
+                    "the cell has no leader. Nothing was changed. Run `synod status` to check whether a majority is up."
                 )
             raise Unavailable(
-                f"replica {leader} leads the cell and does not answer here; nothing was changed: name its address with "
-                f"--cell"
+                f"the leader, replica {leader}, is unreachable from here. Nothing was changed. Pass its address "
+                "with --cell."
             )
         time.sleep(min(POLL_S, deadline.left))  # polling: replicas do not announce the leader
 
@@ -158,15 +160,15 @@ def _answers(hosts: str, deadline: Deadline, enough: Callable[[Row], bool] = lam
             break
     reasons = [f"{row['address']} {row['state']}" for row in rows if row["state"] != UNREACHABLE]
     if not answered and reasons:
-        raise Unavailable(f"no replica of {hosts} can be asked; nothing was changed: {'; '.join(reasons)}")
+        raise Unavailable(f"cannot query any replica of {hosts}: {'; '.join(reasons)}. Nothing was changed.")
     if not answered:
         raise Unavailable(
-            f"no replica of {hosts} answers; nothing was changed: is the cell running? {CELL_OPTION_HINT}"
+            f"no replica of {hosts} responds. Nothing was changed. Is the cell running? {CELL_OPTION_HINT}"
         )
     if not any(row["http"] for row in answered):
         raise UserError(
-            f"the replicas of {hosts} have no HTTP, which operators' commands need; nothing was changed: set "
-            f"listen.http in their configs"
+            f"the replicas of {hosts} have no HTTP port, which admin commands need. Nothing was changed. Set "
+            "listen.http in their configs."
         )
     return answered
 
@@ -185,15 +187,16 @@ def _found(row: Row, hosts: str) -> ReplicaEndpoint:
     """
     if not _is_reachable(row):
         raise UserError(
-            f"replica {row['id']} accepts operators' commands only on its own machine, at {row['http']}; nothing was "
-            f"changed: run this command there, on {host_of(row['address'])}"
+            f"replica {row['id']} accepts admin commands only on its own machine, at {row['http']}. Nothing was "
+            f"changed. Run this command on {host_of(row['address'])}"
         )
     tls = None
     if row.get("tls") is not None:  # missing in the status of an older version
         tls = find_credentials(hosts).tls()
         if tls is None:
             raise UserError(
-                f"replica {row['id']} accepts operators' commands only over TLS; nothing was changed: {missing_login_hint()}"
+                f"replica {row['id']} accepts admin commands only over TLS. Nothing was changed. To connect, "
+                f"{missing_login_hint()}."
             )
     return ReplicaEndpoint(
         row["id"],
@@ -234,8 +237,8 @@ def connected(address: str, timeout: float, tls: ssl.SSLContext | None) -> Admin
     except OSError as failure:  # includes TLS errors
         reason = not_connected(failure, has_tls=tls is not None)
         if isinstance(failure, TimeoutError):
-            reason = "it does not answer. Operators' commands need that port: is it open to this machine?"
-        raise Unavailable(f"nothing was sent to {address}, and nothing was changed: {reason}") from failure
+            reason = "it does not respond. Admin commands need that port, so check that it is open to this machine"
+        raise Unavailable(f"cannot connect to {address}: {reason.rstrip('.')}. Nothing was changed.") from failure
 
 
 def operate(
@@ -261,7 +264,7 @@ def operate(
             response = client.request(f"/operator/{action}", document)
         answer = response.json()
     except REQUEST_ERRORS as failure:
-        raise OutcomeUnknown(f"the replica at {address} did not answer: {failure}") from failure
+        raise OutcomeUnknown(f"the replica at {address} did not respond: {failure}") from failure
     if response.status == 200:
         return answer
     text = str(answer.get("error", f"HTTP status {response.status}"))

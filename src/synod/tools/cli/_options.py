@@ -58,9 +58,9 @@ class Seconds(click.FloatRange):
         try:
             seconds = float(value.removesuffix(unit) if unit else value) * _UNITS.get(unit, 1)
         except ValueError:
-            self.fail(f"{value!r} is no time, such as 30s or 5m", param, ctx)
+            self.fail(f"{value!r} is not a duration, such as 30s or 5m", param, ctx)
         if math.isnan(seconds) or (self._is_finite and math.isinf(seconds)):
-            self.fail(f"{value!r} is no number of seconds", param, ctx)
+            self.fail(f"{value!r} is not a finite number of seconds", param, ctx)
         return super().convert(seconds, param, ctx)
 
 
@@ -116,8 +116,9 @@ def shared_cell(_context: click.Context, _parameter: click.Parameter, hosts: str
 
             if is_local(hosts):
                 raise ConfigError(
-                    "the cell `local` exists only inside the process of an application, and no command can reach it: "
-                    f"run `synod up`, and set SYNOD_CELL={DEFAULT_CELL} for both the application and this command"
+                    "the cell `local` exists only inside an application's process, so commands cannot connect to "
+                    f"it. Run `synod up`, and set SYNOD_CELL={DEFAULT_CELL} for both the application and this "
+                    "command."
                 )
             parse_hosts(hosts)
     return hosts
@@ -146,7 +147,8 @@ _cell_option = partial(
     show_envvar=True,
     metavar="HOSTS",
     default=DEFAULT_CELL,
-    about="HOST:PORT,HOST:PORT,... of the cell: name several, as one may be down; a /PATH after the last is a chroot",
+    about="the cell's client addresses, as HOST:PORT,HOST:PORT,... List several, in case one is down. A trailing "
+    "/PATH is a chroot",
 )
 
 
@@ -162,19 +164,19 @@ session_timeout_option = option(
     type=Seconds(is_finite=True),
     metavar="SECONDS",
     default=10.0,
-    about="time without contact to the cell after which the command is stopped, and another host may begin",
+    about="stop the command if the cell is unreachable for about this long; another host may then start it",
 )
 
 
 app_option = option(
-    "--app", metavar="NAME", default="commands", about="the application to which the job belongs, as in `synod.Jobs`"
+    "--app", metavar="NAME", default="commands", about="the application that the job belongs to, as in `synod.Jobs`"
 )
 
 
 json_option = flag("--json", "as_json", about="print only JSON on stdout")
 
 
-def timeout_option(seconds: float = 10.0, about: str = "seconds to wait for the cell") -> Callable[[F], F]:
+def timeout_option(seconds: float = 10.0, about: str = "how long to wait for the cell") -> Callable[[F], F]:
     """Declare `--timeout`."""
     return option("--timeout", type=Seconds(), metavar="SECONDS", default=seconds, about=about)
 
@@ -193,14 +195,15 @@ def cell_options(seconds: float = 10.0) -> Callable[[F], F]:
     return declare
 
 
-job_name_option = option("--name", metavar="NAME", about="names the job in the cell; by default its command")
+job_name_option = option("--name", metavar="NAME", about="the job's name in the cell; defaults to the command line")
 
 
 time_limit_option = option(
     "--time-limit",
     type=Seconds(),
     metavar="SECONDS",
-    about="stop a run that takes longer than this, such as 30m, with SIGTERM and after 10 s SIGKILL; by default no limit",
+    about="stop a run that takes longer than this, such as 30m, with SIGTERM and then SIGKILL 10 s later; no limit "
+    "by default",
 )
 
 
@@ -237,18 +240,22 @@ def words_of(command: tuple[str, ...], typed: str, before: str) -> list[str]:
     """
     if command and command[0] != "--" and command[0].startswith("-"):
         raise UserError(
-            f"{command[0]} stands where COMMAND begins; nothing was run: options of `{typed}` come before {before}, or between "
-            f"{before} and --"
+            f"expected COMMAND, got the option {command[0]}. Nothing was run. Put the options of `{typed}` before "
+            f"{before}, or between {before} and --"
         )
     words = list(command[1:] if command[:1] == ("--",) else command)
     if not words:
-        raise UserError("there is no COMMAND behind --; nothing was run")
+        raise UserError("COMMAND is missing after --. Nothing was run.")
     return words
 
 
-watch_option = flag("--watch", about="look again each second; without a terminal, print only changes")
+watch_option = flag("--watch", about="refresh every second; if the output is not a terminal, print only changes")
 
 
 days_option = option(
-    "--days", type=click.IntRange(min=1), metavar="N", default=TEN_YEARS, about="how long the certificates are valid"
+    "--days",
+    type=click.IntRange(min=1),
+    metavar="N",
+    default=TEN_YEARS,
+    about="the number of days for which the certificates are valid",
 )

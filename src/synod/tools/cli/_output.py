@@ -71,13 +71,13 @@ def report_errors() -> Iterator[None]:
         print_error(_with_command_name(str(error)))
         raise SystemExit(exit_code(error)) from None
     except InvariantViolation as error:
-        print_error(f"a bug in synod: {error}; the command was stopped")
+        print_error(f"internal error (a bug in synod): {error}. The command was stopped.")
         raise SystemExit(UNAVAILABLE) from error
     except BrokenPipeError:
         raise SystemExit(DONE) from None
     except OSError as failure:
         where = "the output" if failure.filename is None else failure.filename
-        print_error(f"{where}: {failure.strerror or failure}; the command was stopped")
+        print_error(f"{where}: {failure.strerror or failure}. The command was stopped.")
         raise SystemExit(UNAVAILABLE) from None
 
 

@@ -45,10 +45,10 @@ async def edit(connect: Callable[[Callable[[], asyncio.Protocol]], Awaitable[obj
         or not isinstance(reset, list)
         or not are_numbers
     ):
-        raise UserError("name the `path`, and `values` as an object; nothing was published")
+        raise UserError("the request needs a `path`, and `values` must be an object. Nothing was published.")
     values = {**values, **{name: Typed(str(text)) for name, text in texts.items()}}
     if back is None and not values and not reset:
-        raise UserError("name a value to change; nothing was published")
+        raise UserError("specify a value to change. Nothing was published.")
     tried: Tried | None = None
     version = 0
 

@@ -20,31 +20,56 @@ _RATE = click.FloatRange(min=0)
 
 
 @click.command(cls=Command)
-@option("--sites", metavar="NAME,...", default="here", about="where clients are; replicas can stand at each site")
-@option("--rtt", metavar="A-B=MS,...", default="", about="round trips between sites, in milliseconds")
-@option("--readers", metavar="NAME,...", default="", about="further sites, whose clients mostly read")
-@option("--survive", type=_COUNT, metavar="N", default=1, about="failed machines at one time")
-@option("--machine-fails", type=Seconds(1), metavar="SECONDS", default="90d", about="how often one machine fails")
-@option("--repair", type=Seconds(1), metavar="SECONDS", default=3_600.0, about="how long it then takes to be back")
 @option(
-    "--together", type=Seconds(), metavar="SECONDS", default=3_600.0, about="time a year that hits all machines at once"
+    "--sites",
+    metavar="NAME,...",
+    default="here",
+    about="the sites (data centers, zones or regions) that have clients; each can host replicas",
 )
-@option("--znodes", type=_COUNT, metavar="N", default=10_000, about="znodes in the tree")
-@option("--value", type=_COUNT, metavar="BYTES", default=100, about="size of a value")
-@option("--sessions", type=_COUNT, metavar="N", default=100, about="clients that are connected")
-@option("--writes", type=_RATE, metavar="N", default=0.0, about="writes a second")
-@option("--reads", type=_RATE, metavar="N", default=0.0, about="reads a second")
+@option("--rtt", metavar="A-B=MS,...", default="", about="the round-trip times between sites, in milliseconds")
+@option("--readers", metavar="NAME,...", default="", about="additional sites whose clients mostly read")
 @option(
-    "--requests", type=click.IntRange(min=1), metavar="N", default=64, about="writes that clients wait for at one time"
+    "--survive", type=_COUNT, metavar="N", default=1, about="the number of simultaneous machine failures to survive"
 )
-@option("--hold", type=Seconds(), metavar="SECONDS", about="how long a client holds the lock that is wanted most")
-@option("--wanted", type=_RATE, metavar="N", about="how many clients want that lock in a second")
-@option("--measure", metavar="DIR", about="run a cell below this directory for some seconds, to time its writes here")
+@option(
+    "--machine-fails",
+    type=Seconds(1),
+    metavar="SECONDS",
+    default="90d",
+    about="the mean time between failures of one machine",
+)
+@option(
+    "--repair",
+    type=Seconds(1),
+    metavar="SECONDS",
+    default=3_600.0,
+    about="the mean time to repair or replace a failed machine",
+)
+@option(
+    "--together",
+    type=Seconds(),
+    metavar="SECONDS",
+    default=3_600.0,
+    about="the expected downtime per year from failures that affect every machine, such as a switch outage",
+)
+@option("--znodes", type=_COUNT, metavar="N", default=10_000, about="the number of znodes")
+@option("--value", type=_COUNT, metavar="BYTES", default=100, about="the typical size of a znode's value")
+@option("--sessions", type=_COUNT, metavar="N", default=100, about="the number of connected clients")
+@option("--writes", type=_RATE, metavar="N", default=0.0, about="writes per second, across the whole cell")
+@option("--reads", type=_RATE, metavar="N", default=0.0, about="reads per second, across the whole cell")
+@option("--requests", type=click.IntRange(min=1), metavar="N", default=64, about="the number of concurrent writes")
+@option("--hold", type=Seconds(), metavar="SECONDS", about="how long a client holds the most contended lock")
+@option("--wanted", type=_RATE, metavar="N", about="how many times per second clients request that lock")
+@option(
+    "--measure",
+    metavar="DIR",
+    about="measure this machine's write latency by running a cell in this directory for a few seconds",
+)
 @json_option
 def plan(**given: Any) -> None:  # noqa: ANN401 -- one value for each option above
-    """Say how many replicas a cell needs, and where.
+    """Estimate how many replicas you need, and where.
 
-    Also estimates latency, throughput and availability.
+    Also estimates the cell's latency, throughput, memory and availability.
 
     Example: synod plan --sites A,B,C --rtt A-B=10,A-C=40,B-C=36 --machine-fails 30d --repair 30m
     """
@@ -52,7 +77,7 @@ def plan(**given: Any) -> None:  # noqa: ANN401 -- one value for each option abo
 
     sites, readers = _names(given["sites"]), _names(given["readers"])
     if (given["hold"] is None) != (given["wanted"] is None):
-        raise UserError("a lock is planned with both --hold and --wanted")
+        raise UserError("to plan for a lock, pass both --hold and --wanted")
     needs = Requirements(
         sites=sites,
         readers=readers,
@@ -96,13 +121,13 @@ def _round_trips(text: str, names: tuple[str, ...]) -> dict[tuple[str, str], flo
         ends = [(pair[:place].strip(), pair[place + 1 :].strip()) for place in dashes]
         known = [(a, b) for a, b in ends if a in names and b in names]
         if len(known) != 1:
-            raise UserError(f"--rtt wants SITE-SITE=MILLISECONDS, with names of --sites or --readers, not {part!r}")
+            raise UserError(f"--rtt must be SITE-SITE=MILLISECONDS, with names from --sites or --readers, got {part!r}")
         try:
             trip = float(number.strip().removesuffix("ms"))
         except ValueError:
-            raise UserError(f"--rtt wants milliseconds behind the `=`, not {part!r}") from None
+            raise UserError(f"--rtt needs a number of milliseconds after the `=`, got {part!r}") from None
         if found.setdefault(known[0], trip) != trip:
-            raise UserError(f"--rtt names {pair} twice")
+            raise UserError(f"--rtt lists {pair} twice")
     return found
 
 

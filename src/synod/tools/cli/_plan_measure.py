@@ -22,7 +22,7 @@ def write_ms(below: str) -> float:
     from synod.tools.demo import Replicas
 
     if not Path(below).is_dir():
-        raise UserError(f"{below} is no directory: name one on the disk that the replicas will use")
+        raise UserError(f"{below} is not a directory. Specify a directory on the disk that the replicas will use.")
     with tempfile.TemporaryDirectory(prefix="synod-plan-", dir=below) as directory:
         cell = Replicas(Path(directory))
         try:

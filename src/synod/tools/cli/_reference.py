@@ -6,25 +6,31 @@
 from __future__ import annotations
 
 import sys
+import textwrap
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Final
 
 import click
 
-from ._app import app
+from ._app import SECTIONS, app
 from ._options import DEFAULT_CELL
 
 BEGIN: Final = "<!-- commands: written by `python -m synod.tools.cli._reference`; do not edit -->\n"
 END: Final = "<!-- end of commands -->\n"
 
+WIDTH: Final = 120
 SHARED: Final = ("cell", "as_json", "timeout")
 """Options that many commands have; the page explains them once."""
 
 
 def commands() -> str:
-    """Every command with its arguments and options, as Markdown."""
-    return "\n".join(_section(path, command) for path, command in _all("synod", app))
+    """Return every command with its arguments and options as Markdown, grouped as in `synod --help`."""
+    parts = []
+    for title, names in SECTIONS.items():
+        parts.append(f"## {title}\n")
+        parts += [_section(*found) for name in names for found in _all(f"synod {name}", app.commands[name])]
+    return "\n".join(parts)
 
 
 def replaced(text: str) -> str:
@@ -33,14 +39,15 @@ def replaced(text: str) -> str:
     return f"{before}{BEGIN}\n{commands()}\n{END}{rest.partition(END)[2]}"
 
 
-def _all(path: str, group: click.Group) -> Iterator[tuple[str, click.Command]]:
-    for name, command in group.commands.items():
-        if isinstance(command, click.Group):
-            if command.invoke_without_command:
-                yield f"{path} {name}", command
-            yield from _all(f"{path} {name}", command)
-        elif not command.hidden:
-            yield f"{path} {name}", command
+def _all(path: str, command: click.Command) -> Iterator[tuple[str, click.Command]]:
+    """Yield a command and its subcommands, as far as a user can run them."""
+    if isinstance(command, click.Group):
+        if command.invoke_without_command:
+            yield path, command
+        for name, subcommand in command.commands.items():
+            yield from _all(f"{path} {name}", subcommand)
+    elif not command.hidden:
+        yield path, command
 
 
 def _section(path: str, command: click.Command) -> str:
@@ -49,15 +56,20 @@ def _section(path: str, command: click.Command) -> str:
     arguments = [p for p in command.params if isinstance(p, click.Argument)]
     options = [p for p in command.params if isinstance(p, click.Option) and not p.hidden]
     shared = [p for p in options if p.name in SHARED and _is_shared(p)]
-    usage = " ".join([path, *(piece for p in arguments for piece in p.get_usage_pieces(context))])
+    usage = " ".join([path, "[OPTIONS]", *(piece for p in arguments for piece in p.get_usage_pieces(context))])
     rows = [(p.make_metavar(context), str(getattr(p, "about", ""))) for p in arguments]
     rows += [(_typed(p, context), _explained(p)) for p in options if p not in shared]
     if shared:
         rows.append(("`, `".join(_typed(p, context) for p in shared), _shared(shared)))
     table = [f"| `{_cell(typed)}` | {text} |" for typed, text in rows if text]
-    return "\n".join(
-        [f"### `{usage}`", "", _joined(about), "", f"    {_joined(example)}", "", "| | |", "|---|---|", *table, ""]
-    )
+    blocks = [
+        f"### `{path}`",
+        *(textwrap.fill(_joined(text), WIDTH, break_on_hyphens=False) for text in about.strip().split("\n\n")),
+        f"Usage: `{usage}`",
+        f"```sh\n{_joined(example)}\n```",
+        "\n".join(["| Argument or option | Description |", "|---|---|", *table]),
+    ]
+    return "\n\n".join(blocks) + "\n"
 
 
 def _is_shared(option: click.Option) -> bool:
@@ -81,7 +93,7 @@ def _explained(option: click.Option) -> str:
 
 def _shared(options: list[click.Option]) -> str:
     times = [_default(p) for p in options if p.name == "timeout"]
-    return "[shared](#shared-options)" + "".join(f"; `--timeout` is {time} by default" for time in times)
+    return "see [shared options](#shared-options)" + "".join(f"; `--timeout` is {time} by default" for time in times)
 
 
 def _default(option: click.Option) -> str:

@@ -86,7 +86,7 @@ class Sources:
                 yield {Path(name) for _, name in burst}
         except (OSError, RuntimeError, ExceptionGroup) as error:
             raise UserError(
-                f"cannot watch for changes: {error!r}; name fewer directories with --reload-dir, or set "
+                f"cannot watch for changes: {error!r}. Watch fewer directories with --reload-dir, or set "
                 "WATCHFILES_FORCE_POLLING=true"
             ) from error
 

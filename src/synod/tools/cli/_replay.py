@@ -8,12 +8,12 @@ from ._options import Command, argument, json_option
 
 
 @click.command(cls=Command)
-@argument("file", "FILE", "recording-*.synodrec in a replica's data directory")
+@argument("file", "FILE", "a recording-*.synodrec file from a replica's data directory")
 @json_option
 def replay(file: str, as_json: bool) -> None:
-    """Replay a replica's recording and compare every output.
+    """Replay a replica's recording, and compare outputs.
 
-    `[recorder] bytes` in its config turns recording on.
+    To turn recording on, set `[recorder] bytes` in the replica's config.
 
     Example: synod replay synod-data/replica-1/data/recording-00000001.synodrec
     """

@@ -37,29 +37,40 @@ NO_BALLOT: Final = [0, 0]
 
 
 @click.command(cls=Command)
-@argument("file", "FILE", "written by synod backup")
-@argument("config", "CONFIG", "of a replica of a new cell; its directory is formatted", required=False)
-@option("--data-dir", metavar="DIR", about="make a new local cell here, for synod up --data-dir DIR")
-@option("--replicas", type=click.IntRange(1, 7), metavar="N", default=3, about="with --data-dir: how many")
+@argument("file", "FILE", "a file written by `synod backup`")
+@argument(
+    "config",
+    "CONFIG",
+    "the config of one replica of a new cell; its data directory is formatted with the backup",
+    required=False,
+)
+@option(
+    "--data-dir",
+    metavar="DIR",
+    about="create a new local cell in this directory, to run with `synod up --data-dir DIR`",
+)
+@option(
+    "--replicas", type=click.IntRange(1, 7), metavar="N", default=3, about="with --data-dir: the number of replicas"
+)
 @option(
     "--client-port",
     type=click.IntRange(1, 65_000),
     metavar="PORT",
     default=2181,
-    about="with --data-dir: of the first replica",
+    about="with --data-dir: the first replica's client port",
 )
-@option("--bundle", metavar="DIR", about="make a new cell on the machines of this directory, which synod init made")
+@option("--bundle", metavar="DIR", about="create a new cell on the machines listed in this directory from `synod init`")
 @option(
     "--machine",
     "machines",
     metavar="HOST",
     multiple=True,
-    about="with --bundle: only the machines that are named so, if others are gone",
+    about="with --bundle: use only these machines, if others are lost; repeat it for each machine",
 )
-@option("--cell", metavar="HOSTS", callback=shared_cell, about="write the contents into this running cell")
+@option("--cell", metavar="HOSTS", callback=shared_cell, about="write the backup's znodes into this running cell")
 @option("--below", metavar="PATH", default="/", about="with --cell: restore only this znode and its descendants")
-@flag("--force", about="with --cell: replace existing znodes; with --bundle: although the old cell runs")
-@settings_option("override a key of the config")
+@flag("--force", about="with --cell: replace existing znodes; with --bundle: continue even if the old cell is running")
+@settings_option("override a config key; can be repeated")
 @json_option
 @timeout_option()
 def restore(
@@ -77,13 +88,16 @@ def restore(
     as_json: bool,
     timeout: float,
 ) -> None:
-    """Restore a backup as a new cell, or into a running one.
+    """Restore a backup into a new or a running cell.
+
+    Choose exactly one target: --bundle for a new cell on several machines, --data-dir for a new local cell, CONFIG for
+    one replica of a new cell, or --cell for a running cell.
 
     Example: synod restore monday.synod --data-dir ./restored && synod up --data-dir ./restored
     """
     if sum(way is not None for way in (config, data_dir, bundle, cell)) != 1:
         raise UserError(
-            "restore wants one of: the CONFIG of a new replica, --bundle DIR, --data-dir DIR, or --cell HOSTS"
+            "restore needs exactly one of: the CONFIG of a new replica, --bundle DIR, --data-dir DIR, or --cell HOSTS"
         )
 
     if cell is not None:
@@ -101,7 +115,7 @@ def restore(
         if as_json:
             print_json({"cell_id": loaded.cell_id, "id": loaded.id, "data_dir": loaded.data_dir})
         sys.stderr.write(
-            f"replica {loaded.id} of the cell {loaded.cell_id} begins with {file}; do the same with every replica, "
+            f"restored {file} into replica {loaded.id} of the cell {loaded.cell_id}. Do the same for every replica, "
             f"then start them{how}\n"
         )
     else:
@@ -127,7 +141,7 @@ def restore(
         up = f"synod up --data-dir {shlex.quote(str(data_dir))}"
         up += f" --replicas {replicas}" if replicas != 3 else ""
         up += f" --client-port {client_port}" if client_port != 2181 else ""
-        sys.stderr.write(f"made a cell of {replicas} that begins with {file}; {up} runs it\n")
+        sys.stderr.write(f"restored {file} into a new local cell of {replicas}. Start it with: {up}\n")
 
 
 def begin_machines(file: str, directory: str, hosts: Sequence[str], *, force: bool, as_json: bool) -> None:
@@ -159,33 +173,34 @@ def begin_machines(file: str, directory: str, hosts: Sequence[str], *, force: bo
     running = None if force else asyncio.run(_running(bundle))
     if running is not None:
         raise RefusedByCell(
-            f"the cell {bundle.name} runs at {running}, and {directory} would belong to the new cell: `synod certs` and "
-            f"`synod member --bundle` could not be used for the old one. Nothing was changed: stop the old cell first, or "
-            f"make another directory with `synod init` for a trial. --force restores into this one anyway"
+            f"the cell {bundle.name} is still running at {running}. Restoring would assign {directory} to the new "
+            "cell, so `synod certs` and `synod member --bundle` would stop working for the old cell. Nothing was "
+            "changed. Stop the old cell first, or create another directory with `synod init` for a trial restore. "
+            "Pass --force to restore anyway."
         )
     try:
         with raise_on_signals():  # else SIGTERM would leave files with keys
             begun, files = bundle.begin_anew(machines, Path(file), header.digest.hex(), header.slot)
     except OSError as failure:
-        raise UserError(f"{directory} cannot be written: {failure.strerror}; nothing was changed") from failure
+        raise UserError(f"{directory} cannot be written: {failure.strerror}. Nothing was changed.") from failure
     warn_of_repeated_tokens(file, header)
     if as_json:
         print_json({"cell_id": begun.cell_id, "slot": header.slot, "files": [str(path) for path in files]})
         return
     print("\n".join(map(str, files)))
     sys.stderr.write(
-        "copy each to its machine and run `sudo synod install FILE` there: they become a new cell that begins with the "
-        "backup, when all of them run. If one is gone for good, run this again with --machine HOST for each of the "
-        "others\n"
-        "logins of `synod init` and `synod certs user` stay valid. Those of `synod user` are as they were when the backup "
-        "was made. `synod user list` names them: run `synod user remove NAME` for each that was removed since then, `synod "
-        "user renew NAME --out FILE` for each that was renewed (for all if the CA has changed), and `synod user add NAME` "
-        "for each that is missing\n"
+        "copy each file to its machine and run `sudo synod install FILE` there. The new cell starts from the "
+        "backup once all of its machines are running. If a machine is permanently lost, run this command again "
+        "with --machine HOST for each remaining machine.\nCredentials from `synod init` and `synod certs user` "
+        "stay valid. Users from `synod user` are restored to their state in the backup. Check `synod user list`, "
+        "then run `synod user remove NAME` for each user removed since the backup, `synod user renew NAME --out "
+        "FILE` for each user renewed since then (for all users if the CA has changed), and `synod user add NAME` "
+        "for each missing user.\n"
     )
     if bundle.begins_at:
         sys.stderr.write(
-            "if the cell of the last restore never began, its machines hold nothing but that backup: delete their data when "
-            "`synod install` asks for it\n"
+            "if the cell from the previous restore never started, its machines hold only that backup. Delete their "
+            "data when `synod install` asks you to.\n"
         )
     if begun.has_shared:
         sys.stderr.write(f"{pods_command(begun.directory / SHARED)}\n")
@@ -193,7 +208,8 @@ def begin_machines(file: str, directory: str, hosts: Sequence[str], *, force: bo
     own = [machine.host for machine in begun.machines if machine.host in by_hand]
     if own:
         sys.stderr.write(
-            f"`synod install` has not set up {', '.join(own)}: there, first disable the service that runs the old replica\n"
+            f"`synod install` has not set up {', '.join(own)}. There, first disable the service that runs the old "
+            "replica.\n"
         )
 
 
@@ -232,7 +248,7 @@ def _chosen(machines: Sequence[Machine], hosts: Sequence[str], later: Sequence[M
     unknown = named - {host for machine in machines for host in (machine.host, *machine.names)}
     if unknown:
         raise UserError(
-            f"{min(unknown)} is no machine of this cell; nothing was changed: it has "
+            f"{min(unknown)} is not a machine of this cell. Nothing was changed. The machines are: "
             f"{', '.join(machine.host for machine in machines)}"
         )
     return (
@@ -254,9 +270,9 @@ def _one_a_machine(machines: Sequence[Machine], bundle: Bundle, *, are_named: bo
         other = at.setdefault(host, machine)
         if other is not machine and not are_named:
             raise UserError(
-                f"replica {machine.id} was at {host} when the backup was made, where replica {other.id} is since; nothing was "
-                f"changed: add {' '.join(f'--machine {name}' for name in sorted({one.host for one in machines}))} for a cell "
-                f"with one replica on each of them"
+                f"replica {machine.id} was at {host} when the backup was made, but replica {other.id} is there now. Nothing was "
+                f"changed. Add {' '.join(f'--machine {name}' for name in sorted({one.host for one in machines}))} for a cell "
+                f"with one replica per machine."
             )
     return tuple(machine for machine in machines if machine in at.values())
 

@@ -122,8 +122,8 @@ def restore_online(file: str, hosts: str, *, below: str, force: bool, timeout: f
     addresses, chroot = split_chroot(hosts)
     if chroot:
         raise UserError(
-            f"a backup has the paths of the whole cell, so restore takes no chroot; nothing was changed: use "
-            f"`--cell {addresses} --below {chroot}{below.removesuffix('/')}`"
+            "restore does not accept a chroot, because a backup holds the paths of the whole cell. Nothing was "
+            f"changed. Use `--cell {addresses} --below {chroot}{below.removesuffix('/')}`."
         )
     with open_backup(file) as (reader, _):
         tree = Tree.restore(reader.chunks())
@@ -131,15 +131,16 @@ def restore_online(file: str, hosts: str, *, below: str, force: bool, timeout: f
         users = users_of(tree) if below == "/" else {}
         slot, zxid = reader.header.slot, reader.header.zxid
     if not wanted:
-        raise UserError(f"{file} holds nothing at {below}; nothing was changed")
+        raise UserError(f"{file} holds nothing at {below}. Nothing was changed.")
 
     async def work(cell: Cell) -> RestoreCounts:
         await cell.exists("/")
         if cell.session.last_zxid < zxid:
             print_error(
-                f"the fencing tokens of this cell will be lower than before: its last zxid is {cell.session.last_zxid}, "
-                f"and that of the backup is {zxid}. A store that compares tokens refuses every holder; if there is one, start a "
-                f"new cell with `synod restore FILE CONFIG` instead, or with `--bundle DIR` for one of `synod init`"
+                "the fencing tokens of this cell will be lower than before: its last zxid is "
+                f"{cell.session.last_zxid}, but the backup's is {zxid}. A database that checks tokens will reject "
+                "every lock holder. If you use one, restore into a new cell instead, with `synod restore FILE "
+                "CONFIG`, or with `--bundle DIR` for a cell from `synod init`."
             )
         outcome = await OnlineRestore(cell, wanted, below, force=force).run()
         await restore_users(cell, users)
@@ -160,10 +161,9 @@ def restore_online(file: str, hosts: str, *, below: str, force: bool, timeout: f
         )
     else:
         print(
-            f"{counted(len(wanted), 'znode')} {'is as it was' if len(wanted) == 1 else 'are as they were'} at slot {slot}: "
-            f"{done.created:,} created, {done.changed:,} changed, {done.deleted:,} deleted, "
-            f"{counted(done.kept, 'ephemeral')} kept; all were read back and compared"
-            + (f", except {done.hidden:,} that this login may not read" if done.hidden else "")
+            f"restored {counted(len(wanted), 'znode')} from slot {slot}: {done.created:,} created, {done.changed:,} "
+            f"changed, {done.deleted:,} deleted, {counted(done.kept, 'ephemeral')} kept; all were read back and "
+            "compared" + (f", except {done.hidden:,} that your credentials cannot read" if done.hidden else "")
         )
 
 
@@ -195,7 +195,9 @@ async def restore_users(cell: Cell, users: dict[str, bytes]) -> None:
         known = {}
     missing = sorted({path.rpartition("/")[2] for path, record in users.items() if tokens_in(record)} - {*known})
     if missing:
-        print_error(f"these users of the backup were not restored: {', '.join(missing)}; `synod user add` adds them")
+        print_error(
+            f"these users in the backup were not restored: {', '.join(missing)}. Add them with `synod user add`."
+        )
     others = [
         name
         for name, record in known.items()
@@ -203,8 +205,8 @@ async def restore_users(cell: Cell, users: dict[str, bytes]) -> None:
     ]
     if others:
         print_error(
-            f"these users have another identity than in the backup: {', '.join(others)}; an operator must correct the access "
-            "lists that name them"
+            f"these users have a different identity than in the backup: {', '.join(others)}. An operator must "
+            "correct the ACLs that refer to them."
         )
 
 
@@ -267,13 +269,13 @@ class OnlineRestore:
         present, living = await self._read()
         if present and not self._force:
             raise RefusedByCell(
-                f"the cell is not empty: there is {min(present)} and {len(present) - 1:,} more; --force "
-                f"replaces what is there (nothing was changed)"
+                f"the cell is not empty: it has {min(present)} and {len(present) - 1:,} more. Nothing was changed. "
+                "Pass --force to replace the existing znodes."
             )
         for path in living:
             if path in self._wanted:
                 raise RefusedByCell(
-                    f"{path} is an ephemeral of a live session and cannot be replaced; nothing was changed"
+                    f"{path} is an ephemeral znode of a live session and cannot be replaced. Nothing was changed."
                 )
         holding = {parent for path in living for parent in _parents(path)}
         self.outcome.kept = len(living)
@@ -314,8 +316,9 @@ class OnlineRestore:
         for path, entry in self._wanted.items():
             if len(entry.acl) > ACL_ENTRIES_MAX:
                 raise UserError(
-                    f"the access list of {path} has {len(entry.acl):,} entries, and a client can write {ACL_ENTRIES_MAX}; "
-                    f"nothing was changed: begin a new cell with `synod restore FILE CONFIG`"
+                    f"the ACL of {path} has {len(entry.acl):,} entries, but a client can write at most "
+                    f"{ACL_ENTRIES_MAX}. Nothing was changed. Restore into a new cell with `synod restore FILE "
+                    "CONFIG`."
                 )
 
     def _is_hidden(self, path: str) -> bool:
@@ -357,8 +360,8 @@ class OnlineRestore:
                         await self._cell.multi(batch)
                     continue
             print_error(
-                f"{parent or '/'}: the next sequential znode there gets the number {following:,}, though there is one with "
-                f"{number:,}: if these are numbers of sequential znodes, use another directory"
+                f"{parent or '/'}: the next sequential child will get the number {following:,}, but a child "
+                f"numbered {number:,} already exists. If you create sequential znodes here, use another parent path."
             )
 
     async def _compare(self, holding: set[str]) -> None:
@@ -374,8 +377,8 @@ class OnlineRestore:
         differing += [path for path in present if path not in self._wanted and path not in holding]
         if differing:
             raise RefusedByCell(
-                f"{min(differing)} and {len(differing) - 1:,} more differ from the backup: another client writes to "
-                f"the cell; stop it, and run this again"
+                f"{min(differing)} and {len(differing) - 1:,} more differ from the backup, because another client "
+                "is writing to the cell. Stop that client, then run this command again."
             )
 
     # -- reading -------------------------------------------------------------------------------------------
@@ -456,11 +459,11 @@ async def _explain_conflicts(done: int) -> AsyncIterator[None]:
         yield
     except (NodeExists, NoNode, NotEmpty) as crossed:
         raise RefusedByCell(
-            f"another client writes to the cell ({crossed}); {done:,} changes of this step were made: stop it, and run "
-            f"this again"
+            f"another client is writing to the cell ({crossed}). {done:,} changes of this step were made. Stop that "
+            "client, then run this command again."
         ) from crossed
     except NotApplied as refused:
-        raise RefusedByCell(f"{refused}; {done:,} changes of this step were made") from refused
+        raise RefusedByCell(f"{str(refused).rstrip('.')}. {done:,} changes of this step were made.") from refused
 
 
 def _show_progress(text: str) -> None:

@@ -49,17 +49,17 @@ def begin_from(reader: BackupReader, file: str, config: Config) -> None:
     from synod.core.tree import Tree
 
     header = reader.header
-    by_bundle = "where `synod init` was run, `synod restore FILE --bundle DIR` writes a file for each machine"
+    by_bundle = "Run `synod restore FILE --bundle DIR` where you ran `synod init` to write a file for each machine"
     if config.cell_id == header.cell_id.hex():
-        how = "`synod format --new-cell` prints a new cell_id for its configs" if config.tls is None else by_bundle
+        how = "Run `synod format --new-cell` to get a new cell_id for its configs" if config.tls is None else by_bundle
         raise UserError(
-            f"{file} is of the cell {config.cell_id}, and the config names the same cell; a restored cell is another "
-            f"one: {how}"
+            f"the config has the same cell_id as {file} ({config.cell_id}), but a restored cell needs a new id. {how}."
         )
     if config.tls is not None and replica_uri(config.cell_id, config.id) not in load(config.tls).names:
         raise CertError(
-            f"{config.tls.cert} is not the certificate of replica {config.id} of the cell {config.cell_id}, and the "
-            f"replica could not start; nothing was changed: {by_bundle}, with config, certificate and backup"
+            f"{config.tls.cert} is not the certificate of replica {config.id} of the cell {config.cell_id}, so the "
+            f"replica could not start. Nothing was changed. {by_bundle}, with its config, certificate and the "
+            "backup."
         )
     check_clock(file, reader)
     configuration = replace(config.configuration, backup=header.digest.hex(), begins_at=header.slot)
@@ -85,8 +85,9 @@ def check_clock(file: str, reader: BackupReader) -> None:
     if time.time() * 1000 < taken_ms:
         taken = datetime.fromtimestamp(taken_ms / 1000, UTC)
         raise UserError(
-            f"{file} was made at {taken:%Y-%m-%d %H:%M} UTC, and the clock of this machine is behind that; nothing "
-            f"was changed: set it, because a new cell derives its zxids from the time, and must not repeat any"
+            f"{file} was made at {taken:%Y-%m-%d %H:%M} UTC, but this machine's clock shows an earlier time. "
+            "Nothing was changed. Correct the clock: a new cell derives its zxids from the time, and must not "
+            "reuse any."
         )
 
 
@@ -97,7 +98,7 @@ def warn_of_repeated_tokens(file: str, header: BackupHeader) -> None:
     """
     if header.zxid > time.time() * 1000 * ZXIDS_PER_MILLISECOND:
         print_error(
-            f"the cell of {file} began while a clock was ahead, so the new cell repeats the fencing tokens that were issued "
-            f"after the backup: stop all clients of the old cell, then lower each token above {header.zxid} that a store keeps "
-            f"to that number"
+            f"the cell in {file} was created while a clock was ahead, so the new cell will reissue the fencing "
+            "tokens that were issued after the backup. Stop all clients of the old cell. Then, in your databases, "
+            f"lower every stored token above {header.zxid} to that number."
         )

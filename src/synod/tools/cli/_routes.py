@@ -17,21 +17,27 @@ if TYPE_CHECKING:
 
 
 _INSTEAD_OF_A_KEY: Final = {
-    "creates": "(one for each Idempotency-Key)",
-    "unkeyed": "(needs none)",
+    "creates": "(one per Idempotency-Key)",
+    "unkeyed": "(no key needed)",
     "read": "-",
     "websocket": "-",
     "unprotected": "UNPROTECTED",
-    "unknown": "(its routes cannot be read)",
+    "unknown": "(routes cannot be inspected)",
 }
 
 
 @click.command("routes", cls=Command)
 @argument("app", "MODULE:APP", "the ASGI application, or a synod.Service")
-@option("--name", metavar="NAME", about="of the service, unless APP is a synod.Service")
-@option("--key", "keys", multiple=True, metavar="TEMPLATE", about="writes below this path share a key: /items/{sku}")
-@flag("--factory", about="call APP to create the application; by default its signature decides")
-@flag("--check", about="exit with 1 if a write is unprotected or a key is doubtful")
+@option("--name", metavar="NAME", about="the service's name; needed unless APP is a synod.Service")
+@option(
+    "--key",
+    "keys",
+    multiple=True,
+    metavar="TEMPLATE",
+    about="a path template such as /items/{sku}; writes under one matching path share a key; can be repeated",
+)
+@flag("--factory", about="call APP to create the application; by default, this is detected from its signature")
+@flag("--check", about="exit with code 1 if a write is unprotected, or if there is a warning about a key")
 @json_option
 def routes(app: str, name: str | None, keys: tuple[str, ...], factory: bool, check: bool, as_json: bool) -> None:
     """List the routes of a service with their keys.

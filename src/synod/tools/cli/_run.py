@@ -38,24 +38,29 @@ def instance_options(command: F) -> F:
     """Declare what `synod run` passes on to `synod instance`."""
     declarations: tuple[Callable[[F], F], ...] = (
         argument("app", "MODULE:APP", "the ASGI application, a synod.Service, or a function that returns one"),
-        option("--name", metavar="NAME", about="of the service, unless APP is a synod.Service"),
+        option("--name", metavar="NAME", about="the service's name; needed unless APP is a synod.Service"),
         option(
-            "--key", "keys", multiple=True, metavar="TEMPLATE", about="writes below this path share a key: /items/{sku}"
+            "--key",
+            "keys",
+            multiple=True,
+            metavar="TEMPLATE",
+            about="a path template such as /items/{sku}; writes under one matching path share a key; can be repeated",
         ),
-        flag("--factory", about="call APP to create the application; by default its signature decides"),
+        flag("--factory", about="call APP to create the application; by default, this is detected from its signature"),
         option(
             "--linger",
             type=Seconds(),
             metavar="SECONDS",
             default=LINGER_S,
-            about="how long a leaving instance still accepts requests; 5 behind Kubernetes, whose proxies learn late",
+            about="how long an instance keeps accepting requests when it shuts down; use 5 on Kubernetes, whose "
+            "proxies update late",
         ),
         option(
             "--drain",
             type=Seconds(),
             metavar="SECONDS",
-            about="longest wait for requests in flight when an instance leaves; by default the service's drain_s, "
-            "which is 30 or the longest run_s",
+            about="how long an instance waits for in-flight requests when it shuts down; defaults to the service's "
+            "drain_s, which is 30 or the longest run_s",
         ),
         option(
             "--log-level",
@@ -72,9 +77,9 @@ def instance_options(command: F) -> F:
 
 @click.command("run", cls=Command)
 @instance_options
-@option("--instances", type=click.IntRange(1, 1000), metavar="N", default=1, about="how many processes")
-@option("--host", metavar="ADDRESS", default="127.0.0.1", about="public address")
-@option("--port", type=click.IntRange(0, 65535), metavar="PORT", default=8000, about="public port")
+@option("--instances", type=click.IntRange(1, 1000), metavar="N", default=1, about="the number of processes to run")
+@option("--host", metavar="ADDRESS", default="127.0.0.1", about="the public address to listen on")
+@option("--port", type=click.IntRange(0, 65535), metavar="PORT", default=8000, about="the public port to listen on")
 @option(
     "--internal-ports",
     envvar="SYNOD_INTERNAL_PORTS",
@@ -87,27 +92,28 @@ def instance_options(command: F) -> F:
     envvar="SYNOD_CELL",
     show_envvar=True,
     metavar="HOSTS",
-    about="the cell; by default that of SYNOD_CELL or your login, else a new one for these instances only",
+    about="the cell's client addresses; defaults to SYNOD_CELL or your client config file, and otherwise to a new "
+    "one that is private to these instances",
 )
 @option(
     "--chdir",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
     metavar="DIRECTORY",
-    about="working directory; each new instance follows the symbolic links in this path again",
+    about="the working directory; each new instance resolves the symbolic links in this path again",
 )
 @option(
     "--start",
     type=Seconds(min=0.001),
     metavar="SECONDS",
     default=START_S,
-    about="longest time for the start of an instance, such as to load a model or run a migration",
+    about="how long an instance may take to start, for example to load a model or run a migration",
 )
 @option(
     "--hang-timeout",
     type=Seconds(),
     metavar="SECONDS",
     default=HANG_S,
-    about="replace an instance whose event loop is blocked for this long; 0 never does",
+    about="replace an instance whose event loop is blocked for this long; 0 disables this",
 )
 @flag("--reload", about="for development: restart when a Python file or .env changes")
 @option(
@@ -140,10 +146,10 @@ def run_service(
     reload_patterns: tuple[str, ...],
     **passed: Any,  # noqa: ANN401 -- the values of `instance_options`
 ) -> None:
-    """Run several instances of a service with one public port.
+    """Run several instances of a service on one port.
 
-    A dead or hung instance is replaced, and its keys are released immediately. SIGHUP restarts the instances one by one, with
-    new code, and no request fails.
+    A crashed or hung instance is replaced, and its keys are released immediately. SIGHUP triggers a rolling restart,
+    which loads new code without failing any request.
 
     Example: synod run shop:app --name inventory --key '/items/{sku}' --instances 3
     """
@@ -216,13 +222,13 @@ def _use_internal_ports(text: str | None, instances: int, *, is_reloading: bool)
     ports = internal_ports_of(text or None)
     if text is None or ports is None:
         return None
-    cure = f"use a range such as {ports.start}-{ports.start + 2 * instances - 1}"
+    cure = f"Use a range such as {ports.start}-{ports.start + 2 * instances - 1}."
     if len(ports) < instances:
         raise UserError(
-            f"--internal-ports {text} has fewer ports than the {instances} instances; nothing was started: {cure}"
+            f"--internal-ports {text} has fewer ports than the {instances} instances. Nothing was started. {cure}"
         )
     if len(ports) == instances and not is_reloading:
-        log.warning("--internal-ports %s has no spare port, so a restart with SIGHUP will fail; %s", text, cure)
+        log.warning("--internal-ports %s has no spare port, so a restart with SIGHUP will fail. %s", text, cure)
     os.environ["SYNOD_INTERNAL_PORTS"] = text
     return len(ports)
 
@@ -257,11 +263,11 @@ def _find_cell(
     private = local(session_timeout_ms_min=DEVELOPMENT_SESSION_MS) if may_pause else local()
     hosts = stack.enter_context(private).hosts + split_chroot(credentials.named or "local")[1]
     if is_chosen or is_reloading:
-        log.info("using a private cell at %s, which ends with this command", hosts)
+        log.info("using a private cell at %s, which stops when this command exits", hosts)
     else:
         log.warning(
-            "no cell is named: these instances have a private one at %s, which ends with them; other machines need "
-            "SYNOD_CELL",
+            "no cell is configured, so these instances use a private cell at %s, which stops with them. To run on "
+            "several machines, set SYNOD_CELL.",
             hosts,
         )
     return hosts, private.expire if may_pause else None

@@ -21,7 +21,7 @@ def _print_keys(context: click.Context, _parameter: click.Parameter, wanted: boo
 
 @click.command(cls=Command)
 @argument("config", "CONFIG", "the replica's TOML file")
-@settings_option("override a key of the config")
+@settings_option("override a config key; can be repeated")
 @flag("--format", "formats", about="format the data directory first if it is empty, as in a container")
 @flag(
     "--keys",
@@ -31,7 +31,9 @@ def _print_keys(context: click.Context, _parameter: click.Parameter, wanted: boo
     about="print the config keys that have a default, and exit",
 )
 def serve(config: str, settings: tuple[str, ...], formats: bool) -> None:
-    """Run one replica in the foreground, until SIGTERM.
+    """Run one replica in the foreground.
+
+    The replica runs until it receives SIGTERM.
 
     Example: synod serve replica-1.toml --set session.timeout_ms_min=1000
     """

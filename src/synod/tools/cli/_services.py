@@ -15,10 +15,10 @@ from ._options import Command, argument, cell_options, option, watch_option
 
 
 @click.command(cls=Command)
-@argument("name", "NAME", "of one service", required=False)
-@option("--drain", metavar="INSTANCE", default="", about="have an instance of NAME take no new requests")
-@option("--resume", metavar="INSTANCE", default="", about="have a drained instance of NAME take requests again")
-@option("--why", metavar="TEXT", default="", about="with --drain and --resume: the reason, for the log")
+@argument("name", "NAME", "show only this service", required=False)
+@option("--drain", metavar="INSTANCE", default="", about="stop sending new requests to this instance of NAME")
+@option("--resume", metavar="INSTANCE", default="", about="send requests to this drained instance of NAME again")
+@option("--why", metavar="TEXT", default="", about="with --drain or --resume: the reason, which is logged")
 @watch_option
 @cell_options()
 def services(
@@ -31,9 +31,9 @@ def services(
     as_json: bool,
     timeout: float,
 ) -> None:
-    """Show the instances of each service, and their shares.
+    """Show service instances, or drain one.
 
-    An instance's share is the part of the keys that it owns.
+    The shards column shows how much of the key space each instance owns.
 
     Example: synod services inventory
     """
@@ -60,7 +60,7 @@ def _drain(cell: str, service: str, drain: str, resume: str, why: str, timeout: 
         RefusedByCell: there is no such instance, or it does not follow.
     """
     if not service or (drain and resume):
-        raise UserError("name the service, and one instance; nothing was changed")
+        raise UserError("specify the service's NAME, and either --drain or --resume. Nothing was changed.")
     asked = {"service": service, "instance": drain or resume, "undo": bool(resume), "why": why}
     if chroot := split_chroot(cell)[1]:
         fetch_page(cell, "services", timeout)  # refuses a replica that would ignore the chroot
@@ -92,7 +92,7 @@ def services_text(found: dict[str, Any], name: str) -> str:
         for one in service["instances"]
     ]
     if not rows:
-        return f"no instance of {name} runs" if name else "no service runs"
+        return f"no instance of {name} is running" if name else "no service is running"
     lines = escaped_table([("service", "instance", "process", "zone", "weight", "shards", "in flight", "state"), *rows])
     if any(row[-1].startswith("unreachable") for row in rows):
         lines.append(
@@ -107,5 +107,5 @@ def _state(instance: dict[str, Any]) -> str:
     if drained is None and instance.get("unreachable_from"):
         return f"unreachable from {counted(instance['unreachable_from'], 'instance')}"
     if drained is None:
-        return "serves" if instance["weight"] else "drains"
+        return "serving" if instance["weight"] else "draining"
     return f"drained by {drained['by'] or 'an operator'}" + (f": {drained['why']}" if drained["why"] else "")

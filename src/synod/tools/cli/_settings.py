@@ -24,18 +24,20 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-_environment = option("--env", "environment", metavar="NAME", default="", about="only for this environment")
+_environment = option(
+    "--env", "environment", metavar="NAME", default="", about="change the values only for instances with this SYNOD_ENV"
+)
 
 
-_path = argument("path", "PATH", "of the settings, such as /settings/shop")
+_path = argument("path", "PATH", "the path of the settings, such as /settings/shop")
 
 
-_why = option("--why", metavar="TEXT", default="", about="the reason, for the history")
+_why = option("--why", metavar="TEXT", default="", about="the reason, which is recorded in the history")
 
 
 @click.group(cls=Group)
 def settings() -> None:
-    """Show and change the live settings of running programs.
+    """Show and change dynamic configuration.
 
     Example: synod settings set /settings/shop discount=10
     """
@@ -45,7 +47,9 @@ def settings() -> None:
 @_path
 @cell_options()
 def get(path: str, cell: str, as_json: bool, timeout: float) -> None:
-    """Show what is set, and since when. Fields that are not shown have their defaults.
+    """Show the current settings.
+
+    Also shows when they were published. Settings that are not shown have their default values.
 
     Example: synod settings get /settings/shop
     """
@@ -58,10 +62,15 @@ def get(path: str, cell: str, as_json: bool, timeout: float) -> None:
 
 @settings.command("set", cls=Command)
 @_path
-@argument("changes", "NAME=VALUE...", "values as JSON, or as text; pool.size=5 changes one value of a group", nargs=-1)
+@argument(
+    "changes",
+    "NAME=VALUE...",
+    "the new values, as JSON or plain strings; pool.size=5 changes one field of a nested setting",
+    nargs=-1,
+)
 @option("--file", metavar="FILE", about="read values from a JSON, YAML or TOML file; - is standard input")
-@option("--reset", metavar="NAME", multiple=True, about="back to the default")
-@flag("--force", about="publish names that look misspelled, such as those of a future build")
+@option("--reset", metavar="NAME", multiple=True, about="reset this setting to its default; can be repeated")
+@flag("--force", about="publish names even if they look misspelled, such as the settings of a future release")
 @_environment
 @_why
 @cell_options()
@@ -79,13 +88,13 @@ def set_(
 ) -> None:
     """Change settings for all running instances.
 
-    One of them tries the new values first. A name that looks misspelled is rejected.
+    One running instance validates the new values first. A name that looks misspelled is rejected.
 
     Example: synod settings set /settings/shop discount=10 --why "January sale"
     """
     values = {**(_read(file) if file is not None else {}), **dict(map(_value, changes))}
     if not values and not reset:
-        raise UserError("nothing was changed: name a value, as in discount=10, or --reset discount")
+        raise UserError("specify a value, as in discount=10, or --reset discount. Nothing was changed.")
 
     async def change(editor: Editor) -> Version:
         return await editor.change(values, reset=reset, environment=environment, why=why, by=_me(), force=force)
@@ -97,7 +106,7 @@ def set_(
 @_path
 @cell_options()
 def history(path: str, cell: str, as_json: bool, timeout: float) -> None:
-    """Show the last hundred versions, the latest one first.
+    """Show the last 100 versions, newest first.
 
     Example: synod settings history /settings/shop
     """
@@ -110,11 +119,13 @@ def history(path: str, cell: str, as_json: bool, timeout: float) -> None:
 
 @settings.command("back", cls=Command)
 @_path
-@argument("version", "VERSION", "whose values become the latest ones", type=int)
+@argument("version", "VERSION", "the version to roll back to", type=int)
 @_why
 @cell_options()
 def back(path: str, version: int, why: str, cell: str, as_json: bool, timeout: float) -> None:
-    """Publish the values of an old version again.
+    """Roll back to an earlier version.
+
+    Publishes that version's values as a new version.
 
     Example: synod settings back /settings/shop 17
     """
@@ -130,7 +141,7 @@ def _value(text: str) -> tuple[str, Any]:
 
     name, found, value = text.partition("=")
     if not found or not name:
-        raise UserError(f"a change is NAME=VALUE, not {text!r}; nothing was changed")
+        raise UserError(f"a change must be NAME=VALUE, got {text!r}. Nothing was changed.")
     return name, Typed(value)
 
 
@@ -142,7 +153,7 @@ def _read(file: str) -> dict[str, Any]:
     try:
         data = Path(file).read_bytes()
     except OSError as error:
-        raise UserError(f"cannot read {file}: {error.strerror}; nothing was published") from None
+        raise UserError(f"cannot read {file}: {error.strerror}. Nothing was published.") from None
     return parse_file(data, file)
 
 
@@ -184,12 +195,15 @@ def _with_editor(
             tried = await try_elsewhere(cell, path, version)
             if tried is None:
                 sys.stderr.write(
-                    "synod: no instance is running: nothing has checked the values. If one should be running, check the "
-                    f"path ({path}) and the chroot ({cell.chroot or 'none'})\n"
+                    "synod: no instance is running, so the values were not validated. If one should be running, "
+                    f"check the path ({path}) and the chroot ({cell.chroot or 'none'})\n"
                 )
             elif tried.unknown:
                 names = ", ".join(tried.unknown)
-                sys.stderr.write(f"synod: {tried.by} does not know {names}, which only another build could use\n")
+                sys.stderr.write(
+                    f"synod: {tried.by} does not know {names}; only a different version of the application could "
+                    "use that\n"
+                )
 
         warning = "" if environment is None else _scope_warning(environment, await running_environments(cell, path))
         result = await work(Editor(cell, path, check))

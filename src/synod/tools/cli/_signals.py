@@ -18,7 +18,7 @@ ENDS: Final = (signal.SIGINT, signal.SIGTERM, signal.SIGHUP, signal.SIGQUIT)
 PASSED_ON: Final = (signal.SIGTSTP, signal.SIGUSR1, signal.SIGUSR2)
 """Signals that are only forwarded to the command."""
 
-NOT_OURS: Final = "this user may not signal it"
+NOT_OURS: Final = "this user has no permission to signal it"
 
 
 class Signals:
@@ -76,7 +76,8 @@ class Signals:
         started.signal_group(number)  # the command passes it on: `timeout` and `synod lock` below this one do
         if started.are_beyond_reach():
             print_error(
-                f"{signal.Signals(number).name} did not reach the command: {NOT_OURS}; it is held until it ends"
+                f"{signal.Signals(number).name} did not reach the command: {NOT_OURS}. The lock stays held until "
+                "the command exits."
             )
 
     @contextmanager

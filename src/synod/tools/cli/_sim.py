@@ -9,14 +9,14 @@ from ._options import Command, json_option, option
 
 @click.command(cls=Command)
 @option("--seeds", type=click.IntRange(min=1), metavar="N", about="how many seeds to run")
-@option("--jobs", type=click.IntRange(min=1), metavar="N", default=1, about="processes")
+@option("--jobs", type=click.IntRange(min=1), metavar="N", default=1, about="the number of parallel processes")
 @option("--from", "start", type=int, metavar="SEED", default=0, about="the first seed")
-@option("--seed", type=int, metavar="SEED", about="run this seed and print its trace hash")
+@option("--seed", type=int, metavar="SEED", about="run only this seed, and print its trace hash")
 @json_option
 def sim(seeds: int | None, jobs: int, start: int, seed: int | None, as_json: bool) -> None:
-    """Run whole cells in a simulator that injects faults.
+    """Test synod in a deterministic simulator.
 
-    Each seed is one run.
+    Runs whole cells in virtual time while injecting faults. Each seed is one reproducible run.
 
     Example: synod sim --seeds 200 --jobs 2
     """

@@ -28,7 +28,7 @@ COLUMNS: Final = (
     "connections",
     "version",
     "level",
-    "age",
+    "staleness",
     "last election",
 )
 
@@ -58,7 +58,9 @@ INDENT: Final = "      "
 @flag("--details", about="also show batch sizes, disk syncs, delays and elections")
 @cell_options(5.0)
 def status(details: bool, cell: str, as_json: bool, timeout: float) -> None:
-    """Show role, progress and last election of each replica.
+    """Show each replica's state, lag and last election.
+
+    The exit code is 0 if any replica is serving clients, and 3 otherwise.
 
     Example: synod status --cell 127.0.0.1:2181,127.0.0.1:2182,127.0.0.1:2183
     """
@@ -81,7 +83,7 @@ def show_status(hosts: str, *, timeout: float, as_json: bool, details: bool = Fa
             "".join(f"replica {row['id']}: {danger}\n" for row in rows for danger in row.get("dangers", ()))
         )
     if all(row["state"] == UNREACHABLE for row in rows):
-        print_error(f"no replica of {hosts} answers: is the cell running? {CELL_OPTION_HINT}")
+        print_error(f"no replica of {hosts} responds. Is the cell running? {CELL_OPTION_HINT}")
     return DONE if serving else UNAVAILABLE
 
 
@@ -130,14 +132,14 @@ def table(rows: list[Row], width: int, *, bold: bool = False, now: float | None 
         lines[0] = f"\x1b[1m{lines[0]}\x1b[0m"
     ends = [row["tls"]["expires_ms"] for row in rows if row.get("tls")]
     if ends:
-        lines.append(f"the first certificate expires on {time.strftime('%Y-%m-%d', time.gmtime(min(ends) // 1000))}")
+        lines.append(f"the earliest certificate expires on {time.strftime('%Y-%m-%d', time.gmtime(min(ends) // 1000))}")
     lines += [row["reason"] for row in rows if "reason" in row]
     for member in silent_members(rows):
         heard = ", ".join(map(str, member["connected_to"]))
         who = f"replica {heard} is connected to it" if heard else "no replica is connected to it"
         if member["silent_ms"] is not None:
-            who = f"it is connected to replica {heard}, and has been {silent_for(member['silent_ms'])}"
-        lines.append(f"replica {member['id']} (peers at {member['peer_address']}) did not answer; {who}")
+            who = f"it is connected to replica {heard}, but has been {silent_for(member['silent_ms'])}"
+        lines.append(f"replica {member['id']} (peer address {member['peer_address']}) did not respond; {who}")
     return lines
 
 
@@ -200,4 +202,4 @@ def silence_ms(peer: Row, told: Row) -> int:
 
 def silent_for(silent_ms: int) -> str:
     """Return the silence of a peer as text, at least one second."""
-    return f"silent for {format_duration(max(1.0, silent_ms / 1000))}"
+    return f"unresponsive for {format_duration(max(1.0, silent_ms / 1000))}"

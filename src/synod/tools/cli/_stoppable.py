@@ -28,11 +28,18 @@ REDIRECTS_MAX: Final = 10
 
 @click.command(cls=Command)
 @argument("config", "CONFIG", "the replica's TOML file")
-@option("--wait", type=Seconds(), metavar="SECONDS", default=0.0, about="longest wait for that")
+@option(
+    "--wait",
+    type=Seconds(),
+    metavar="SECONDS",
+    default=0.0,
+    about="wait up to this long for the replica to become safe to stop",
+)
 def stoppable(config: str, wait: float) -> None:
-    """Check that a replica can be stopped.
+    """Check whether a replica is safe to stop.
 
-    It can if the cell keeps a majority without it. Use it before a restart, or in Kubernetes's preStop.
+    A replica is safe to stop if the cell keeps a majority without it; otherwise the exit code is 1. This command stops
+    nothing. Use it before a restart, or in a Kubernetes preStop hook.
 
     Example: synod stoppable /etc/synod/replica.toml --wait 600 && systemctl restart synod
     """
@@ -53,17 +60,17 @@ def wait_until_stoppable(path: str, wait: float) -> None:
     config = load_config(path)
     address = config.http and (config.advertised_http or config.http)
     if address is None:
-        raise UserError(f"{path} has no listen.http, which this check needs; nothing was stopped")
+        raise UserError(f"{path} has no listen.http, which this check needs")
     until = time.monotonic() + wait
     while True:
         answer = _ask(config, (address.host, address.port))
         if answer is None:
-            return print(f"replica {config.id} does not answer: nothing would be stopped")
+            return print(f"replica {config.id} does not respond, so it is safe to stop")
         is_stoppable, said = answer
         if is_stoppable:
             return print(said)
         if time.monotonic() >= until:
-            raise RefusedByCell(f"{said}; nothing was stopped")
+            raise RefusedByCell(f"{said.rstrip('.')}. Do not stop this replica yet.")
         time.sleep(POLL_S)  # polling: replicas do not announce it
 
 
@@ -79,11 +86,11 @@ def _ask(config: Config, own: tuple[str, int]) -> tuple[bool, str] | None:
     except ConnectionRefusedError:
         return None
     except OSError as failure:
-        return False, f"replica {config.id} cannot be asked: {failure}"
+        return False, f"cannot query replica {config.id}: {failure}"
     try:
         response = _get_from_leader(str(config.http_address), context)
     except REQUEST_ERRORS as failure:
-        return False, f"replica {config.id}, or the leader that it names, does not answer: {failure}"
+        return False, f"replica {config.id} or its leader does not respond: {failure}"
     return response.status == HTTPStatus.OK, response.text
 
 

@@ -203,7 +203,7 @@ class Supervisor:
         ending = asyncio.create_task(process.wait())
         await process.left.wait()
         if process.is_ready and not process.is_stopping and not self.is_stopping:
-            what = f"has ended ({_cause(ending.result())})" if ending.done() else "was told to leave by another process"
+            what = f"exited ({_cause(ending.result())})" if ending.done() else "was told to stop by another process"
             log.warning("instance %d %s; starting another one", process.pid, what)
             if time.monotonic() - process.began > HEALTHY_S:
                 self._pause_s = RESTART_DELAY_S
@@ -282,7 +282,7 @@ class Supervisor:
             if old.is_stopping or old.left.is_set():  # it leaves, or `_fill` replaces it
                 continue
             if not await asyncio.shield(self._spawn(self._start())):
-                log.error("a new instance did not start: the others stay as they are")
+                log.error("a new instance did not start, so the remaining old instances keep running")
                 return False
             self._end(old)
             self._fill()  # another instance may have ended by now
@@ -345,7 +345,7 @@ class Supervisor:
 
 def _kill_late(process: InstanceProcess, timeout_s: float) -> None:
     if process.is_alive:
-        log.error("instance %d has not exited %g s after it was told to, and is killed", process.pid, timeout_s)
+        log.error("instance %d did not exit within %g s of being told to stop; killing it", process.pid, timeout_s)
         process.signal(signal.SIGKILL)
 
 
@@ -359,7 +359,7 @@ def _listen(host: str, port: int) -> socket.socket:
         family = socket.getaddrinfo(host, port, type=socket.SOCK_STREAM)[0][0]
         listening = socket.create_server((host, port), family=family, backlog=2048)
     except OSError as error:
-        raise UserError(f"cannot listen at {host} port {port}: {error}; nothing was started") from error
+        raise UserError(f"cannot listen on {host} port {port}: {error}. Nothing was started.") from error
     listening.setblocking(False)
     return listening
 

@@ -26,7 +26,7 @@ UNREACHABLE: Final = "unreachable"
 DEFAULT_PROBE_S: Final = 0.3
 """Longest wait at the default addresses: a replica answers within a millisecond."""
 
-CELL_OPTION_HINT: Final = "Other replicas can be named with --cell or SYNOD_CELL"
+CELL_OPTION_HINT: Final = "To use other replicas, pass --cell or set SYNOD_CELL."
 
 ONLY_TLS: Final = "accepts only TLS"
 """Part of the answer of a replica with certificates to a word in plain text."""
@@ -107,7 +107,7 @@ async def _status_of(address: Address, timeout: float, login: StatusCredentials)
     except (ssl.SSLError, ConnectionResetError, ConnectionAbortedError) as failure:
         return None if login.tls is None else {"state": not_connected(failure, has_tls=True)}
     except socket.gaierror as failure:
-        return {"state": UNREACHABLE, "reason": f"{address.host} has no address on this machine ({failure.strerror})"}
+        return {"state": UNREACHABLE, "reason": f"cannot resolve {address.host} on this machine ({failure.strerror})"}
     except OSError:
         return None
 
@@ -129,7 +129,7 @@ async def why_waiting(
     try:
         return f"{address}: {read(await _ask(address, b'synd', timeout, login), login)['state']}"
     except TimeoutError:
-        return f"{address}: no answer"
+        return f"{address}: no response"
     except OSError as failure:
         number = failure.errno or 0  # negative if the name cannot be resolved
         is_plain = number > 0 and not isinstance(failure, ssl.SSLError)
@@ -233,7 +233,7 @@ def missing_login_hint() -> str:
         own = None
     if own is None or own.hosts is None or not own.has_tls:
         return "set SYNOD_CONFIG to your client.toml"
-    return f"your login {path} is for {own.hosts}, so name one of these with --cell"
+    return f"pass one of {own.hosts} with --cell, because your client config file {path} is for those addresses"
 
 
 def read(answer: str, login: StatusCredentials) -> Row:
@@ -246,9 +246,9 @@ def read(answer: str, login: StatusCredentials) -> Row:
             return {"state": f"{ONLY_TLS}: {missing_login_hint()}"}
         if NO_LOGIN in answer and login.token:
             name = login.token.partition(":")[0]
-            return {"state": f"does not accept your login {name}: `synod user renew {name}` makes a new one"}
+            return {"state": f"rejects the credentials of {name}: `synod user renew {name}` issues new ones"}
         if NO_LOGIN in answer:
-            return {"state": f"{NO_LOGIN}: set SYNOD_CONFIG to a client.toml that has one"}
+            return {"state": f"{NO_LOGIN}: set SYNOD_CONFIG to a client.toml with credentials"}
         return {"state": "no replica of synod"}
     state = role if status["readable"] else "no leader is heard" if status["leader"] is None else "not ready"
     if status["read_only"]:

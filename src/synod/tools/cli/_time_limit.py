@@ -45,7 +45,7 @@ async def run_limited(
         nonlocal is_over
         is_over = True
         print_error(
-            f"{name} has exceeded its time limit of {limit:g} s: it gets SIGTERM, and SIGKILL in {KILL_AFTER_S:g} s"
+            f"{name} exceeded its time limit of {limit:g} s; sending SIGTERM, then SIGKILL in {KILL_AFTER_S:g} s"
         )
         own.terminate()
 

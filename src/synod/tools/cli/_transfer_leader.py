@@ -16,13 +16,13 @@ from ._output import REFUSED, print_error, print_json
     "--to",
     type=click.IntRange(1, REPLICA_ID_MAX),
     metavar="ID",
-    about="the replica that shall lead; by default any other",
+    about="the replica that should become the leader; defaults to any other replica",
 )
 @cell_options()
 def transfer_leader(to: int | None, cell: str, as_json: bool, timeout: float) -> None:
     """Make another replica the leader.
 
-    Use it before maintenance of the present one.
+    Use it before maintenance on the current leader's machine.
 
     Example: synod transfer-leader --cell 127.0.0.1:2181,127.0.0.1:2182,127.0.0.1:2183
     """
@@ -32,9 +32,9 @@ def transfer_leader(to: int | None, cell: str, as_json: bool, timeout: float) ->
     if as_json:
         print_json(done)
     elif done["leader"] == done["from"]:
-        print(f"replica {to} leads already")
+        print(f"replica {to} is already the leader")
     else:
-        print(f"replica {done['leader']} leads; it was replica {done['from']}")
+        print(f"replica {done['leader']} is now the leader (previously replica {done['from']})")
     if to not in (None, done["leader"]):
-        print_error(f"replica {to} did not take over: try again")
+        print_error(f"replica {to} did not become the leader. Try again.")
         raise SystemExit(REFUSED)

@@ -60,14 +60,25 @@ DISK: Final = re.compile(rb'"disk": (\d+)')
 
 
 @click.command(cls=Command)
-@option("--replicas", type=click.IntRange(1, 7), metavar="N", default=3, about="how many replicas")
-@option("--client-port", type=click.IntRange(1, 65_000), metavar="PORT", default=2181, about="of the first replica")
-@option("--data-dir", metavar="DIR", default="./synod-data", about="where the replicas' directories are")
-@flag("--restart", about="restart replicas that end unexpectedly")
-@settings_option("write a key into every replica's config")
+@option("--replicas", type=click.IntRange(1, 7), metavar="N", default=3, about="the number of replicas")
+@option(
+    "--client-port",
+    type=click.IntRange(1, 65_000),
+    metavar="PORT",
+    default=2181,
+    about="the first replica's client port; the other replicas use the following ports",
+)
+@option(
+    "--data-dir", metavar="DIR", default="./synod-data", about="the directory for the replicas' configs, data and logs"
+)
+@flag("--restart", about="restart replicas that exit unexpectedly")
+@settings_option("set a key in every replica's config; can be repeated")
 @json_option
 def up(replicas: int, client_port: int, data_dir: str, restart: bool, settings: tuple[str, ...], as_json: bool) -> None:
-    """Run a local cell, and stop it with Ctrl-C.
+    """Run a local cell for development.
+
+    A cell is a cluster of replicas. Each replica runs as a child process, and keeps its data in --data-dir between
+    runs. Press Ctrl-C to stop the cell.
 
     Example: synod up --replicas 3 --data-dir ./synod-data
     """
@@ -197,31 +208,31 @@ class LocalCell:
             return
         if not staying:
             raise UserError(
-                f"all replicas in {self._data_dir} were removed from their cell; nothing was started: delete the directory, "
-                f"or choose another --data-dir"
+                f"all replicas in {self._data_dir} were removed from their cell. Nothing was started. Delete the "
+                "directory, or choose another --data-dir."
             )
         if self._count not in (len(present), len(staying)):
             raise UserError(
-                f"{self._data_dir} holds a cell of {counted(len(present), 'replica')}, not of {self._count}: run it with "
-                f"--replicas {len(present)}, or choose another --data-dir"
+                f"{self._data_dir} holds a cell of {counted(len(present), 'replica')}, not {self._count}. Run it "
+                f"with --replicas {len(present)}, or choose another --data-dir."
             )
         port = _port(self._read(present[0])) - present[0] + 1
         if port != self._client_port:
             raise UserError(
-                f"{self._data_dir} holds a cell at client port {port}, not {self._client_port}: run it with "
-                f"--client-port {port}, or choose another --data-dir"
+                f"{self._data_dir} holds a cell at client port {port}, not {self._client_port}. Run it with "
+                f"--client-port {port}, or choose another --data-dir."
             )
         for i in sorted({*present} - {*staying}):
             print_error(
-                f"replica {i} has left the cell, and is not started; its data can be deleted ({self._directory(i)})"
+                f"replica {i} has left the cell, so it is not started. You can delete its data ({self._directory(i)})."
             )
         self._ids = staying
         for i in staying:
             if self._identity(i) is None:
                 raise UserError(
-                    f"{self._directory(i)} has no data, while the other replicas have theirs: a replica that lost its data must "
-                    f"be re-admitted (`synod member replace {i}`, while the others run), and one that joins the cell "
-                    f"is made with `synod format`; without it, move the directory away"
+                    f"{self._directory(i)} has no data, but the other replicas do. If this replica lost its data, "
+                    f"run `synod member replace {i}` while the others are running. If it is a new member, run "
+                    "`synod format` on its config. To start without it, move the directory away."
                 )
             if self._settings:
                 self._write(i, self._read(i))
@@ -238,8 +249,9 @@ class LocalCell:
                 except OSError as failure:
                     why = "is in use by another process" if failure.errno == errno.EADDRINUSE else "cannot be used"
                     raise UserError(
-                        f"the address 127.0.0.1:{port} {why}, and replica {i} would listen there; nothing was started: "
-                        f"stop that process, perhaps another `synod up`, or take another --client-port and --data-dir"
+                        f"the address 127.0.0.1:{port} {why}, so replica {i} cannot listen on it. Nothing was "
+                        "started. Stop the process that uses it (perhaps another `synod up`), or choose another "
+                        "--client-port and --data-dir."
                     ) from failure
 
     def _existing_ids(self) -> list[int]:
@@ -258,7 +270,7 @@ class LocalCell:
 
         with open_backup(file) as (reader, _):
             if self._existing_ids():
-                raise UserError(f"{self._data_dir} holds a cell already; choose another --data-dir")
+                raise UserError(f"{self._data_dir} already holds a cell. Choose another --data-dir.")
             with self._all_or_nothing():
                 configs = self._make(by_clock=False)
                 for config in configs:
@@ -279,7 +291,7 @@ class LocalCell:
                 try:
                     self._data_dir.mkdir(mode=0o700, parents=True, exist_ok=True)
                 except OSError as failure:
-                    raise UserError(f"{self._data_dir} cannot be made: {failure.strerror}") from failure
+                    raise UserError(f"{self._data_dir} cannot be created: {failure.strerror}") from failure
                 yield
         except BaseException:
             for i in self._ids:
@@ -370,13 +382,13 @@ class LocalCell:
                 elsewhere = self._needed_elsewhere()
                 if elsewhere:
                     print_error(
-                        f"the replicas here are no majority of the cell, which waits for a replica that does not run here "
-                        f"({', '.join(map(str, sorted(elsewhere)))}); start it with `synod serve`"
+                        "the local replicas are not a majority of the cell. Waiting for a replica that does not "
+                        f"run here ({', '.join(map(str, sorted(elsewhere)))}); start it with `synod serve`."
                     )
             time.sleep(0.02)
         if self._stop_requested:
             return DONE
-        print_error(f"no leader serves after {START_S:g} s; see the logs below {self._data_dir}")
+        print_error(f"no leader was elected within {START_S:g} s. See the logs in {self._data_dir}")
         return UNAVAILABLE
 
     def _ready(self, i: int) -> bool:
@@ -407,11 +419,13 @@ class LocalCell:
             return
         for row in rows:
             print(_line(row))
-        print(f"the cell serves at {cell}; Ctrl-C stops it", flush=True)
+        print(f"the cell is ready at {cell}; press Ctrl-C to stop it", flush=True)
         with contextlib.suppress(UserError):  # commands that use the login report what is wrong with it
             named = find_credentials().hosts
             if named is not None and named != cell:
-                sys.stderr.write(f"commands ask the cell of your login, {named}, unless --cell names this one\n")
+                sys.stderr.write(
+                    f"your client config file points to another cell, {named}. Pass --cell to use this one.\n"
+                )
 
     def _watch(self) -> int:
         """Watch the replicas until a signal arrives; return the exit code."""
@@ -433,17 +447,17 @@ class LocalCell:
                 elif process.pid not in reported:
                     reported.add(process.pid)
                     died[i] = time.monotonic()
-                    print_error(f"replica {i} ended with {process.poll()}: {self._last_error(i)}")
+                    print_error(f"replica {i} exited with code {process.poll()}: {self._last_error(i)}")
                 elif self._restart and time.monotonic() - died[i] >= RESTART_PAUSE_S:
                     self._start(i)
             if not self._ids:
                 return _nothing_left()
             # Use the processes seen in this round: one that has just ended has not been reported yet.
             if not self._restart and self._has_lost_majority(alive):
-                print_error("the cell has lost its majority for good")
+                print_error("the cell has lost its majority: too many replicas have exited")
                 return UNAVAILABLE
             if not self._restart and not alive:
-                print_error("no replica runs here any more; the others of the cell may go on")
+                print_error("all local replicas have exited. The cell's other replicas may still be running.")
                 return UNAVAILABLE
             time.sleep(0.05)
         self._ask_members()  # marks a replica that was just removed, so that it is not started next time
@@ -534,7 +548,7 @@ class LocalCell:
 
 
 def _nothing_left() -> int:
-    print_error("all replicas that ran here were removed from the cell; nothing is left to run")
+    print_error("all local replicas were removed from the cell, so there is nothing left to run")
     return DONE
 
 

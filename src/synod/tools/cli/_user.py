@@ -48,26 +48,27 @@ F = TypeVar("F", bound=Callable[..., object])
 
 @click.group(cls=Group)
 def user() -> None:
-    """Manage users that log in with a name and a token.
+    """Manage users who log in with a name and a token.
 
     Example: synod user add app
     """
 
 
-_user = argument("name", "NAME", "of the user or program")
+_user = argument("name", "NAME", "the name of the user or application")
 
 
 def _asks_for_login(command: F) -> F:
-    out = option("--out", metavar="FILE", about="where the login is written; by default NAME.toml")
+    out = option("--out", metavar="FILE", about="the client config file to write; defaults to NAME.toml")
     return _user(out(cell_option(timeout_option()(command))))
 
 
 @user.command("add")
 @_asks_for_login
 def user_add(name: str, out: str | None, cell: str, timeout: float) -> None:
-    """Add a user, and write its login: one file for SYNOD_CONFIG.
+    """Add a user, and write its client config file.
 
-    Needs a cell with TLS, and an operator's login.
+    Point SYNOD_CONFIG to that file to log in as the user. This command needs a cell with TLS, and an operator's
+    credentials.
 
     Example: synod user add app --out app.toml
     """
@@ -77,9 +78,9 @@ def user_add(name: str, out: str | None, cell: str, timeout: float) -> None:
 @user.command("renew")
 @_asks_for_login
 def user_renew(name: str, out: str | None, cell: str, timeout: float) -> None:
-    """Write a login with a new token.
+    """Issue a new token for a user.
 
-    The previous token works until the next renewal.
+    Writes a new client config file. The previous token stays valid until the next renewal.
 
     Example: synod user renew app --out app.toml
     """
@@ -91,7 +92,9 @@ def user_renew(name: str, out: str | None, cell: str, timeout: float) -> None:
 @cell_option
 @timeout_option()
 def user_remove(name: str, cell: str, timeout: float) -> None:
-    """Remove a user: its login is no longer accepted.
+    """Remove a user, and revoke its tokens.
+
+    The user's existing connections stay open until they are closed.
 
     Example: synod user remove app
     """
@@ -103,7 +106,7 @@ def user_remove(name: str, cell: str, timeout: float) -> None:
 @json_option
 @timeout_option()
 def user_list(cell: str, as_json: bool, timeout: float) -> None:
-    """Show the users and programs that can log in with a token.
+    """List the users who can log in with a token.
 
     Example: synod user list
     """
@@ -154,8 +157,8 @@ async def _record(cell: Cell, name: str) -> tuple[bytes, int]:
         if tokens_in(record):
             return record, stat.version
     raise UserError(
-        f"there is no user {name}; nothing was changed: `synod user list` names them. A login "
-        "by certificate ends only with `synod certs new-ca`"
+        f"there is no user {name}. Nothing was changed. Run `synod user list` to list the users. A client "
+        "certificate can be revoked only with `synod certs new-ca`."
     )
 
 
@@ -191,7 +194,8 @@ def add(name: str, out: str | None, hosts: str, timeout: float) -> None:
                 await cell.set(f"{USERS_PATH}/{name}", user_record(identity_in(known), lines), version=stat.version)
             elif lines[0] not in tokens_in(known):  # else the answer to the first attempt was lost
                 raise UserError(
-                    f"there is a user {name}; nothing was changed: `synod user renew {name}` issues a new token"
+                    f"the user {name} already exists. Nothing was changed. To issue a new token, run `synod user "
+                    f"renew {name}`."
                 ) from None
 
     _write_login(name, token, authorities, out, hosts, timeout, work)
@@ -252,7 +256,7 @@ def show(hosts: str, timeout: float, *, as_json: bool) -> None:
     if as_json:
         print_json({"users": names})
     else:
-        print("\n".join(names) if names else "no user can log in with a token yet; `synod user add NAME` adds one")
+        print("\n".join(names) if names else "there are no users with a token yet; add one with `synod user add NAME`")
 
 
 def _as_operator_twice(hosts: str, timeout: float, work: Callable[[Cell], Awaitable[None]]) -> None:
@@ -279,8 +283,8 @@ def _as_operator(hosts: str, timeout: float, work: Callable[[Cell], Awaitable[T]
         return with_cell(split_chroot(hosts)[0], timeout, work)  # users belong to the whole cell
     except NoAuth:
         raise RefusedByCell(
-            "only an operator may do that; nothing was changed: set SYNOD_CONFIG to the client.toml of one, as "
-            "`synod init` makes it. A cell without TLS has no users"
+            "only an operator may do that. Nothing was changed. Set SYNOD_CONFIG to an operator's client.toml, "
+            "such as the one from `synod init`. A cell without TLS has no users."
         ) from None
 
 
@@ -295,7 +299,7 @@ def _authorities(hosts: str) -> str:
     """
     known = find_credentials(hosts).authorities
     if known is None:
-        raise UserError("a token is sent over TLS only, and your login names no `ca`; nothing was changed")
+        raise UserError("tokens are sent only over TLS, but your client config file has no `ca`. Nothing was changed.")
     trusted = {*certificates_in(known)}
     here = bundle_here(hosts, trusted)
     return known if here is None or trusted.isdisjoint(certificates_in(here.authorities)) else here.authorities
@@ -348,19 +352,20 @@ def _write_login(
     """
     path = Path(out or f"{name}.toml")
     untried = path.with_name(f"{path.name}.new")
-    how = f"run `SYNOD_CONFIG={untried} synod ls /`. If that logs in, rename the file to {path}, else delete it"
+    how = f"run `SYNOD_CONFIG={untried} synod ls /`. If that logs in, rename the file to {path}; otherwise, delete it"
     if path.is_dir() or not path.parent.is_dir():
-        raise UserError(f"{path} cannot be written; nothing was changed: name a file in a directory that is there")
+        raise UserError(f"{path} cannot be written. Nothing was changed. Specify a file in an existing directory.")
     if path.exists() and out is None:
-        raise UserError(f"{path} exists; nothing was changed: name another file for the login with --out")
+        raise UserError(f"{path} already exists. Nothing was changed. Choose another file with --out.")
     if path.exists() and not _may_replace(path, name):
         raise UserError(
-            f"{path} is not a login of {name}, and may be the only copy of what it holds; nothing was changed: name another file, "
-            f"or delete this one first"
+            f"{path} does not hold the credentials of {name}, and its contents may be irreplaceable. Nothing was "
+            "changed. Choose another file, or delete this one first."
         )
     if untried.exists():
         raise UserError(
-            f"{untried} has a login that the cell may have accepted; nothing was changed: {how}, and run this again"
+            f"{untried} holds credentials that the cell may have accepted. Nothing was changed. To check, {how}. "
+            "Then run this command again."
         )
     has_begun = False
 
@@ -373,7 +378,7 @@ def _write_login(
         try:
             write_file(
                 untried,
-                f"# The login of {name}. Anyone who can read this file can log in.\n"
+                f"# The credentials of {name}. Anyone who can read this file can log in.\n"
                 f'cell = "{hosts}"\nuser = "{name}"\ntoken = "{token}"\nca = """\n{authorities}"""\n',
             )
             _as_operator_twice(hosts, timeout, begin)
@@ -383,17 +388,18 @@ def _write_login(
             if is_refused or not has_begun:
                 untried.unlink(missing_ok=True)
                 if isinstance(failure, OSError):
-                    raise UserError(f"{path} cannot be written: {failure.strerror}; nothing was changed") from failure
+                    raise UserError(f"{path} cannot be written: {failure.strerror}. Nothing was changed.") from failure
                 raise
             if isinstance(failure, OSError):
                 raise OutcomeUnknown(
-                    f"the cell has accepted the new login, and {path} cannot be replaced ({failure.strerror}): the login is "
-                    f"in {untried}. Copy it to where {name} works, and delete that file"
+                    f"the cell accepted the new credentials, but {path} cannot be replaced ({failure.strerror}). "
+                    f"They are in {untried}. Copy that file to the machine where {name} runs, then delete it here."
                 ) from failure
             why = str(failure) if isinstance(failure, SynodError) else "interrupted"
             raise OutcomeUnknown(
-                f"the cell may have accepted the new login ({why}). It is in {untried}: when the cell answers, {how}. Do that "
-                f"before another renewal, which would end the token that programs use"
+                f"the cell may have accepted the new credentials ({why}). They are in {untried}. When the cell is "
+                f"available, {how}. Do this before renewing again, which would revoke the token that applications "
+                "are using."
             ) from failure
     print(path)
-    sys.stderr.write(f"copy it to where {name} works, and set SYNOD_CONFIG to it there\n")
+    sys.stderr.write(f"copy this file to the machine where {name} runs, and point SYNOD_CONFIG to it\n")

@@ -17,9 +17,9 @@ from ._output import DONE, REFUSED, print_error, print_json
 @argument("path", "FILE|DIR", "a backup, or the data directory of a stopped replica")
 @json_option
 def verify_command(path: str, as_json: bool) -> None:
-    """Check a backup, or a data directory that is not in use.
+    """Check a backup or data directory for corruption.
 
-    Changes nothing. Exit code 1 if it is damaged.
+    The check changes nothing. A data directory's replica must be stopped. The exit code is 1 if corruption is found.
 
     Example: synod verify monday.synod
     """
@@ -71,7 +71,7 @@ def _verify_directory(path: str, *, as_json: bool) -> int:
         for slot, one in found.snapshots.items():
             assert isinstance(one, Summary)
             if not one.head.configuration:
-                found.damage.append(f"{directory}: the snapshot of slot {slot} names no members")
+                found.damage.append(f"{directory}: the snapshot of slot {slot} lists no members")
             elif one.head.slot != slot:
                 found.damage.append(f"{directory}: the snapshot of slot {slot} holds the state of slot {one.head.slot}")
             else:

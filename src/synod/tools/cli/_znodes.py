@@ -24,15 +24,21 @@ if TYPE_CHECKING:
     from synod.wire import Stat
 
 
-_path = argument("path", "PATH", "of the znode, beginning with /")
+_path = argument("path", "PATH", "the znode's path, starting with /")
 
 _value = argument("value", "VALUE", "the value; - reads standard input", required=False)
 
 _file = option("--file", metavar="FILE", about="read the value from a file")
 
-_hex = flag("--hex", "hexadecimal", about="values are hexadecimal digits")
+_hex = flag("--hex", "hexadecimal", about="read and print values as hexadecimal digits")
 
-_version = option("--version", type=int, metavar="N", default=-1, about="only if the znode has this version")
+_version = option(
+    "--version",
+    type=int,
+    metavar="N",
+    default=-1,
+    about="fail unless the znode has this version; -1 accepts any version",
+)
 
 
 async def _missing_parent(cell: Cell, path: str) -> NoNode | None:
@@ -41,8 +47,8 @@ async def _missing_parent(cell: Cell, path: str) -> NoNode | None:
     while at > 0:
         if await cell.exists(path[:at]) is None:
             return NoNode(
-                f"create {path}: the znode {path[:at]} above it does not exist; nothing was changed: create it first, "
-                f"or give -p"
+                f"create {path}: the parent znode {path[:at]} does not exist. Nothing was changed. Create it first, "
+                "or pass -p."
             )
         at = path.find("/", at + 1)
     return None  # another client has created it in the meantime
@@ -62,10 +68,10 @@ def _read_value(value: str | None, file: str | None, *, hexadecimal: bool, missi
     """
     if (value is None) == (file is None):
         if value is not None:
-            raise UserError("give a VALUE or --file, not both")
+            raise UserError("pass either a VALUE or --file, not both")
         if missing is None:
             raise UserError(
-                "set wants a VALUE, - for standard input, or --file; nothing was changed: '' empties the znode"
+                "set needs a VALUE, - for standard input, or --file. Nothing was changed. To empty the znode, pass ''."
             )
         return missing
     if file is not None:
@@ -81,11 +87,11 @@ def _read_value(value: str | None, file: str | None, *, hexadecimal: bool, missi
         try:
             data = bytes.fromhex(text_of(data))
         except ValueError as broken:
-            raise UserError(f"--hex wants hexadecimal digits: {broken}") from broken
+            raise UserError(f"--hex needs hexadecimal digits: {broken}") from broken
     if len(data) > VALUE_BYTES_MAX:
         raise UserError(
-            f"the value has {len(data)} bytes and the limit is {VALUE_BYTES_MAX}; nothing was sent: "
-            f"store less, or only the address of the data"
+            f"the value has {len(data)} bytes, but the limit is {VALUE_BYTES_MAX}. Nothing was sent. Keep large "
+            "data elsewhere, and store a reference to it."
         )
     return data
 
@@ -104,21 +110,20 @@ def _stat(stat: Stat) -> dict[str, int]:
 
 @click.command(cls=Command)
 @_path
-@flag("--raw", about="the exact bytes, without a newline at the end")
+@flag("--raw", about="print the exact bytes, without a trailing newline")
 @_hex
 @cell_options()
 def get(path: str, raw: bool, hexadecimal: bool, cell: str, as_json: bool, timeout: float) -> None:
-    """Print a znode's value, with a newline at the end.
+    """Print a znode's value.
 
-    With --json, `value_hex` contains the bytes of a value that is not UTF-8.
-
-    Use --raw for a copy that `synod set --file` can write back.
+    The output ends with a newline. Use --raw for an exact copy that `synod set --file` can write back. With --json,
+    `value_hex` contains the bytes of a value that is not UTF-8.
 
     Example: synod get /config/limits
     """
     validate_path(path)
     if raw and (hexadecimal or as_json):
-        raise UserError("--raw prints the bytes of the value and nothing else: leave out --hex and --json")
+        raise UserError("--raw cannot be combined with --hex or --json")
     value, stat = with_cell(cell, timeout, lambda c: c.get(path))
     if as_json:
         print_json({"path": path, **_json_value(value, hexadecimal=hexadecimal), "stat": _stat(stat)})
@@ -163,9 +168,9 @@ def set_(
 @click.command(cls=Command)
 @_path
 @_value
-@flag("-e", "--ephemeral", about="delete it when this command ends")
-@flag("-s", "--sequential", about="append a sequence number")
-@flag("-p", "--parents", about="create missing znodes above it")
+@flag("-e", "--ephemeral", about="keep running, and delete the znode when this command exits")
+@flag("-s", "--sequential", about="append a sequence number to the name")
+@flag("-p", "--parents", about="create missing parent znodes")
 @_file
 @_hex
 @cell_options()
@@ -181,7 +186,9 @@ def create(
     as_json: bool,
     timeout: float,
 ) -> None:
-    """Create a znode and print its path. An ephemeral one lives until Ctrl-C.
+    """Create a znode and print its path.
+
+    With --ephemeral, the command keeps running, and the znode exists until you press Ctrl-C.
 
     Example: synod create -p -s /orders/order- first
     """
@@ -199,17 +206,17 @@ def create(
             click.echo(created)
         if ephemeral:
             sys.stdout.flush()
-            sys.stderr.write("it lives until Ctrl-C\n")
+            sys.stderr.write("this ephemeral znode exists until you press Ctrl-C\n")
             expired = asyncio.Event()
             c.add_listener(lambda state: expired.set() if state in ("expired", "closed") else None)
             await expired.wait()
-            raise SessionExpired(f"the session is over, and {created} is gone: run this command again")
+            raise SessionExpired(f"the session has expired, so {created} was deleted. Run this command again.")
 
     with_cell(cell, timeout, work)
 
 
 @click.command("ls", cls=Command)
-@argument("path", "PATH", "of the znode; / by default", default="/")
+@argument("path", "PATH", "the znode's path; defaults to /", default="/")
 @cell_options()
 def list_(path: str, cell: str, as_json: bool, timeout: float) -> None:
     """List a znode's children.
@@ -227,7 +234,7 @@ def list_(path: str, cell: str, as_json: bool, timeout: float) -> None:
 
 @click.command("rm", cls=Command)
 @_path
-@flag("-r", "--recursive", about="also delete everything below it")
+@flag("-r", "--recursive", about="also delete all of its descendants")
 @_version
 @cell_options()
 def remove(path: str, recursive: bool, version: int, cell: str, as_json: bool, timeout: float) -> None:
@@ -237,14 +244,12 @@ def remove(path: str, recursive: bool, version: int, cell: str, as_json: bool, t
     """
     validate_path(path)
     if path == "/":
-        raise UserError("the root cannot be deleted; nothing was changed: name a znode below it")
+        raise UserError("the root znode cannot be deleted. Nothing was changed.")
     try:
         with_cell(cell, timeout, lambda c: c.delete(path, version=version, recursive=recursive))
     except NotEmpty:
         if recursive:  # another client creates znodes there
             raise
-        raise NotEmpty(
-            f"rm {path}: the znode has children; nothing was changed: give -r to delete them as well"
-        ) from None
+        raise NotEmpty(f"rm {path}: the znode has children. Nothing was changed. Pass -r to delete them too.") from None
     if as_json:
         print_json({"path": path})

@@ -60,7 +60,7 @@ def make_app(open_ledger: Callable[[], Ledger], instance: str, *, pause: Pause |
             id_ = str(change.get("id") or run.idempotency_key or uuid.uuid4())
             op, quantity = parse_change(change)
         except (ValueError, AttributeError) as broken:
-            return JSONResponse({"error": f"the request is invalid: {broken}; nothing was changed"}, status_code=400)
+            return JSONResponse({"error": f"invalid request: {broken}. Nothing was changed."}, status_code=400)
         if pause is not None:
             await pause(run)
         answer = request.state.ledger.apply(id_, sku, op, quantity)

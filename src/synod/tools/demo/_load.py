@@ -117,4 +117,4 @@ class Load:
         write("failed", id=wanted.id, why=f"HTTP {answer.status_code}", unknown=False)
         if answer.status_code in RETRIED_STATUS:
             return False
-        raise RuntimeError(f"{url} answered {answer.status_code} to {wanted.id}: {answer.text[:200]}")
+        raise RuntimeError(f"{url} responded with {answer.status_code} to {wanted.id}: {answer.text[:200]}")

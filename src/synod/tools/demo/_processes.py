@@ -89,7 +89,7 @@ class Process:
 
     def _last_error(self) -> str:
         lines = self.child.log_tail(1)
-        return lines[-1].removeprefix("synod: ") if lines else f"it said nothing within {START_S:g} s"
+        return lines[-1].removeprefix("synod: ") if lines else f"it printed nothing within {START_S:g} s"
 
     def wait(self) -> None:
         """Wait until the child has exited; kill it if that takes too long."""
@@ -134,7 +134,7 @@ class Replicas:
                     os.kill(self._pids[status["id"]], signal.SIGKILL)
                     return f"replica {status['id']}, the leader"
             time.sleep(POLL_S)
-        raise NotStarted("no replica leads the cell of the demo")
+        raise NotStarted("the demo's cell has no leader")
 
     def stop(self) -> None:
         """Stop the cell, and wait for its end."""
@@ -198,7 +198,7 @@ class Instance:
                 continue
             if pid != after:
                 return pid
-        raise NotStarted(f"the instance at {self.address} does not serve")
+        raise NotStarted(f"the instance at {self.address} is not serving")
 
     def restart(self) -> None:
         """Replace the process by a new one, as for a new version; return when the old one has handed over everything.

@@ -69,7 +69,7 @@ def run(
         if code in (0, None):
             shutil.rmtree(directory, ignore_errors=True)
         else:
-            sys.stderr.write(f"history, store and logs are kept in {directory}\n")
+            sys.stderr.write(f"the history, database and logs are kept in {directory}\n")
     return code
 
 
@@ -118,13 +118,13 @@ class Demo:
         gave_up = uvloop.run(self._load(replicas))
         code = self._audit(replicas)
         if gave_up:
-            self._say(f"{gave_up} requests were never answered")
+            self._say(f"{gave_up} requests never got a response")
             code = 1
         if keep:
             item = f"{self._instances[INSTANCES[0]].address}/items/sku-0"
             self._say(f"curl {item}")
             self._say(f"""curl -X PUT -d '{{"op": "reserve", "quantity": 2}}' {item}""")
-            self._say("still serving; Ctrl-C stops everything")
+            self._say("still serving; press Ctrl-C to stop everything")
             while True:
                 signal.pause()
         return code
@@ -194,23 +194,23 @@ class Demo:
     async def _kill_leader(self, replicas: Replicas, history: History, progress: Progress) -> None:
         what = await asyncio.to_thread(replicas.kill_leader)
         history.write("kill", what=what)
-        progress.remark(f"killed {what}; it is started again")
+        progress.remark(f"killed {what}; restarting it")
 
     async def _kill_instance(self, history: History, progress: Progress) -> None:
         instance = self._instances[KILLED]
         pid = await asyncio.to_thread(instance.pid)
         history.write("kill", what=f"instance {KILLED}")
         os.kill(pid, signal.SIGKILL)
-        progress.remark(f"killed instance {KILLED}; it is started again")
+        progress.remark(f"killed instance {KILLED}; restarting it")
         await asyncio.to_thread(instance.pid, after=pid)
         history.write("restart", what=f"instance {KILLED}")
-        progress.remark(f"instance {KILLED} serves again at {instance.address}")
+        progress.remark(f"instance {KILLED} is serving again at {instance.address}")
 
     async def _restart_instance(self, history: History, progress: Progress) -> None:
         history.write("restarting", what=f"instance {RESTARTED}")
         await asyncio.to_thread(self._instances[RESTARTED].restart)
         history.write("restarted", what=f"instance {RESTARTED}")
-        progress.remark(f"restarted instance {RESTARTED}, as for a new version")
+        progress.remark(f"gracefully restarted instance {RESTARTED}, as in a deployment")
 
     # -- audit ---------------------------------------------------------------------------------------------
 

@@ -65,7 +65,7 @@ def read_stream(source: str) -> list[LedgerRequest]:
         with Path(source).open("rb") as lines:
             return parse_stream(lines, source)
     except OSError as failure:
-        raise UserError(f"the stream {source} cannot be read: {failure.strerror}; nothing was started") from failure
+        raise UserError(f"{source} cannot be read: {failure.strerror}. Nothing was started.") from failure
 
 
 def parse_stream(lines: Iterable[bytes], name: str) -> list[LedgerRequest]:
@@ -78,16 +78,16 @@ def parse_stream(lines: Iterable[bytes], name: str) -> list[LedgerRequest]:
         try:
             request = parse_line(line)
         except ValueError as broken:
-            raise UserError(f"line {number} of {name} is not a request: {broken}; nothing was sent") from broken
+            raise UserError(f"line {number} of {name} is not a request: {broken}. Nothing was sent.") from broken
         first, same = seen.setdefault(request.id, (number, request))
         if same != request:
             raise UserError(
-                f"line {number} of {name} gives the id {request.id!r} of line {first} to another request; "
-                f"nothing was sent"
+                f"line {number} of {name} reuses the id {request.id!r} of line {first} for a different request. "
+                "Nothing was sent."
             )
         wanted.append(request)
     if not wanted:
-        raise UserError(f"{name} holds no request; nothing was started")
+        raise UserError(f"{name} contains no requests. Nothing was started.")
     return wanted
 
 
@@ -103,7 +103,7 @@ def parse_line(line: bytes) -> LedgerRequest:
         document = json.loads(text_of(line))
     except (ValueError, RecursionError) as broken:  # RecursionError: too many nested brackets
         begins_array = line.strip().startswith(b"[")
-        why = "it begins an array: write one request per line, without brackets" if begins_array else broken
+        why = "it starts an array: write one request per line, without brackets" if begins_array else broken
         raise ValueError(f"it is not JSON ({why})") from broken
     if not isinstance(document, dict):
         raise ValueError("it is not a JSON object")  # noqa: TRY004 - data, not a type in the program
@@ -120,7 +120,7 @@ def parse_line(line: bytes) -> LedgerRequest:
 def _text(document: dict[str, object], name: str) -> str:
     value = document.get(name)
     if not isinstance(value, str) or not value:
-        raise ValueError(f"its {name} is not a text")
+        raise ValueError(f"its {name} must be a non-empty string")
     if any("\ud800" <= character <= "\udfff" for character in value):  # JSON can encode half a character
         raise ValueError(f"its {name} contains half of a surrogate pair, which UTF-8 cannot encode")
     if "\0" in value:
@@ -140,7 +140,7 @@ def parse_change(document: dict[str, object]) -> tuple[Op, int]:
     if op != "restock" and op != "reserve":
         raise ValueError(f'its op is neither "restock" nor "reserve", but {op!r}')
     if not isinstance(quantity, int) or isinstance(quantity, bool) or not 1 <= quantity <= QUANTITY_MAX:
-        raise ValueError(f"its quantity is not a whole number from 1 to {QUANTITY_MAX}, but {quantity!r}")
+        raise ValueError(f"its quantity must be an integer from 1 to {QUANTITY_MAX}, got {quantity!r}")
     return ("restock" if op == "restock" else "reserve"), quantity
 
 

@@ -120,9 +120,9 @@ def text_of(document: dict[str, Any]) -> str:
     requests = document["requests"]
     lines = [json.dumps(answer) for answer in document.get("answers", ())]
     lines.append(
-        f"{requests['answered']} answers in {document['seconds']:.1f} s ({requests['per_second']} a second): "
+        f"{requests['answered']} responses in {document['seconds']:.1f} s ({requests['per_second']} per second): "
         f"{requests['reads']} reads, {requests['writes']} writes; {requests['sent']} attempts, "
-        f"{requests['outcome_unknown']} with unknown outcome, {requests['never_answered']} never answered"
+        f"{requests['outcome_unknown']} with unknown outcome, {requests['never_answered']} without a response"
     )
     for kind, latency in document["latency_ms"].items():
         if latency:
@@ -140,18 +140,18 @@ def text_of(document: dict[str, Any]) -> str:
         for restart in document["restarts"]
     )
     lines.extend(
-        f"  at {kill['at_s']:.1f} s killed {kill['what']}: longest gap {kill['longest_gap_ms']:g} ms "
-        f"(reads {kill['longest_gap_reads_ms']:g}, writes {kill['longest_gap_writes_ms']:g}), "
-        f"slowest answer {kill['slowest_answer_ms']:g} ms"
+        f"  at {kill['at_s']:.1f} s killed {kill['what']}: longest gap {kill['longest_gap_ms']:g} ms (reads "
+        f"{kill['longest_gap_reads_ms']:g}, writes {kill['longest_gap_writes_ms']:g}), slowest response "
+        f"{kill['slowest_answer_ms']:g} ms"
         for kill in document["kills"]
     )
     for check in document["checks"]:
         verdict = "ok    " if check["holds"] else "FAILED"
-        lines.append(f"{verdict} {check['promise']} ({check['examined']} facts)")
+        lines.append(f"{verdict} {check['promise']} ({check['examined']} checks)")
         lines.extend(f"         {problem}" for problem in check["first_problems"])
         if check["problems"] > len(check["first_problems"]):
             lines.append(f"         ... {check['problems']} in all")
-    lines.append("The audit holds." if document["holds"] else "THE AUDIT FAILED.")
+    lines.append("The audit passed." if document["holds"] else "THE AUDIT FAILED.")
     return "\n".join(lines)
 
 
@@ -162,7 +162,7 @@ def main(arguments: list[str] | None = None) -> int:
     parser.add_argument("store", type=Path, help="the SQLite file of the instances")
     parser.add_argument("--cell", default="", help="host:port,... of the cell, with --status")
     parser.add_argument("--status", default="", help="http://host:port,... of the replicas")
-    parser.add_argument("--answers", action="store_true", help="also show the answer to each request")
+    parser.add_argument("--answers", action="store_true", help="also show the response to each request")
     parser.add_argument("--json", action="store_true", help="print JSON instead of text")
     options = parser.parse_args(arguments)
     status = tuple(url for url in options.status.split(",") if url)

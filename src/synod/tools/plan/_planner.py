@@ -166,17 +166,20 @@ def _warnings(needs: Requirements, placement: Placement, load: Load, wait: float
     found = []
     if len(set(placement.voters)) > 1 and not placement.survives_a_site():
         found.append(
-            "one site holds a majority: if it is gone, the cell stands still; a third site with one voter helps"
+            "one site holds a majority of the voters, so the cell is unavailable if that site fails. Add a third "
+            "site with one voter"
         )
     if needs.writes_per_s > load.writes_per_s_max and load.core_share <= 1:
         found.append(
-            f"{needs.writes_per_s:,.0f} writes a second need more requests at a time: from more clients, or without waiting for "
-            "each one"
+            f"{needs.writes_per_s:,.0f} writes per second need more concurrent requests. Use more clients, or send "
+            "writes without waiting for each response"
         )
     if load.core_share > 1:
-        found.append("that is more than a cell can do: divide the data over several cells, or ask less often")
+        found.append(
+            "this load is more than one cell can handle. Split the data across several cells, or send fewer requests"
+        )
     elif load.core_share > CORE_SHARE_MAX:
-        found.append(f"the busiest replica uses {load.core_share:.0%} of its core: bursts will make clients wait")
+        found.append(f"the busiest replica uses {load.core_share:.0%} of its CPU core, so bursts will increase latency")
     if wait is not None and wait == float("inf"):
-        found.append("the lock is wanted more often than it can be handed on: hold it for less time, or use several")
+        found.append("the lock is requested faster than it can be granted. Hold it for less time, or use several locks")
     return found

@@ -35,7 +35,7 @@ class ContendedLock:
     def __post_init__(self) -> None:
         for value in (self.hold_s, self.per_s):
             if not (value >= 0 and math.isfinite(value)):
-                raise UserError(f"a lock is held and wanted by numbers from 0 on, not {value}")
+                raise UserError(f"a lock's hold time and request rate must be non-negative numbers, got {value}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,23 +80,28 @@ class Requirements:
         if not self.sites:
             raise UserError("a cell needs at least one site")
         if len(names) > SITES_MAX:
-            raise UserError(f"there are {len(names)} sites, and a plan compares {SITES_MAX} at most: join near ones")
+            raise UserError(
+                f"a plan supports at most {SITES_MAX} sites, got {len(names)}. Combine sites that are close together."
+            )
         if len(set(names)) != len(names):
-            raise UserError("each site has a name of its own; the same name was given twice")
+            raise UserError("site names must be unique, but a name was given twice")
         if not 0 <= self.survive <= SURVIVE_MAX:
-            raise UserError(f"a cell can be planned to survive 0 to {SURVIVE_MAX} failed machines, not {self.survive}")
+            raise UserError(f"the number of failures to survive must be 0 to {SURVIVE_MAX}, got {self.survive}")
         for one in fields(self):
             value = getattr(self, one.name)
             if isinstance(value, int | float) and not (value >= 0 and math.isfinite(value)):
-                raise UserError(f"{one.name} is a number from 0 on, not {value}")
+                raise UserError(f"{one.name} must be a non-negative number, got {value}")
         if not self.fails_every_s or not self.repaired_in_s:
-            raise UserError("machines fail after some time and are repaired in some time: neither is 0")
+            raise UserError("the time between failures and the repair time must both be greater than 0")
         if self.value_bytes > VALUE_BYTES_MAX:
             raise UserError(
-                f"a value has at most {VALUE_BYTES_MAX:,} bytes: keep larger data in a store, and its address here"
+                f"a value can have at most {VALUE_BYTES_MAX:,} bytes. Keep larger data in a database, and store a "
+                "reference to it in the cell."
             )
         if self.sessions > SESSIONS_MAX:
-            raise UserError(f"a cell has at most {SESSIONS_MAX:,} sessions: divide the clients over several cells")
+            raise UserError(
+                f"a cell can have at most {SESSIONS_MAX:,} sessions. Split the clients across several cells."
+            )
         self._check_distances(names)
 
     def _check_distances(self, names: tuple[str, ...]) -> None:
@@ -104,10 +109,12 @@ class Requirements:
         for a, b in self.round_trips_ms:
             for name in (a, b):
                 if name not in known:
-                    raise UserError(f"there is a distance to {name!r}, which is none of the sites: {', '.join(names)}")
+                    raise UserError(
+                        f"a round-trip time refers to the unknown site {name!r}. The sites are: {', '.join(names)}"
+                    )
         missing = [f"{a}-{b}" for a in names for b in names if a < b and (a, b) not in self.round_trips_ms]
         if missing:
-            raise UserError(f"the round trip between these sites is missing: {', '.join(missing)}")
+            raise UserError(f"the round-trip time between these sites is missing: {', '.join(missing)}")
 
     def distance_ms(self, a: str, b: str) -> float:
         """Return the round trip between two sites."""
@@ -118,10 +125,10 @@ def _both_ways(given: dict[tuple[str, str], float]) -> dict[tuple[str, str], flo
     out: dict[tuple[str, str], float] = {}
     for (a, b), trip in given.items():
         if a == b:
-            raise UserError(f"the distance of {a!r} to itself is always 0")
+            raise UserError(f"a round-trip time needs two different sites, got {a!r} twice")
         if not (trip >= 0 and math.isfinite(trip)):
-            raise UserError(f"a round trip is a number of milliseconds, not {trip}")
+            raise UserError(f"a round-trip time must be a non-negative number of milliseconds, got {trip}")
         if out.get((a, b), trip) != trip:
-            raise UserError(f"there are two round trips between {a} and {b}: {out[a, b]:g} and {trip:g} ms")
+            raise UserError(f"conflicting round-trip times between {a} and {b}: {out[a, b]:g} and {trip:g} ms")
         out[a, b] = out[b, a] = trip
     return out

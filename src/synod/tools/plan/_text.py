@@ -63,7 +63,9 @@ def _replicas(site: Site) -> str:
 
 def _times(plan: Plan) -> list[str]:
     own = f"{plan.needs.own_ms:.2g} ms"
-    lines = [f"Each takes {own} more, which the cell itself needs. Reads are linearizable; local ones travel nowhere."]
+    lines = [
+        f"Add {own} of processing time to each latency. Reads are linearizable; local reads have no network delay."
+    ]
     elsewhere = ", ".join(
         f"{site.name} {site.mean_write_ms_if_it_leads:.0f}"
         for site in plan.sites
@@ -71,8 +73,8 @@ def _times(plan: Plan) -> list[str]:
     )
     if elsewhere:
         lines.append(
-            f"The leader is best at {plan.leader}, where the mean write takes {plan.mean_write_ms:.0f} ms ({elsewhere}): "
-            "`synod transfer-leader --to ID` moves it."
+            f"Best leader site: {plan.leader}, with a mean write latency of {plan.mean_write_ms:.0f} ms "
+            f"({elsewhere}). Move the leader with `synod transfer-leader --to ID`."
         )
     return lines
 
@@ -86,13 +88,16 @@ def _failures(plan: Plan, together_s: float) -> list[str]:
         if abs(other.voters - cell.voters) <= 2
     )
     lines = [
-        f"Without a quorum for {down} a year, if each machine fails every {every}, is back after {back}, and fails alone.",
-        f"One such outage in {duration(cell.outage_every_s)}. With {others}.",
+        (
+            f"Expected downtime: {down} per year, if each machine fails independently every {every} and is repaired in "
+            f"{back}."
+        ),
+        f"Expect one outage in {duration(cell.outage_every_s)}. Downtime with {others}.",
     ]
     if together_s >= 2 * cell.down_s_per_year > 0:
         times = f"{together_s / cell.down_s_per_year:,.0f}"
         lines.append(
-            f"What hits all machines at once comes on top: {duration(together_s)} a year is {times} times as much."
+            f"Failures that affect every machine add {duration(together_s)} per year, which is {times} times as much."
         )
     return lines
 
@@ -100,17 +105,23 @@ def _failures(plan: Plan, together_s: float) -> list[str]:
 def _sizes(plan: Plan) -> list[str]:
     load, needs = plan.load, plan.needs
     is_asked = needs.writes_per_s or needs.reads_per_s
-    busy = f" As asked, the leader uses {load.core_share:.0%} of a core." if is_asked else ""
+    busy = f" At your load, the leader uses {load.core_share:.0%} of a CPU core." if is_asked else ""
     memory = f"{plan.memory_bytes / 2**20:,.0f} MiB"
     session_s = plan.session_timeout_ms / 1_000
     lines = [
-        f"Memory: {memory} for each replica, and twice that while it takes over a snapshot.",
-        f"At most {load.writes_per_s_max:,.0f} writes a second with {counted(needs.open_requests, 'request')} at a time.{busy}",
-        f"Timeouts: timing.election_timeout_ms = {plan.election_timeout_ms}, and sessions of {session_s:g} s or more.",
+        f"Memory: {memory} per replica, and twice that while it installs a snapshot.",
+        (
+            f"Throughput: at most {load.writes_per_s_max:,.0f} writes per second with "
+            f"{counted(needs.open_requests, 'concurrent request')}.{busy}"
+        ),
+        (
+            f"Timeouts: timing.election_timeout_ms = {plan.election_timeout_ms}, and a session timeout of at least "
+            f"{session_s:g} s."
+        ),
     ]
     if plan.lock_wait_s is not None and math.isfinite(plan.lock_wait_s):
         wait = f"{1_000 * plan.lock_wait_s:,.0f} ms"
         lines.append(
-            f"To take the lock, a client waits {wait} for other clients on average, besides a write and a read."
+            f"Lock contention: a client waits {wait} for other clients on average, plus one write and one read."
         )
     return lines

@@ -28,11 +28,11 @@ def command(*, seeds: int | None, jobs: int, start: int, seed: int | None, json:
     """
     refuse_without_checks()
     if seed is not None and seeds is not None:
-        raise UserError("give --seeds N to run many seeds, or --seed S to run one, not both")
+        raise UserError("pass either --seeds N to run many seeds, or --seed S to run one, not both")
     if seed is not None:
         return _one(seed, json=json)
     if seeds is None:
-        raise UserError("give --seeds N to run many seeds, or --seed S to run one")
+        raise UserError("pass --seeds N to run many seeds, or --seed S to run one")
     began = time.perf_counter()
     outcomes: list[Outcome] = []
     progress = _Progress(seeds)
@@ -144,9 +144,9 @@ def _report(outcomes: list[Outcome], elapsed: float, *, json: bool) -> int:
     for outcome in bad[:SHOWN_FAILURES_MAX]:
         sys.stdout.write(f"seed {outcome.seed}: {outcome.violation}\n    synod sim --seed {outcome.seed}\n")
     if silent:
-        sys.stdout.write(f"fault classes that never fired: {', '.join(silent)}; more seeds reach more\n")
+        sys.stdout.write(f"fault classes that never fired: {', '.join(silent)}; run more seeds to cover them")
     sys.stdout.write(
         f"{len(outcomes)} seeds, {len(bad)} violations; {virtual:.0f} simulated seconds in {seconds:.0f} core seconds "
-        f"({virtual / max(seconds, 0.001):.0f} times real time); {schedules} distinct schedules, {hourly} an hour\n"
+        f"({virtual / max(seconds, 0.001):.0f} times real time); {schedules} distinct schedules, {hourly} per hour\n"
     )
     return 1 if bad else 0

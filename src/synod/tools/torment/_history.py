@@ -132,11 +132,11 @@ def read_history(path: Path) -> Recorded:
             records.append(_record(path, number, line))
     first = records[0] if records else {}
     if first.get("event") != "torment":
-        raise UserError(f"{path} is not a history of `synod torment`, by its first line; nothing was judged")
+        raise UserError(f"{path} is not a history from `synod torment`. Nothing was checked.")
     if first.get("format") != FORMAT:
         raise UserError(
-            f"{path} has the format {first.get('format')}, and this version reads {FORMAT}: judge it with the version "
-            f"that wrote it; nothing was judged"
+            f"{path} has the format {first.get('format')}, but this version reads {FORMAT}. Nothing was checked. "
+            "Use the version that wrote it."
         )
     ended = records[-1].get("event") == "end"
     if not ended:
@@ -151,5 +151,5 @@ def _record(path: Path, number: int, line: bytes) -> Record:
     except (ValueError, KeyError):
         sound = False
     if not sound:
-        raise UserError(f"{path}: line {number} is not a line of a history; nothing was judged")
+        raise UserError(f"{path}: line {number} is not a valid history record. Nothing was checked.")
     return record

@@ -211,7 +211,7 @@ def _ip(*commands: str) -> None:
 def _run(*command: str, told: str = "") -> str:
     done = subprocess.run(command, input=told, capture_output=True, text=True, check=False)
     if done.returncode:
-        raise NotStarted(f"no network of namespaces: `{' '.join(command)}` says {done.stderr.strip()}")
+        raise NotStarted(f"cannot set up network namespaces: `{' '.join(command)}` failed: {done.stderr.strip()}")
     return done.stdout
 
 
@@ -222,4 +222,4 @@ def _enter(space: int) -> None:
 def _call(name: str, *arguments: int) -> None:
     """Call a function of the C library that Python 3.11 does not provide."""
     if getattr(ctypes.CDLL(None, use_errno=True), name)(*arguments):
-        raise NotStarted(f"no network of namespaces: {name}: {os.strerror(ctypes.get_errno())}")
+        raise NotStarted(f"cannot set up network namespaces: {name}: {os.strerror(ctypes.get_errno())}")

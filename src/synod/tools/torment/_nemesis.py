@@ -109,11 +109,11 @@ def chosen(wanted: str | None, missing: Mapping[str, str]) -> tuple[list[str], d
     faults = list(dict.fromkeys(name.strip() for name in wanted.split(",") if name.strip()))
     for fault in faults:
         if fault not in FAULTS:
-            raise UserError(f"--faults: there is no fault {fault!r}; there are {', '.join(FAULTS)}")
+            raise UserError(f"--faults: unknown fault {fault!r}. The faults are: {', '.join(FAULTS)}")
         if fault in out:
-            raise UserError(f"--faults: {fault} is impossible here: {out[fault]}; leave it out")
+            raise UserError(f"--faults: {fault} is not available here: {out[fault]}. Omit it.")
     if not faults:
-        raise UserError(f"--faults names none; there are {', '.join(FAULTS)}")
+        raise UserError(f"--faults is empty. The faults are: {', '.join(FAULTS)}")
     return faults, {}
 
 

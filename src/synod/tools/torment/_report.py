@@ -86,11 +86,11 @@ def report(recorded: Recorded, verdict: Verdict, *, as_json: bool, path: str | N
     lines += _lines(found)
     broken = {finding.promise for finding in verdict.findings}
     for promise, examined in verdict.examined.items():
-        lines.append(f"{'BROKEN' if promise in broken else 'holds '}      {promise} ({examined} facts)")
+        lines.append(f"{'BROKEN' if promise in broken else 'holds '}      {promise} ({examined} checks)")
         lines += [f"            {finding.what}" for finding in verdict.findings if finding.promise == promise]
-    lines.append(f"seed {found['seed']}: " + ("every promise holds" if verdict.holds else "PROMISES ARE BROKEN"))
+    lines.append(f"seed {found['seed']}: " + ("every guarantee holds" if verdict.holds else "GUARANTEES WERE VIOLATED"))
     if path is not None:
-        lines.append(f"the history is {path}; judge it again with: synod torment --check {path}")
+        lines.append(f"the history is in {path}; check it again with: synod torment --check {path}")
     sys.stdout.write("\n".join(lines) + "\n")
 
 
@@ -104,13 +104,15 @@ def _lines(found: dict[str, Any]) -> list[str]:
     lines += [f"NOT HERE    {fault}: {why}" for fault, why in found["not_here"].items()]
     if found["elections"] is not None:
         reasons = ", ".join(f"{reason} {count}" for reason, count in found["election_reasons"].items())
-        lines.append(f"elections   {found['elections']} won; reasons that replicas had to hold one: {reasons}")
+        lines.append(f"elections   {found['elections']} won; triggered by: {reasons}")
     if found["tls"]:
         lines.append(f"renewals    all certificates {found['renewals']} times, each time a step towards another CA")
     lines.append("operations  " + ", ".join(f"{op} {count}" for op, count in found["operations"].items()))
     lines.append(
-        f"outcomes    answered {found['answered']}, refused {found['refused']}, unknown {found['unknown']}, "
-        f"never answered {found['unanswered']}"
+        f"outcomes    succeeded {found['answered']}, rejected {found['refused']}, unknown {found['unknown']}, no "
+        f"response {found['unanswered']}"
     )
-    lines.append(f"longest gap {found['longest_gap_ms']} ms without any answer, from {found['longest_gap_at_s']:.3f} s")
+    lines.append(
+        f"longest gap {found['longest_gap_ms']} ms without any response, from {found['longest_gap_at_s']:.3f} s"
+    )
     return lines

@@ -128,14 +128,17 @@ def _network(options: Options, seed: int) -> Network:
         UserError: this machine or these options do not allow it.
     """
     if options.cell is not None and options.tls:
-        raise UserError("--tls is for a cell that torment starts itself: your login says whether one of yours uses TLS")
+        raise UserError(
+            "--tls cannot be combined with --cell. For an existing cell, your client config file decides whether "
+            "TLS is used."
+        )
     if options.network == "proxy":
         return FaultProxy(seed, encrypted=options.tls)
     if options.cell is not None:
-        raise UserError("--network is for a cell that torment starts itself: leave it out, or --cell")
+        raise UserError("--network cannot be combined with --cell")
     why = why_no_namespaces()
     if why is not None:
-        raise UserError(f"--network namespaces is impossible here: {why}; leave it out to use a proxy")
+        raise UserError(f"--network namespaces is not available here: {why}. Omit it to use a proxy.")
     return NetworkNamespaces()
 
 
@@ -386,11 +389,12 @@ class Run:
             left = until - time.monotonic()
             silent = (history.now() - history.last_answer) / 1e6
             fired = 0 if self._nemesis is None else sum(self._nemesis.fired.values())
-            text = (
-                f"{left:4.0f} s left" if left > 0 else "healing    "
-            ) + f"  {done} answers, {(done - before) / step:.0f}/s, {history.counts['unknown']} unknown, {fired} faults"
+            text = (f"{left:4.0f} s left" if left > 0 else "healing    ") + (
+                f"  {done} responses, {(done - before) / step:.0f}/s, {history.counts['unknown']} unknown, {fired} "
+                "faults"
+            )
             if silent > 1:
-                text += f", silent for {silent:.1f} s"
+                text += f", no response for {silent:.1f} s"
             if self._nemesis is not None and self._nemesis.now:
                 text += f"  [{self._nemesis.now}]"
             before = done
