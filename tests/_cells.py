@@ -137,7 +137,7 @@ def operated(*arguments: str, cell: str) -> subprocess.CompletedProcess[str]:
     def asked() -> subprocess.CompletedProcess[str] | None:
         done = synod(*arguments, cell=cell)
         no_leader = ("there is none", "nothing was changed")
-        return None if done.returncode == UNAVAILABLE and any(why in done.stderr for why in no_leader) else done
+        return None if done.returncode == UNAVAILABLE and any(why in done.stderr.lower() for why in no_leader) else done
 
     done = wait_for(asked, f"a leader for {' '.join(arguments)}")
     assert done is not None

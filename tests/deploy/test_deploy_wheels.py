@@ -113,7 +113,7 @@ def test_the_pure_wheel_runs_in_a_new_environment(new_python: Path, tmp_path: Pa
         check=False,
     )
     assert done.returncode == 0, done.stderr
-    assert "The audit holds." in done.stdout + done.stderr
+    assert "The audit passed." in done.stdout + done.stderr
 
 
 def test_the_compiled_wheel_runs_in_a_new_environment(new_python: Path, tmp_path: Path) -> None:

@@ -71,7 +71,7 @@ def test_with_a_majority_full_the_cell_reads_and_says_why_it_does_not_write(tmp_
         # A new client gets no session, and an error in bounded time.
         done = synod("set", "--cell", cell.hosts, "--timeout", "5", "/kept", "new")
         assert done.returncode == 3
-        assert "the disks of a majority of the replicas are full" in done.stderr
+        assert "a majority of the replicas have full disks" in done.stderr
         for disk in disks:
             subprocess.run(["mount", "-o", "remount,size=96m", str(disk)], check=True)
         wait_for(lambda: not any(cell.status(n)["read_only"] for n in range(3)), "a cell that writes")

@@ -79,7 +79,7 @@ def test_a_peer_whose_name_is_not_known_is_reported(tmp_path) -> None:
     peers = [*document["peers"], {"id": 2, "address": "db2.invalid:7101"}]
     config = write_config(tmp_path / "replica.toml", document | {"peers": peers, "insecure": True})
     assert synod("format", str(config)).returncode == 0
-    told, hosts = "db2.invalid has no address on this machine", document["listen"]["client"]
+    told, hosts = "cannot resolve db2.invalid on this machine", document["listen"]["client"]
     with (tmp_path / "log").open("w") as log:
         serving = subprocess.Popen([*SYNOD, "serve", str(config)], stderr=log)
     try:

@@ -185,7 +185,7 @@ def test_the_table_has_a_row_per_replica_and_names_the_silent_one() -> None:
     assert lines[1].endswith("1.2.3    1 of 2  -    1 min ago: replica 3 was silent")
     assert lines[2].split()[4] == "7"
     assert lines[3].split() == ["-", "127.0.0.1:2183", "unreachable"]
-    assert lines[4] == "replica 3 (peers at 127.0.0.1:7103) did not answer; no replica is connected to it"
+    assert lines[4] == "replica 3 (peer address 127.0.0.1:7103) did not respond; no replica is connected to it"
     assert silent_members(REPLICAS) == [
         {"id": 3, "peer_address": "127.0.0.1:7103", "connected_to": [], "silent_ms": None}
     ]
@@ -197,21 +197,21 @@ def test_the_table_has_a_row_per_replica_and_names_the_silent_one() -> None:
         (None, "replica 1 is connected to it"),
         (80, "replica 1 is connected to it"),
         (500, "replica 1 is connected to it"),
-        (501, "it is connected to replica 1, and has been silent for 1 s"),
-        (8_300, "it is connected to replica 1, and has been silent for 8 s"),
-        (130_000, "it is connected to replica 1, and has been silent for 2 min"),
+        (501, "it is connected to replica 1, but has been unresponsive for 1 s"),
+        (8_300, "it is connected to replica 1, but has been unresponsive for 8 s"),
+        (130_000, "it is connected to replica 1, but has been unresponsive for 2 min"),
     ],
 )
 def test_a_connected_member_that_does_not_answer_is_reported_as_silent(silent_ms: int | None, said: str) -> None:
     """A process that hangs stays connected, so the leader's measured silence decides."""
     peer = {"id": 2, "address": "127.0.0.1:7102", "connected": True, "lag": 0, "silent_ms": silent_ms}
     lines = table([row(1, peers=[peer], election_timeout_ms=500)], 200, now=100.0)
-    assert lines[-1] == f"replica 2 (peers at 127.0.0.1:7102) did not answer; {said}"
+    assert lines[-1] == f"replica 2 (peer address 127.0.0.1:7102) did not respond; {said}"
 
 
 def test_the_list_of_members_shows_silence(capsys: pytest.CaptureFixture[str]) -> None:
     """`member list` shows the silence of a hung member instead of its open connection."""
-    shown = (("yes", True, None), ("yes", True, 90), ("silent for 8 s", True, 8_300), ("no", False, None))
+    shown = (("yes", True, None), ("yes", True, 90), ("unresponsive for 8 s", True, 8_300), ("no", False, None))
     members = [
         {
             "id": id_,
@@ -330,7 +330,7 @@ def test_a_follower_that_hangs_is_reported_as_silent(cell) -> None:
         assert {m["id"]: m["silent_ms"] is not None for m in answer["members"]} == {
             n + 1: n != leader for n in range(3)
         }
-        assert "and has been silent for" in synod("status", cell=hosts).stdout
+        assert "but has been unresponsive for" in synod("status", cell=hosts).stdout
     wait_for(lambda: scrape(cell, leader).get(name, 9) < 0.5, "an answer")
     cell.wait_settled()
 

@@ -25,7 +25,7 @@ pytestmark = pytest.mark.slow
 
 NO_LEADER = (
     "or there is none;",
-    "serves; nothing was changed",
+    "is available. Nothing was changed",
     "does not lead; ask replica",
     "does not serve yet",
     "would have no quorum that is connected",  # it has just been elected, and not heard the others yet

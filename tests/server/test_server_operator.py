@@ -54,9 +54,12 @@ def test_the_next_leader_can_be_named(cell):
     before = leader(cell) + 1
     wanted = before % 3 + 1
     done = synod("transfer-leader", "--to", str(wanted), cell=cell.hosts)
-    assert done.stdout == f"replica {wanted} leads; it was replica {before}\n", done.stderr
+    assert done.stdout == f"replica {wanted} is now the leader (previously replica {before})\n", done.stderr
     assert leader(cell) + 1 == wanted
-    assert synod("transfer-leader", "--to", str(wanted), cell=cell.hosts).stdout == f"replica {wanted} leads already\n"
+    assert (
+        synod("transfer-leader", "--to", str(wanted), cell=cell.hosts).stdout
+        == f"replica {wanted} is already the leader\n"
+    )
     refused = synod("transfer-leader", "--to", "9", cell=cell.hosts)
     assert (refused.returncode, refused.stdout) == (1, "")
     assert "replica 9 is no voter" in refused.stderr
@@ -122,6 +125,6 @@ def test_a_cell_that_is_not_there(tmp_path):
     done = synod("transfer-leader", "--cell", "127.0.0.1:1", "--timeout", "0.5")
     assert (done.returncode, done.stdout) == (3, "")
     assert done.stderr == (
-        "synod: no replica of 127.0.0.1:1 answers; nothing was changed: is the cell running? "
-        "Other replicas can be named with --cell or SYNOD_CELL\n"
+        "synod: no replica of 127.0.0.1:1 responds. Nothing was changed. Is the cell running? "
+        "To use other replicas, pass --cell or set SYNOD_CELL.\n"
     )

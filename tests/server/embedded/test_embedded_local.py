@@ -144,7 +144,7 @@ def test_a_local_cell_refuses_operators_commands():
             check=False,
         )
     assert done.returncode == 2
-    assert "have no HTTP, which operators' commands need" in done.stderr
+    assert "have no HTTP port, which admin commands need" in done.stderr
 
 
 def test_a_local_cell_leaves_the_garbage_collector_alone():

@@ -58,7 +58,9 @@ def test_a_lock_shows_its_holder_and_waiters_and_can_be_broken(cell):
         found = page(cell, "locks?path=" + quote("/locks/a", safe=""))["locks"][0]
         assert (found["queue"][0]["name"], found["token"]) == ("<b>import</b>", lock.fencing_token)
         shown = typed("locks", "/locks/a", cell=cell.hosts).stdout
-        assert f"token {lock.fencing_token}, its holder came " in shown, "it may have held the lock for less long"
+        assert f"token {lock.fencing_token}, requested by its holder " in shown, (
+            "it may have held the lock for less long"
+        )
         assert f"holds  <b>import</b> {socket.gethostname().partition('.')[0]}:{os.getpid()}" in shown
         done = typed("locks", "/locks/a", "--break", "--why", "hangs\nforged", cell=cell.hosts)
         assert (done.returncode, done.stdout.splitlines()[0]) == (0, "no client holds this lock"), done
@@ -98,7 +100,7 @@ async def test_two_tasks_that_wait_for_each_other_are_named(cell):
         ]
         found = await asyncio.to_thread(wait_for, lambda: waits(cell), "a look that finds them")
         assert [title[1:] for title in found] == [["/locks/x", "/locks/y"]]
-        said = "stuck: the holders of /locks/x and /locks/y wait for each other"
+        said = "deadlock: the holders of /locks/x and /locks/y wait for each other"
         await asyncio.to_thread(
             wait_for, lambda: said in typed("locks", cell=cell.hosts).stdout, "the same in a terminal"
         )
@@ -135,7 +137,7 @@ def test_a_path_below_a_hidden_directory_is_found_only_by_those_who_know_it(cell
             assert page(cell, "locks?find=merger")["locks"] == []
             assert page(cell, "tree?find=merger")["paths"] == []
             assert page(cell, "tree?find=/team/merger")["paths"][:2] == ["/team/merger", "/team/merger/plan"]
-            assert "your login may not read this lock" in typed("locks", "/team", cell=cell.hosts).stdout
+            assert "your credentials cannot read this lock" in typed("locks", "/team", cell=cell.hosts).stdout
 
 
 def test_a_busy_lock_stays_in_the_list(cell):
@@ -390,5 +392,5 @@ def test_the_commands_say_when_the_replica_hears_no_majority(tmp_path):
         for number in (1, 2):
             cell.processes.kill(number)
         wait_for(lambda: not page(cell, "now")["readable"], "the replica misses the others")
-        assert "hears no majority" in typed("locks", cell=cell.hosts).stdout
+        assert "cannot reach a majority" in typed("locks", cell=cell.hosts).stdout
         assert json.loads(typed("services", "--json", cell=cell.hosts).stdout)["readable"] is False

@@ -38,7 +38,7 @@ async def test_a_running_instance_tries_a_value_before_it_is_published(tmp_path)
         )
         assert shop.now.discount == 10
         refused = await running.operate("settings", path=PATH, values={"discount": "much"})
-        assert "nothing was published" in refused["error"]
+        assert "nothing was published" in refused["error"].lower()
         assert "discount" in refused["error"]
         late = await running.operate("settings", path=PATH, values={"discount": 20}, seen=0)
         assert "no longer at 0" in late["error"]
@@ -91,6 +91,6 @@ async def test_requests_that_name_nothing_are_refused(tmp_path):
     """Nothing is published, and the answer says what is missing."""
     async with replica(tmp_path, edit=edit) as running:
         for asked in ({}, {"path": PATH}, {"path": PATH, "values": [1]}, {"path": PATH, "back": "x"}):
-            assert "nothing was published" in (await running.operate("settings", **asked))["error"]
+            assert "nothing was published" in (await running.operate("settings", **asked))["error"].lower()
         alone = await running.operate("settings", path=PATH, values={"discount": 1})
         assert (alone["is_published"], alone["tried_by"]) == (True, "")

@@ -115,7 +115,7 @@ def test_a_route_that_is_lost_during_a_backup_is_not_blamed_on_the_disk(good, tm
     answer = Mock(status=200, headers={"Content-Length": len(good)}, read=read)
     monkeypatch.setattr("synod.tools.cli._backup.find_replicas", lambda *_: [Mock(id=1)])
     monkeypatch.setattr("synod.tools.cli._backup.connected", lambda *_: Mock(stream=lambda *_: answer))
-    with pytest.raises(OutcomeUnknown, match=r"broke off .*No route to host"):
+    with pytest.raises(OutcomeUnknown, match=r"was interrupted .*No route to host"):
         make_backup("", str(tmp_path / "b"), force=False, timeout=1, as_json=False)
 
 
@@ -177,7 +177,7 @@ def test_a_backup_newer_than_the_clock_is_refused(good, tmp_path, monkeypatch):
     """The new cell would repeat fencing tokens that the old one issued after the backup."""
     config = write_config(tmp_path / "replica.toml", config_document(tmp_path))
     monkeypatch.setattr("time.time", lambda: -1.0)
-    with pytest.raises(UserError, match="the clock of this machine is behind that"):
+    with pytest.raises(UserError, match="clock shows an earlier time"):
         begin_replica(written(tmp_path / "good", good), load_config(str(config), ()))
     assert not (tmp_path / "data").exists()
 
@@ -192,7 +192,7 @@ def test_a_restore_warns_if_the_tokens_of_the_backup_are_ahead_of_the_clock(is_a
     target = ("--data-dir", str(tmp_path / "cell")) if is_local else (str(config),)
     done = synod("restore", written(tmp_path / "b", file_of(tree)), *target)
     assert done.returncode == 0, done.stderr
-    assert done.stderr.count("repeats the fencing tokens") == is_ahead
+    assert done.stderr.count("will reissue the fencing tokens") == is_ahead
 
 
 def test_a_restore_interrupted_by_a_power_cut_can_be_repeated(good, tmp_path):
@@ -240,16 +240,16 @@ def test_usage_errors_with_a_valid_backup(good, tmp_path):
     config = str(write_config(tmp_path / "replica.toml", document))
     same = str(write_config(tmp_path / "same.toml", document | {"cell_id": CELL}))
     for command, code, said in (
-        (("restore", path), 2, "restore wants one of"),
-        (("restore", path, config, "--cell", "127.0.0.1:1"), 2, "restore wants one of"),
+        (("restore", path), 2, "restore needs exactly one of"),
+        (("restore", path, config, "--cell", "127.0.0.1:1"), 2, "restore needs exactly one of"),
         (("restore", str(tmp_path / "none"), config), 2, "cannot be read"),
-        (("restore", path, same), 2, "names the same cell"),
+        (("restore", path, same), 2, "has the same cell_id"),
         (("restore", path, "--cell", "127.0.0.1:1", "--below", "/none"), 2, "holds nothing at /none"),
         (("verify", str(tmp_path / "none")), 2, "cannot be read"),
         (("verify", str(tmp_path)), 2, "no data directory"),
         (("backup", "--cell", "127.0.0.1:1", "--timeout", "1", str(tmp_path / "x")), 3, "no replica of"),
         (("backup", "--cell", "127.0.0.1:1", str(tmp_path)), 2, "is a directory"),
-        (("backup", "--cell", "127.0.0.1:1", path), 2, "exists already, and was left as it is"),
+        (("backup", "--cell", "127.0.0.1:1", path), 2, "already exists and was not changed"),
         (("backup", "--cell", "127.0.0.1:1", "--timeout", "1", "--force", path), 3, "no replica of"),
     ):
         before = contents(tmp_path)
@@ -263,7 +263,7 @@ def test_usage_errors_with_a_valid_backup(good, tmp_path):
     done = synod("restore", path, "--data-dir", str(tmp_path / "new"), "--client-port", str(free_ports(1)[0]))
     assert done.returncode == 0, done.stderr
     again = synod("restore", path, "--data-dir", str(tmp_path / "new"))
-    assert (again.returncode, "holds a cell already" in sentence(again.stderr)) == (2, True)
+    assert (again.returncode, "already holds a cell" in sentence(again.stderr)) == (2, True)
 
 
 # -- data directories --------------------------------------------------------------------------------------------
@@ -537,7 +537,7 @@ async def test_sequential_znodes_go_on_after_a_restore(capsys, present):
                 await cell.create(path)
             await OnlineRestore(cell, wanted, "/", force=True).run()
             assert await cell.create("/orders/order-", sequential=True) == "/orders/order-0000000701"
-    assert "/times: the next sequential znode there gets the number 1" in capsys.readouterr().err
+    assert "/times: the next sequential child will get the number 1" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(
@@ -669,7 +669,7 @@ def test_a_restore_that_lowers_fencing_tokens_prints_a_warning(tmp_path):
     with RealCell(tmp_path / "cell", replicas=1, settings=SETTINGS) as cell, BlockingCell(cell.hosts) as client:
         done = synod("restore", written(tmp_path / "b", file_of(tree)), "--cell", cell.hosts)
         assert (done.returncode, "1 created" in done.stdout) == (0, True), done.stderr
-        assert "that of the backup is 1000000000" in sentence(done.stderr)
+        assert "the backup's is 1000000000" in sentence(done.stderr)
         assert client.get("/a")[0] == b"1"
         mine = str(tmp_path / "mine")
         assert synod("backup", "--cell", cell.hosts, mine).returncode == 0

@@ -99,7 +99,7 @@ def test_init_prints_what_to_copy_where(run: Run, tmp_path: Path, monkeypatch: p
     """It prints three lines. A second run changes nothing."""
     monkeypatch.chdir(tmp_path)
     code, out, err = run("init", "prod", "db1", "db2", "db3")
-    assert (code, err) == (0, "then, on each machine: sudo synod install FILE\n")
+    assert (code, err) == (0, "next, run this on each machine: sudo synod install FILE\n")
     assert re.findall(r"^(\S+) ", out, flags=re.MULTILINE) == ["prod/ca/", "prod/db1.tar", "prod/admin/client.toml"]
     assert "(likewise 2 and 3)" in out
     before = (tmp_path / "prod" / "ca" / "ca.key").read_bytes()
@@ -314,7 +314,7 @@ def test_the_advice_for_a_readable_key_keeps_it_readable_to_the_service(
         os.chown(key, 0, gid)
         key.chmod(0o644)
         out = run("certs", "check", tmp_path / "replica.toml")[1]
-        assert f"run `sudo chown {root} {key} && sudo chmod 640 {key}`" in out
+        assert f"Run `sudo chown {root} {key} && sudo chmod 640 {key}`" in out
     key.chmod(0o640)
     assert run("certs", "check", tmp_path / "replica.toml")[0] == 0
 
@@ -377,19 +377,21 @@ def test_install_refuses_the_files_of_another_replica(run: Run, made: Path, tmp_
         code, out, err = run("install", made / f"127.0.0.{number}.tar", "--no-service", "--root", root)
         assert (code, out) == (2, "")
         assert re.search(told, sentence(err)), err
-        assert "nothing was changed" in err
+        assert "Nothing was changed" in err
         assert contents(root) == before
 
     root = tmp_path / "machine"
     install(made / "127.0.0.1.tar", root, service=False)
     refused(2, root, "this machine is replica 1 .* belongs to synod://.*/replica/2")
     shutil.rmtree(root / "etc")
-    refused(2, root, "has the data of replica 1 .*, and this would be replica 2")
+    refused(2, root, "holds the data of replica 1 .*, but this file is for replica 2")
     install(made / "127.0.0.1.tar", root, service=False)
     shutil.rmtree(root / "var")
-    refused(1, root, "this machine was replica 1, and its data in .* is gone; .*`synod member replace 1 --bundle DIR`")
+    refused(1, root, "this machine was replica 1, but its data in .* is gone. .*`synod member replace 1 --bundle DIR`")
     refused(
-        1, root, "if it runs with its data elsewhere, as in a container, replace ca.pem, replica.pem and replica.key"
+        1,
+        root,
+        "If the replica keeps its data elsewhere, such as in a container, replace ca.pem, replica.pem and replica.key",
     )
 
 
@@ -399,7 +401,7 @@ def test_install_of_a_replica_that_joins_later(run: Run, made: Path, tmp_path: P
     file, root = bundle.issue_replica(machine), tmp_path / "machine"
     code, _, err = run("install", file, "--no-service", "--root", root)
     assert code == 2
-    assert "write what `synod member add` prints there first" in sentence(err)
+    assert "first save the output of `synod member add`" in sentence(err)
     config = root / "etc" / "synod" / "replica.toml"
     config.parent.mkdir(parents=True)
     first = unpacked(made / "127.0.0.1.tar")["replica.toml"]
@@ -420,7 +422,7 @@ def test_install_refuses_a_joined_replica_that_lost_its_data(run: Run, made: Pat
     shutil.rmtree(root / "var")
     bundle.issue_replica(machine, renews=True)
     code, _, err = run("install", file, "--no-service", "--root", root)
-    assert (code, "this machine was replica 4, and its data in" in sentence(err)) == (2, True)
+    assert (code, "this machine was replica 4, but its data in" in sentence(err)) == (2, True)
     assert not (root / "var").exists()
 
 
@@ -455,11 +457,11 @@ def test_install_refuses_a_file_from_before_a_change_of_the_ca(
         install(stale, root, service=False)
         monkeypatch.setattr(_issue, "_BACKDATED", timedelta(hours=24 - step))  # simulates the time between two steps
         code, _, err = run("certs", "new-ca", made)
-        assert (code, "the cell was not reached" in err) == (0, step == 2), "logins may be locked out by the second one"
+        assert (code, "the cell is unreachable" in err) == (0, step == 2), "logins may be locked out by the second one"
         install(made / "127.0.0.1.tar", root, service=False)
         before = contents(root)
         code, _, err = run("install", stale, "--no-service", "--root", root)
-        assert (code, "is older than the certificate that this machine has" in sentence(err)) == (2, True), step
+        assert (code, "is older than the installed certificate" in sentence(err)) == (2, True), step
         assert contents(root) == before
 
 
@@ -487,13 +489,13 @@ def test_a_cell_with_configs_of_its_own_gets_no_second_replica(run: Run, tmp_pat
     made, root, cell_id = tmp_path / "own", tmp_path / "machine", "ab" * 16
     code, out, _ = run("init", made, "127.0.0.1", "127.0.0.2", "--cell-id", cell_id)
     assert (code, "  certificate and key of replica 1" in out) == (0, True)
-    beside = "replace ca.pem, replica.pem and replica.key beside its config by those of the .tar"
+    beside = "replace ca.pem, replica.pem and replica.key next to its config with the files from the .tar"
     for command in (("renew",), ("new-ca",), ("replica", 1, "127.0.0.1")):
         code, _, err = run("certs", *command, "--bundle", made)
         assert (code, beside in err, "synod install FILE" in err) == (0, True, False), err
     assert set(unpacked(made / "127.0.0.1.tar")) == {"ca.pem", "replica.pem", "replica.key"}
     code, _, err = run("install", made / "127.0.0.1.tar", "--no-service", "--root", root)
-    assert (code, beside in sentence(err), "nothing was changed" in err) == (2, True, True)
+    assert (code, beside in sentence(err), "Nothing was changed" in err) == (2, True, True)
     assert not root.exists()
 
     # A replica that joins later gets its config from the cell, and is installed.
@@ -503,10 +505,11 @@ def test_a_cell_with_configs_of_its_own_gets_no_second_replica(run: Run, tmp_pat
     assert "a replica's certificate, without a config" in run("certs", "check", made / "127.0.0.1.tar")[1]
     err = run("certs", "renew", made)[2]
     assert (
-        f"has not set up 127.0.0.1 and 127.0.0.2: there, {beside}. On the others run `sudo synod install FILE`" in err
+        f"has not set up 127.0.0.1 and 127.0.0.2. For each of those replicas, {beside}. On the other machines, run `sudo synod install FILE`"
+        in err
     )
     code, _, err = run("restore", backup_of(Bundle.open(made), tmp_path / "b"), "--bundle", made)
-    assert (code, "has not set up 127.0.0.1, 127.0.0.2: there, first disable the service" in err) == (0, True), err
+    assert (code, "has not set up 127.0.0.1, 127.0.0.2. There, first disable the service" in err) == (0, True), err
 
 
 @pytest.fixture
@@ -546,7 +549,7 @@ def test_a_change_whose_file_cannot_be_written_names_the_next_step(
     """The cell has the new member by then, and `synod member add` would be refused."""
     monkeypatch.setattr(_member, "change", lambda *_: answered(4, "127.0.0.4"))
     monkeypatch.setattr(Bundle, "add_config", lambda *_, **__: (_ for _ in ()).throw(OSError(28, "No space left")))
-    with pytest.raises(OutcomeUnknown, match=r"`synod member replace 4 --bundle .*` writes the file"):
+    with pytest.raises(OutcomeUnknown, match=r"`synod member replace 4 --bundle .*` to write the file"):
         _member.for_machine("", str(made), "member-add", {"id": 4, "address": "127.0.0.4:7101"}, 1)
 
 
@@ -621,7 +624,7 @@ def test_install_says_which_config_it_cannot_use(run: Run, made: Path, tmp_path:
     install(made / "127.0.0.1.tar", tmp_path, service=False)
     text = config.read_text()
     for changed, told in (
-        (text.replace('"replica.pem"', '"own.pem"'), "names other files of certificates"),
+        (text.replace('"replica.pem"', '"own.pem"'), "uses certificate files other than"),
         (text.replace("[listen]", "[listen"), "cannot be used"),
     ):
         config.write_text(changed)
@@ -712,7 +715,7 @@ def test_a_renewed_file_makes_no_new_replica(run: Run, made: Path, tmp_path: Pat
     root = tmp_path / "machine"
     assert run("certs", "renew", made)[0] == 0
     code, _, err = run("install", made / "127.0.0.1.tar", "--no-service", "--root", root)
-    assert (code, "`synod certs replica ID HOST` writes a file with the config" in sentence(err)) == (2, True)
+    assert (code, "`synod certs replica ID HOST` writes a file that includes the config" in sentence(err)) == (2, True)
     assert not root.exists()
     assert run("certs", "replica", 1, "127.0.0.1", "--bundle", made)[0] == 0
     assert run("install", made / "127.0.0.1.tar", "--no-service", "--root", root)[0] == 0
@@ -756,7 +759,7 @@ def test_install_refuses_a_port_that_another_process_has(made: Path) -> None:
     with socket.socket() as other:
         other.bind((config.client.host, config.client.port))
         other.listen()
-        with pytest.raises(UserError, match=r"is in use by another process.* Nothing was changed: if that process is"):
+        with pytest.raises(UserError, match=r"is in use by another process.* Nothing was changed. If that process is"):
             _install._check_unused(config)
 
 
@@ -825,7 +828,7 @@ def test_a_tls_cell_that_lost_all_disks_is_restored_from_a_backup(run: Run, made
     assert new.cell_id != old.cell_id
     assert (made / "admin" / "client.toml").read_bytes() == login
     code, _, err = run("install", made / "127.0.0.1.tar", "--root", roots[0])
-    told = re.search(r"if its data is not needed, run `(.*)`, and then this again", sentence(err))
+    told = re.search(r"If you do not need that data, run `(.*)`, then run this command again", sentence(err))
     assert code == 2
     assert told is not None
     assert told[1] == f"sudo systemctl stop synod && sudo find {roots[0] / 'var/lib/synod'} -mindepth 1 -delete"
@@ -845,7 +848,7 @@ def test_a_tls_cell_that_lost_all_disks_is_restored_from_a_backup(run: Run, made
     new.issue_replica(new.machines[0])
     shutil.rmtree(roots[0])
     code, _, err = run("install", made / "127.0.0.1.tar", "--root", roots[0])
-    assert (code, "begins with a backup" in sentence(err)) == (2, True)
+    assert (code, "must start from a backup" in sentence(err)) == (2, True)
     assert not roots[0].exists()
 
 
@@ -861,7 +864,7 @@ def test_a_restored_cell_has_the_members_that_the_old_one_had(run: Run, made: Pa
     assert load_identity(RealFileSystem(), str(tmp_path / "data")).needs_snapshot, "a container has only these files"
     (tmp_path / "backup.synod").unlink()
     code, _, err = run("format", tmp_path / "replica.toml", "--set", f"data_dir={tmp_path / 'other'}")
-    assert (code, "begins with a backup" in sentence(err)) == (2, True)
+    assert (code, "must start from a backup" in sentence(err)) == (2, True)
 
 
 def test_a_restored_cell_has_the_names_that_its_logins_use(run: Run, tmp_path: Path) -> None:
@@ -886,12 +889,12 @@ def test_a_second_restore_of_the_same_backup_can_leave_machines_out(run: Run, ma
     Bundle.open(made).with_member(4, "127.0.0.4")
     before = contents(made)
     code, _, err = run("restore", file, "--bundle", made, "--machine", "db1")
-    assert (code, "db1 is no machine of this cell; nothing was changed" in sentence(err)) == (2, True)
+    assert (code, "db1 is not a machine of this cell. Nothing was changed" in sentence(err)) == (2, True)
     assert contents(made) == before
     there = [f"127.0.0.{number}" for number in (2, 3, 4)]
     code, out, err = run("restore", file, "--bundle", made, *(word for host in there for word in ("--machine", host)))
     assert (code, out.split()) == (0, [str(made / f"{host}.tar") for host in there])
-    assert "run this again with --machine HOST for each of the others" in err
+    assert "run this command again with --machine HOST for each remaining machine" in err
     assert [peer.id for peer in load_config(str(machine(made, tmp_path, 4))).peers] == [2, 3, 4]
 
 
@@ -927,7 +930,7 @@ def test_a_restored_cell_has_one_replica_on_each_machine(run: Run, made: Path, t
     bundle.without(bundle.machines[2:]).with_member(2, "127.0.0.3")
     before = contents(made)
     code, _, err = run("restore", file, "--bundle", made)
-    told = re.search(r"nothing was changed: add (.*) for a cell", sentence(err))
+    told = re.search(r"Nothing was changed. Add (.*) for a cell", sentence(err))
     assert (code, told is not None) == (2, True), err
     assert told is not None
     assert contents(made) == before
@@ -1048,7 +1051,7 @@ def test_install_without_root_is_refused(run: Run, made: Path, monkeypatch: pyte
     monkeypatch.setattr(_install.os, "geteuid", lambda: 1000)
     code, _, err = run("install", made / "127.0.0.1.tar")
     assert code == 2
-    assert "run it with sudo" in sentence(err)
+    assert "Run it with sudo" in sentence(err)
 
 
 @pytest.mark.parametrize("how", ["no tar", "cut", "missing", "no key"])
@@ -1234,7 +1237,7 @@ def test_three_machines_become_a_cell(
             moved = synod("member", "move", "4", f"{other}:7101", "--bundle", str(made), environment=login)
             assert (moved.returncode, moved.stdout) == (0, f"{made}/{other}.tar\n"), moved.stderr
         assert not (made / f"{host}.tar").exists()
-        with pytest.raises(UserError, match=r"keeps its data, .* nothing was changed"):
+        with pytest.raises(UserError, match=r"its data is not in .* Nothing was changed"):
             install(made / f"{other}.tar", tmp_path / other, service=False)
         assert not (tmp_path / other).exists()
         shutil.copytree(tmp_path / host / "var", tmp_path / other / "var")
@@ -1474,7 +1477,7 @@ def test_a_new_ca_waits_for_renewed_token_logins(
     assert (code, "the logins of app do not know the new CA" in sentence(err)) == (2, True)
     assert contents(bundle.directory) == before
     code, out, _ = run("certs", "check", "app.toml")
-    assert (code, "does not know the CA" in out) == (1, True)
+    assert (code, "does not trust the current CA" in out) == (1, True)
 
     # An older copy of the operator's login, in a directory without that of the cell, does not know the new CA.
     (tmp_path / "home").mkdir()

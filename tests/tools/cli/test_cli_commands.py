@@ -219,7 +219,7 @@ def test_a_command_for_unix_is_rejected_on_windows_before_it_is_imported(run, mo
     monkeypatch.setattr("synod.tools.cli._app.IS_POSIX", False)
     monkeypatch.setitem(sys.modules, "synod.tools.cli._install", None)
     done = run("install", "synod.tar")
-    assert (done.code, sentence(done.err)) == (2, "`synod install` needs Linux or macOS: use WSL")
+    assert (done.code, sentence(done.err)) == (2, "`synod install` needs Linux or macOS. On Windows, use WSL.")
 
 
 def test_version_says_which_core_runs(run):
@@ -276,12 +276,12 @@ def test_a_command_for_a_cell_loads_only_what_a_client_needs(hosts, words):
     ],
 )
 def test_usage_errors_end_with_2(run, arguments, named):
-    """One sentence says what is wrong and where to find help, and that nothing was done."""
+    """One sentence says what is wrong and where to find help."""
     done = run(*arguments)
     assert (done.code, done.out) == (2, b"")
     said = sentence(done.err)
     assert named in said
-    assert "nothing was done" in said
+    assert "-h` for usage" in said or "put `--` before it" in said
     assert re.search(r"`synod( \w+)? -h`", said)
 
 
@@ -320,7 +320,7 @@ def test_without_arguments_the_help_is_shown(run):
     """New users see the commands."""
     done = run()
     assert done.code == 2
-    assert "Commands:" in done.err + done.out.decode()
+    assert "Get started:" in done.err + done.out.decode()
 
 
 # -- the tree ----------------------------------------------------------------------------------------------------
@@ -402,7 +402,7 @@ def test_rm_of_a_whole_tree(run, root):
         run("create", f"{root}{path}")
     refusal = run("rm", f"{root}/a")
     assert refusal.code == 1
-    assert "has children; nothing was changed: give -r" in sentence(refusal.err)
+    assert "has children. Nothing was changed. Pass -r" in sentence(refusal.err)
     assert run("rm", "-r", f"{root}/a").code == 0
     assert run("ls", root).out == b""
 
@@ -412,7 +412,7 @@ def test_missing_parents_are_named_or_created(run, root):
     path = f"{root}/a/b/c"
     done = run("create", path, "x")
     assert (done.code, done.out) == (1, b"")
-    assert f"create {path}: the znode {root}/a above it does not exist; nothing was changed" in sentence(done.err)
+    assert f"create {path}: the parent znode {root}/a does not exist. Nothing was changed" in sentence(done.err)
     assert run("create", "-p", path, "x") == (0, f"{path}\n".encode(), "")
     assert run("get", path).out == b"x\n"
     assert run("get", f"{root}/a").out == b"\n"
@@ -480,22 +480,22 @@ def test_what_the_cell_refuses_ends_with_1(run, root, arguments, why):
         (["get", "no-slash"], "no-slash"),
         (["get", "/a//b"], "/a//b"),
         (["create", "/a/"], "/a/"),
-        (["rm", "/"], "the root cannot be deleted"),
+        (["rm", "/"], "the root znode cannot be deleted"),
         (["get", "/a", "--timeout", "-1"], "--timeout"),
         (["lock", "/a", "--session-timeout", "-1", "--", "true"], "--session-timeout"),
         (["member", "add", "4", "nowhere"], "the address is HOST:PORT, not 'nowhere'"),
         (["member", "add", "4", "127.0.0.1:1", "--client", "2181"], "--client is HOST:PORT, not '2181'"),
-        (["set", "/a"], "set wants a VALUE, - for standard input, or --file; nothing was changed"),
+        (["set", "/a"], "set needs a VALUE, - for standard input, or --file. Nothing was changed"),
         (["set", "/a", "-5"], "put `--` before it"),
-        (["set", "/a", "x", "--file", "y"], "give a VALUE or --file, not both"),
+        (["set", "/a", "x", "--file", "y"], "pass either a VALUE or --file, not both"),
         (["set", "/a", "--file", "/nowhere/y"], "/nowhere/y cannot be read: No such file"),
-        (["set", "/a", "xyz", "--hex"], "--hex wants hexadecimal digits"),
+        (["set", "/a", "xyz", "--hex"], "--hex needs hexadecimal digits"),
         (["get", "/a", "--cell", "127.0.0.1:port"], "has an invalid port"),
         (["get", "/a", "--cell", ""], "contains no address"),
         (["get", "/a", "--cell", "127.0.0.1:2181//chroot"], "invalid chroot"),
         (["status", "--cell", "127.0.0.1:99999"], "has an invalid port"),
-        (["format"], "format wants a CONFIG, or --new-cell"),
-        (["sim"], "give --seeds N"),
+        (["format"], "format needs a CONFIG, or --new-cell"),
+        (["sim"], "pass --seeds N"),
         (["sim", "--seed", "1", "--seeds", "3"], "not both"),
     ],
 )
@@ -516,7 +516,7 @@ def test_a_value_over_the_limit_is_refused(run, root, command, size):
     path = root if command == "set" else f"{root}/large"
     done = run(command, path, "-", stdin=b"x" * size)
     assert (done.code, done.out) == (2, b"")
-    assert f"the value has {size} bytes and the limit is {VALUE_BYTES_MAX}; nothing was sent" in sentence(done.err)
+    assert f"the value has {size} bytes, but the limit is {VALUE_BYTES_MAX}. Nothing was sent" in sentence(done.err)
     assert run("ls", root).out == b""
     assert run("get", root).out == b"\n"
     assert run(command, path, "-", stdin=b"x" * VALUE_BYTES_MAX).code == 0
@@ -531,7 +531,7 @@ def test_an_unreachable_cell_ends_with_3(run, command):
     done = run(*command, "--timeout", "0.2", cell=nobody)
     assert (done.code, done.out) == (3, b"")
     assert f"cannot connect to any replica of {nobody}" in sentence(done.err)
-    assert "--cell or SYNOD_CELL" in done.err
+    assert "--cell or set SYNOD_CELL" in done.err
     assert time.monotonic() - began < 8  # the default is 10 s
 
 
@@ -543,7 +543,7 @@ def test_an_unreachable_cell_is_reported_before_the_timeout(words, number):
     nobody = f"127.0.0.1:{free_ports(1)[0]}"
     words = [*SYNOD, command, "--cell", nobody, "--timeout", "600", *rest]
     with started(words, stderr=subprocess.PIPE, env=clean_environment()) as waiting:
-        said = f"no replica of {nobody} serves yet ({nobody}: Connection refused); trying again for 600 s"
+        said = f"no replica of {nobody} is available yet ({nobody}: Connection refused); retrying for 600 s"
         assert sentence(waiting.stderr.readline().decode()) == said
         assert waiting.poll() is None
         waiting.send_signal(number)
@@ -748,7 +748,7 @@ def test_up_reports_dead_replicas_before_it_gives_up(tmp_path, monkeypatch, caps
         stop_all(up._processes.values(), 10)
     err = capsys.readouterr().err
     assert [f"replica {i} ended with -9" in err for i in (1, 2, 3)] == [True, True, False]
-    assert err.endswith("synod: the cell has lost its majority for good\n")
+    assert err.endswith("synod: the cell has lost its majority: too many replicas have exited\n")
 
 
 def test_up_does_not_restart_a_replica_whose_identity_file_has_grown(tmp_path, monkeypatch):
@@ -813,11 +813,11 @@ def test_up_runs_a_cell_and_continues_with_its_data(tmp_path):
     for wrong, why in (
         (
             ("--replicas", "1", "--client-port", str(port)),
-            "holds a cell of 3 replicas, not of 1: run it with --replicas 3",
+            "holds a cell of 3 replicas, not 1. Run it with --replicas 3",
         ),
         (
             ("--replicas", "3", "--client-port", "1"),
-            f"holds a cell at client port {port}, not 1: run it with --client-port",
+            f"holds a cell at client port {port}, not 1. Run it with --client-port",
         ),
     ):
         done = synod("up", *wrong, "--data-dir", str(directory))
@@ -836,7 +836,7 @@ def test_up_runs_a_cell_and_continues_with_its_data(tmp_path):
         code, err = up.end()
         assert code == 3
         assert "replica 1 ended with -9" in err
-        assert err.splitlines()[-1] == "synod: the cell has lost its majority for good"
+        assert err.splitlines()[-1] == "synod: the cell has lost its majority: too many replicas have exited"
         assert all(_is_gone(row["pid"]) for row in said["replicas"])
 
 
@@ -928,7 +928,7 @@ def test_up_judges_by_the_members_of_the_cell(tmp_path):
             assert (code, "majority" in err) == (0, False), err
             fourth.terminate()
     with Upped(*numbers) as up:
-        wait_for(lambda: "waits for a replica that does not run here (4)" in up.said(), "a word about the other one")
+        wait_for(lambda: "Waiting for a replica that does not run here (4)" in up.said(), "a word about the other one")
         with started(elsewhere, stderr=subprocess.DEVNULL) as fourth:
             said = up.announced()
             assert [row["id"] for row in said["replicas"]] == [3]
@@ -937,7 +937,7 @@ def test_up_judges_by_the_members_of_the_cell(tmp_path):
                 assert cell.exists("/kept")
             operated("member", "remove", "3", cell=hosts)
             assert up.process.wait(timeout=PATIENCE_S) == 0
-            assert "nothing is left to run" in up.said()
+            assert "nothing left to run" in up.said()
             fourth.terminate()
     done = synod("up", *numbers)
     assert done.returncode == 2
@@ -994,7 +994,7 @@ def test_up_does_not_format_a_replica_that_lost_its_data(tmp_path):
     (tmp_path / "replica-1" / "data" / "identity.json").unlink()
     done = synod("up", *numbers)
     assert done.returncode == 2
-    assert "has no data, while the other replicas have theirs" in sentence(done.stderr)
+    assert "has no data, but the other replicas do" in sentence(done.stderr)
     assert not (tmp_path / "replica-1" / "data" / "identity.json").exists()
 
 

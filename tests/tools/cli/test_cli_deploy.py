@@ -38,7 +38,7 @@ def test_a_replica_formats_an_empty_volume_and_can_be_stopped(tmp_path):
             wait_for(lambda: [x for x in running.output().splitlines() if "serves clients" in x], "a line")[0]
         )
         assert (line["replica"], line["level"]) == (1, "info")
-    assert "does not answer" in synod("stoppable", config).stdout
+    assert "does not respond" in synod("stoppable", config).stdout
 
 
 def test_no_replica_is_stoppable_just_after_the_leader_died(tmp_path):
@@ -66,7 +66,7 @@ def test_no_replica_is_stoppable_just_after_the_leader_died(tmp_path):
             server.shutdown()
             thread.join()
     assert refused.returncode == 1
-    assert "nothing was stopped" in sentence(refused.stderr)
+    assert "Do not stop this replica yet" in sentence(refused.stderr)
 
 
 def test_each_log_record_is_one_line_of_json():

@@ -83,35 +83,35 @@ def test_a_revision_is_done_once(run: Run, app: str) -> None:
     assert once("b", 0) == (0, "ran\n", "")
     code, out, err = once("a", 0)
     assert (code, out) == (0, "")
-    assert "x was done for revision a" in sentence(err)
+    assert "x has already run for revision a" in sentence(err)
 
 
 def test_a_command_that_cannot_be_run_leaves_the_turn_to_others(run: Run, app: str) -> None:
     """One host may lack the script."""
     command = ("once", "--app", app, "--name", "x", "--within", "1h", "--")
     code, _, err = run(*command, "no-such-command-anywhere")
-    assert (code, "there is no such command" in sentence(err)) == (127, True)
+    assert (code, "command not found" in sentence(err)) == (127, True)
     assert run(*command, "echo", "ran") == (0, "ran\n", "")
 
 
 @pytest.mark.parametrize(
     ("words", "said"),
     [
-        ("once -- true", "wants --revision or --within, and not both"),
-        ("once --revision a --within 1h -- true", "and not both"),
-        ("once --within 0 -- true", "--within is a time above 0"),
-        ("once --revision= -- true", "has the command failed that prints it?"),
-        ("once --within 1h --name= -- true", "--name is empty"),
+        ("once -- true", "needs exactly one of --revision and --within"),
+        ("once --revision a --within 1h -- true", "exactly one of"),
+        ("once --within 0 -- true", "--within must be greater than 0"),
+        ("once --revision= -- true", "the command that prints the revision failed"),
+        ("once --within 1h --name= -- true", "--name must not be empty"),
         ("once --within 1h --app a/b -- true", "--app"),
         ("once --within 1w -- true", "--within"),
-        ("cron", "wants a SCHEDULE and a COMMAND"),
-        ("cron @daily", "there is no COMMAND"),
+        ("cron", "needs a SCHEDULE and a COMMAND"),
+        ("cron @daily", "COMMAND is missing"),
         ("cron @reboot -- true", "from the host's own crontab"),
         ("cron @never -- true", "'@never' is no schedule"),
         ("cron @daily --tz Mars -- true", "tz='Mars' is no time zone"),
-        ("cron @daily --file x -- true", "leave out the others"),
+        ("cron @daily --file x -- true", "--file cannot be combined"),
         ("cron --file /no/file", "/no/file cannot be read: No such file"),
-        ("jobs --app a forget b", "options of `synod jobs forget` come behind it"),
+        ("jobs --app a forget b", "put the options after `synod jobs forget`"),
     ],
 )
 def test_mistakes_are_refused_before_anything_runs(run: Run, words: str, said: str) -> None:
@@ -126,7 +126,7 @@ def test_without_a_cell_nothing_runs(run: Run, monkeypatch: pytest.MonkeyPatch) 
     command = ("--cell", "127.0.0.1:1", "--timeout", "0.1", "-E", "9", "--within", "1h", "--", "echo", "ran")
     code, out, err = run("once", *command)
     assert (code, out) == (9, "")
-    assert "echo ran was not run: the cell did not answer after 1 s" in err
+    assert "echo ran was not run: the cell did not respond after 1 s" in err
 
 
 def test_a_command_is_stopped_when_its_claim_is_lost(run: Run, hosts: str, app: str, tmp_path: Path) -> None:
@@ -144,7 +144,7 @@ def test_a_command_is_stopped_when_its_claim_is_lost(run: Run, hosts: str, app: 
     code, _, err = run("once", "--app", app, "--name", "x", "--within", "1h", "--", "sh", "-c", script)
     operator.join(PATIENCE_S)
     assert code == 3
-    assert "the command is stopped" in sentence(err)
+    assert "the command is being stopped" in sentence(err)
     assert not Path(f"/proc/{int((tmp_path / 'pid').read_text())}").exists()
 
 
@@ -203,7 +203,7 @@ def test_when_the_wrapper_of_a_migration_is_killed_the_next_host_does_it(hosts: 
         waiting = [process for process in started if process is not running]
         for process in waiting:
             assert process.stderr is not None
-            assert "this host waits for it" in process.stderr.readline().decode()
+            assert "waiting for it to finish" in process.stderr.readline().decode()
         running.send_signal(signal.SIGKILL)
         wait_for(
             lambda: len(lines(log)) == 2 or any(process.poll() is not None for process in waiting),
@@ -224,7 +224,7 @@ def test_the_wait_for_another_host_can_be_limited(run: Run, hosts: str, app: str
         with claim:
             code, _, err = run("once", "--app", app, "--revision", "a", "--timeout", "0.1", "--", "true")
     assert code == 3
-    assert "true was not run: another host still runs it after 1 s" in err
+    assert "true was not run: another host is still running it after 1 s" in err
 
 
 def test_hosts_that_waited_do_not_repeat_a_failure(hosts: str, app: str) -> None:
@@ -266,7 +266,7 @@ def test_a_signal_ends_the_time_of_at_least(run: Run, app: str) -> None:
     """An operator who ends the wrapper wants the lock free; the exit code stays the command's."""
     code, _, err = run("lock", f"/locks/{app}", "--at-least", "1d", "--", "sh", "-c", "trap '' TERM; kill -TERM $PPID")
     assert code == 0
-    assert "free before the time of --at-least: a signal arrived" in sentence(err)
+    assert "released before the --at-least time had passed: a signal was received" in sentence(err)
 
 
 # -- synod cron --------------------------------------------------------------------------------------------------------
@@ -377,7 +377,7 @@ def test_jobs_are_listed_and_forgotten(run: Run, hosts: str, app: str) -> None:
                 None,
             )
             code, _, err = run("jobs", "forget", "report")
-            assert (code, "runs at this moment, begun by web-1" in sentence(err)) == (1, True)
+            assert (code, "is currently running on web-1" in sentence(err)) == (1, True)
     _, out, _ = run("jobs", "--app", app)
     first = out.splitlines()[1].split()
     assert (first[0], first[-1]) == ("CRON_TZ=Asia/Tokyo", f"{app}/report")

@@ -146,7 +146,7 @@ def test_a_command_that_cannot_be_run(cell, path, tmp_path):
     """The exit codes are 127 and 126, as in a shell. The lock is free afterwards."""
     done = locked(cell, path, "no-such-command-anywhere")
     assert done.returncode == 127
-    assert "no-such-command-anywhere: there is no such command" in sentence(done.stderr)
+    assert "no-such-command-anywhere: command not found" in sentence(done.stderr)
     (tmp_path / "text").write_text("words")
     done = locked(cell, path, str(tmp_path / "text"))
     assert done.returncode == 126
@@ -171,7 +171,7 @@ def test_a_script_without_an_interpreter_runs_as_from_a_shell(cell, path, tmp_pa
 @pytest.mark.parametrize(
     ("first", "why"),
     [
-        ("#!/bin/sh\r", r"names '/bin/sh\r', which does not exist: the file has Windows line ends"),
+        ("#!/bin/sh\r", r"'/bin/sh\r' does not exist. The file has Windows line endings"),
         ("#! /no/sh -e", "names '/no/sh'"),
     ],
 )
@@ -182,7 +182,7 @@ def test_a_missing_interpreter_is_not_reported_as_a_missing_script(cell, path, t
     script.chmod(0o755)
     done = locked(cell, path, str(script))
     assert done.returncode == 127
-    assert f"script.sh cannot be run: its first line {why}" in sentence(done.stderr)
+    assert f"script.sh cannot be run: its interpreter {why}" in sentence(done.stderr)
 
 
 def test_synod_lock_passes_input_and_output_through(cell, path):
@@ -226,7 +226,7 @@ def test_a_timeout_that_is_no_number_is_a_usage_error(option):
     """One sentence, and exit code 2."""
     done = synod("lock", option, "/x", "--", "echo", "ran", cell="127.0.0.1:1")
     assert (done.returncode, done.stdout) == (2, "")
-    assert "is no number of seconds" in sentence(done.stderr)
+    assert "is not a finite number of seconds" in sentence(done.stderr)
 
 
 def test_tokens_rise(cell, path):
@@ -262,7 +262,7 @@ def test_the_wait_for_a_held_lock_can_be_limited(cell, path, tmp_path):
         ):
             done = locked(cell, path, "echo", "ran", options=options)
             assert (done.returncode, done.stdout) == (code, "")
-            assert f"the lock {path} was not acquired in time; the command was not run" in sentence(done.stderr)
+            assert f"the lock {path} was not acquired in time. The command was not run" in sentence(done.stderr)
         with Holding(cell.hosts, path, "echo", "my turn") as waiting:
             with BlockingCell(cell.hosts) as client:
                 wait_for(lambda: len(client.children(path)) == 2, "somebody who waits")
@@ -323,7 +323,7 @@ def test_options_may_follow_the_path(cell, path):
     assert synod("lock", "--try", path, "echo", "--", "x", cell=cell.hosts).stdout == "-- x\n"
     done = synod("lock", path, "--cell", cell.hosts, "echo", cell=nobody)
     assert (done.returncode, done.stdout) == (2, "")
-    assert "--cell stands where COMMAND begins; nothing was run" in sentence(done.stderr)
+    assert "expected COMMAND, got the option --cell. Nothing was run" in sentence(done.stderr)
 
 
 # -- the end of `synod lock` itself ------------------------------------------------------------------------------
@@ -492,7 +492,7 @@ def test_a_partitioned_holder_is_stopped_before_the_lock_passes(cell, path, tmp_
         assert last < cut + SESSION_TIMEOUT_S
         assert term < last, "it was killed without a TERM before"
         assert code == 9
-        assert f"the lease of {path} cannot be kept; the command is stopped" in err
+        assert f"the lease on {path} could not be renewed, so the command is being stopped" in err
         assert "Traceback" not in err
 
 
@@ -511,7 +511,9 @@ def test_the_command_is_stopped_when_the_whole_cell_is_silent(cell, path, tmp_pa
         assert float(seen["term"][0]) < float(seen["alive"][-1])
         assert code == 3
         assert ended < stopped + SESSION_TIMEOUT_S + 10
-        assert err.splitlines()[0] == f"synod: the lease of {path} cannot be kept; the command is stopped"
+        assert (
+            err.splitlines()[0] == f"synod: the lease on {path} could not be renewed, so the command is being stopped"
+        )
         assert "Traceback" not in err
     cell.wait_settled()
     assert locked(cell, path, "true").returncode == 0

@@ -71,7 +71,7 @@ async def test_operators_commands_work_over_tls_only_for_operators(tmp_path) -> 
         assert done.returncode == 1
         assert "only operators may ask for this, and this request shows no certificate" in sentence(done.stderr)
         done = await machine.types("nobody", "status")
-        assert "requires a login: set SYNOD_CONFIG to a client.toml that has one" in done.stdout
+        assert "requires a login: set SYNOD_CONFIG to a client.toml with credentials" in done.stdout
 
 
 async def test_locks_are_shown_to_every_login_and_broken_by_operators(tmp_path) -> None:
@@ -86,12 +86,12 @@ async def test_locks_are_shown_to_every_login_and_broken_by_operators(tmp_path) 
             await client.create("/locks/own/x__lock__", b"", ephemeral=True, sequential=True, acl=own)
             for user, hidden in (("app", False), ("admin", False), ("token", True)):
                 assert "holds  import" in (await machine.types(user, "locks", "/locks/a")).stdout
-                assert ("may not read" in (await machine.types(user, "locks", "/locks/own")).stdout) == hidden
+                assert ("cannot read" in (await machine.types(user, "locks", "/locks/own")).stdout) == hidden
             assert "login" in sentence((await machine.types("nobody", "locks")).stderr)
             for user in ("token", "app"):
                 done = await machine.types(user, "locks", "/locks/a", "--break")
                 assert done.returncode == 1
-                assert "nothing was changed" in sentence(done.stderr)
+                assert "nothing was changed" in sentence(done.stderr).lower()
             said = (await machine.types("admin", "locks", "/locks/own", "--break")).stdout
             assert said.startswith("no client holds this lock\nbefore: ")
 
@@ -103,14 +103,14 @@ async def test_a_login_that_does_not_fit_is_named(tmp_path) -> None:
         assert (await machine.types("admin", "user", "add", "app", "--out", str(machine.login))).returncode == 0
         good = machine.login.read_text()
         machine.login.write_text(good.replace('token = "', 'token = "not'))
-        told = "does not accept your login app: `synod user renew app` makes a new one"
+        told = "rejects the credentials of app: `synod user renew app` issues new ones"
         assert told in (await machine.types("token", "status")).stdout
         done = await machine.types("token", "member", "list")
         assert (done.returncode, told in sentence(done.stderr)) == (3, True)
 
         # On the replica's own machine, a login for the cell's other names is not used for localhost.
         machine.login.write_text(good.replace(machine.cell, "db1.example.com:2181"))
-        told = f"accepts only TLS: your login {machine.login} is for db1.example.com:2181, so name one of these with --cell"
+        told = f"accepts only TLS: pass one of db1.example.com:2181 with --cell, because your client config file {machine.login}"
         assert told in (await machine.types("token", "status")).stdout
         done = await machine.types("token", "member", "list")
         assert (done.returncode, told in sentence(done.stderr)) == (3, True)
@@ -156,7 +156,9 @@ def test_a_closed_port_is_named() -> None:
     with socket.create_server(("127.0.0.1", 0), backlog=1) as silent:
         address = f"127.0.0.1:{silent.getsockname()[1]}"
         context = ssl.create_default_context()
-        with pytest.raises(Unavailable, match=rf"nothing was sent to {address}, .* is it open to this machine\?"):
+        with pytest.raises(
+            Unavailable, match=rf"cannot connect to {address}: .* open to this machine. Nothing was changed"
+        ):
             connected(address, 0.1, context)
 
 
@@ -165,4 +167,4 @@ async def test_operators_commands_check_the_host_in_the_certificate(tmp_path) ->
     async with serving(tmp_path / "cell", alone=True, http_host="127.0.0.2", **OPERATORS) as server:
         done = await Room(tmp_path, server.config.client.port).types("admin", "member", "list")
         assert done.returncode == 3
-        assert "nothing was changed: the replica has a certificate for another name" in sentence(done.stderr)
+        assert "the replica has a certificate for another name" in sentence(done.stderr)

@@ -29,7 +29,7 @@ def test_a_plan_is_printed_and_as_json_has_the_same_figures():
     [
         (["--sites", "A,B"], "A-B"),
         (["--sites", "A,B", "--rtt", "A-B"], "SITE-SITE=MILLISECONDS"),
-        (["--sites", "A,B", "--rtt", "A-B=fast"], "milliseconds behind the `=`"),
+        (["--sites", "A,B", "--rtt", "A-B=fast"], "milliseconds after the `=`"),
         (["--hold", "1s"], "both --hold and --wanted"),
         (["--survive", "9"], "survive 0 to 3"),
         (["--repair", "5x"], "'5x' is no time"),

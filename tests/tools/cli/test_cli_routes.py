@@ -59,4 +59,4 @@ def test_json_has_every_route_and_nothing_else(run):
 def test_an_application_without_readable_routes_shows_its_templates(run):
     result = run("async def app(scope, receive, send): ...", "--name", "plain", "--key", "/items/{sku}")
     assert re.search(r"\* +/items/\{sku\} +/items/\{sku\}", result.stdout)
-    assert "its routes cannot be read" in result.stdout
+    assert "routes cannot be inspected" in result.stdout

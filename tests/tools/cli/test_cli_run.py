@@ -373,7 +373,7 @@ def test_a_service_inside_of_middleware_is_found(tmp_path, monkeypatch):
     monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
     outer, service = load("wrapped:outer", "wrapped", ())
     assert outer.app is service
-    with pytest.raises(synod.UserError, match="omit --key"):
+    with pytest.raises(synod.UserError, match="Omit --key"):
         load("wrapped:outer", "wrapped", ("/items/{sku}",))
 
 
@@ -385,7 +385,7 @@ def test_an_application_inside_of_a_service_does_not_run_without_it(tmp_path, mo
         "service = synod.Service('around', CORSMiddleware(app), key='/items/{sku}')\n"
     )
     monkeypatch.setattr(sys, "path", [str(tmp_path), *sys.path])
-    with pytest.raises(synod.UserError, match="name the variable that has the service"):
+    with pytest.raises(synod.UserError, match="Specify the variable that holds the service"):
         load("around:app", name, ())
 
 

@@ -200,7 +200,7 @@ async def test_a_silent_replica_is_asked_again_until_the_timeout(monkeypatch):
         leader = await asyncio.to_thread(find_leader, f"127.0.0.1:{ports[0]}", Deadline(TIMEOUT_S))
         assert leader.id == 1
         assert asked >= 3
-    with pytest.raises(Unavailable, match="is the cell running"):
+    with pytest.raises(Unavailable, match="Is the cell running"):
         await asyncio.to_thread(find_leader, f"127.0.0.1:{ports[0]}", Deadline(float("inf")))
 
 
@@ -233,7 +233,7 @@ async def test_an_older_replica_does_not_name_the_others():
     ports = free_ports(1)
     older = said(1, leader=2, peers={}) | {"peers": [{"id": 2, "address": "127.0.0.1:1"}]}
     async with answering(ports, [older]):
-        with pytest.raises(Unavailable, match=r"replica 2 leads the cell and does not answer here.* --cell"):
+        with pytest.raises(Unavailable, match=r"the leader, replica 2, is unreachable from here.* --cell"):
             await asyncio.to_thread(find_leader, f"127.0.0.1:{ports[0]}", Over())
 
 
@@ -347,7 +347,7 @@ def test_http_on_loopback_of_another_machine_is_not_used(monkeypatch):
     row = {"id": 1, "address": "192.0.2.1:2181", "http": "127.0.0.1:8101", "role": "leader", "readable": True}
     monkeypatch.setattr(_operator, "_answers", lambda *_, **__: [row])
     for find in (find_leader, find_replicas):
-        with pytest.raises(UserError, match=r"only on its own machine, .*; nothing was changed: .* on 192.0.2.1"):
+        with pytest.raises(UserError, match=r"only on its own machine, .* Nothing was changed. .* on 192.0.2.1"):
             find("192.0.2.1:2181", Deadline(1))
     row["address"] = "127.0.0.9:2181"
     assert find_leader("127.0.0.9:2181", Deadline(1)).http == "127.0.0.1:8101"

@@ -151,7 +151,7 @@ def test_a_command_stopped_too_long_is_killed_before_its_lock_passes(shell, host
     with BlockingCell(hosts) as cell, cell.lock("/stopped", timeout=PATIENCE_S):
         assert not running(f"{tmp_path}/go", but="synod")
     shell.type("fg\n")
-    assert "the command is stopped" in shell.see("READY ")
+    assert "the command is being stopped" in shell.see("READY ")
     shell.type('echo co""de $? .\n')
     shell.see("code ")
     assert shell.see(" .") == "3"

@@ -99,7 +99,7 @@ def test_a_login_is_kept_as_long_as_the_cell_may_have_accepted_it(tmp_path, monk
     assert file.read_text() == in_use
     token = credentials_in(tmp_path / "app.toml.new").auth(has_tls=True)[0][1].partition(":")[2]
     assert token_hash(token.encode()) in stored.record.decode()
-    with pytest.raises(UserError, match="nothing was changed"):
+    with pytest.raises(UserError, match="Nothing was changed"):
         _user.renew("app", str(file), "127.0.0.1:1", 1)
 
 
@@ -115,7 +115,7 @@ def test_a_new_login_is_kept_if_its_file_cannot_be_replaced(tmp_path, monkeypatc
     monkeypatch.setattr(_user, "with_cell", lambda _hosts, _timeout, work: asyncio.run(work(stored)))
     monkeypatch.setattr(_user, "_authorities", lambda _: authority("ca").cert)
     monkeypatch.setattr(Path, "replace", refuse)
-    with pytest.raises(OutcomeUnknown, match=r"has accepted.*app\.toml\.new"):
+    with pytest.raises(OutcomeUnknown, match=r"the cell accepted.*app\.toml\.new"):
         _user.renew("app", str(tmp_path / "app.toml"), "127.0.0.1:1", 1)
     token = credentials_in(tmp_path / "app.toml.new").auth(has_tls=True)[0][1].partition(":")[2]
     assert token_hash(token.encode()) in stored.record.decode()
@@ -182,7 +182,7 @@ def test_a_user_is_added_renewed_and_removed(cell, tmp_path):
             client.get("/mine")
     assert "there is no user app" in sentence(synod("user", "remove", "app").stderr)
     assert "there is no user app" in sentence(synod("user", "renew", "app", "--out", "third.toml").stderr)
-    assert "no user can log in" in synod("user", "list").stdout
+    assert "no users with a token" in synod("user", "list").stdout
     stranger = tmp_path / "second.toml"
     stranger.write_text(stranger.read_text().replace('user = "app"', 'user = "eve"'))
     with connected(stranger) as client, pytest.raises(LoginRequired, match="has no user eve"):

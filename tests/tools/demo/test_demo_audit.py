@@ -236,7 +236,7 @@ def test_the_page_of_the_demo_shows_what_is_printed_today() -> None:
     ]
     document = report(run, [*checks, Check(check_digests("", []).name)])
     blocks = re.findall(r"^```(\w*)\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE)
-    [shown] = [block for language, block in blocks if not language and "The audit holds." in block]
+    [shown] = [block for language, block in blocks if not language and "The audit passed." in block]
     lines = [
         line for line in shown.splitlines() if not line.startswith(("killed ", "restarted ", "instance b serves again"))
     ]

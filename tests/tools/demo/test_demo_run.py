@@ -86,7 +86,7 @@ def test_the_demo_survives_a_restart_and_two_kills_without_loss(tmp_path: Path) 
     assert set(document["instances"]) == {"a", "b", "c"}
     assert all(check["examined"] > 0 for check in document["checks"])
     assert len(document["checks"]) == 6
-    assert any("serves again" in line for line in said)
+    assert any("is serving again" in line for line in said)
     assert not list(tmp_path.glob("synod-demo-*")), "nothing is left behind"
 
 

@@ -34,11 +34,11 @@ def test_a_stream_of_json_lines_is_taken_in_order() -> None:
         (b'{"id": "r", "type": "read"}', "its key is not a text"),
         (b'{"id": "r", "type": "delete", "key": "k"}', 'its type is neither "write" nor "read"'),
         (b'{"id": "r", "type": "write", "key": "k", "op": "steal", "quantity": 1}', "its op is neither"),
-        (b'{"id": "r", "type": "write", "key": "k", "op": "restock", "quantity": 0}', "its quantity is not"),
-        (b'{"id": "r", "type": "write", "key": "k", "op": "restock", "quantity": true}', "its quantity is not"),
+        (b'{"id": "r", "type": "write", "key": "k", "op": "restock", "quantity": 0}', "its quantity must be"),
+        (b'{"id": "r", "type": "write", "key": "k", "op": "restock", "quantity": true}', "its quantity must be"),
         ('{"id": "r", "type": "read", "key": "k"}'.encode("utf-16"), "it is saved as UTF-16"),
-        (b"[", "it begins an array: write one request per line"),
-        (b'{"id": "r-1", "type": "read", "key": "other"}', "gives the id 'r-1' of line 1 to another request"),
+        (b"[", "it starts an array: write one request per line"),
+        (b'{"id": "r-1", "type": "read", "key": "other"}', "reuses the id 'r-1' of line 1 for a different request"),
         (b'{"id": "r", "type": "read", "key": ".."}', "its key is '..', which cannot be part of a URL's path"),
         (b'{"id": "r", "type": "read", "key": "\\ud800"}', "its key contains half of a surrogate pair"),
         (b'{"id": "\\udfff", "type": "read", "key": "k"}', "its id contains half of a surrogate pair"),
@@ -54,7 +54,7 @@ def test_an_invalid_line_is_named_with_its_number(line: bytes, why: str) -> None
         parse_stream([WRITE, line, READ], "the file")
     assert "line 2 of the file" in str(caught.value)
     assert why in str(caught.value)
-    assert "nothing was sent" in str(caught.value)
+    assert "Nothing was sent" in str(caught.value)
 
 
 @pytest.mark.parametrize("text", ["", "\n\n"])
@@ -62,13 +62,13 @@ def test_an_empty_stream_is_refused(tmp_path: Path, text: str) -> None:
     """A run without requests would prove nothing."""
     path = tmp_path / "requests.jsonl"
     path.write_text(text)
-    with pytest.raises(UserError, match="holds no request; nothing was started"):
+    with pytest.raises(UserError, match=r"contains no requests\. Nothing was started"):
         run(requests=str(path))
 
 
 def test_a_missing_file_is_a_usage_error(tmp_path: Path) -> None:
     """One sentence, before anything is started."""
-    with pytest.raises(UserError, match="cannot be read: No such file or directory; nothing was started"):
+    with pytest.raises(UserError, match=r"cannot be read: No such file or directory\. Nothing was started"):
         run(requests=str(tmp_path / "nowhere"))
 
 

@@ -73,7 +73,7 @@ def test_more_writes_than_requests_allow_are_warned_of():
     """One request at a time cannot bring 2,000 writes a second, however idle the processor is."""
     for requests, warned in ((1, True), (64, False)):
         plan = make_plan(Requirements(writes_per_s=2_000.0, open_requests=requests))
-        assert any("need more requests at a time" in warning for warning in plan.warnings) == warned
+        assert any("need more concurrent requests" in warning for warning in plan.warnings) == warned
 
 
 def test_large_values_cost_more():
@@ -81,7 +81,7 @@ def test_large_values_cost_more():
     small, large = (make_plan(Requirements(writes_per_s=1_000.0, value_bytes=size)) for size in (100, 1_000_000))
     assert small.warnings == ()
     assert large.load.writes_per_s_max < 1_000
-    assert any("more than a cell can do" in warning for warning in large.warnings)
+    assert any("more than one cell can handle" in warning for warning in large.warnings)
 
 
 def test_the_memory_includes_the_end_of_the_log():
@@ -124,13 +124,13 @@ def test_waiting_for_a_lock_follows_the_queue():
     assert plan.lock_wait_s == pytest.approx(0.5, rel=0.01)
     full = make_plan(Requirements(lock=ContendedLock(hold_s=1.0, per_s=2.0)))
     assert full.lock_wait_s == math.inf
-    assert any("the lock is wanted more often" in warning for warning in full.warnings)
+    assert any("the lock is requested faster" in warning for warning in full.warnings)
 
 
 def test_the_wait_for_a_lock_is_not_given_as_the_time_to_take_it():
     """Over distance a lock that is free takes a write and a read, and the figure of the queue is 0."""
     far = Requirements(sites=tuple("ABC"), round_trips_ms=THREE, lock=ContendedLock(hold_s=0.1, per_s=0.0))
-    assert "waits 0 ms for other clients on average, besides a write and a read" in as_text(make_plan(far))
+    assert "waits 0 ms for other clients on average, plus one write and one read" in as_text(make_plan(far))
 
 
 def test_distance_costs_throughput_only_with_few_open_requests():
@@ -147,12 +147,12 @@ def test_distance_costs_throughput_only_with_few_open_requests():
     [
         ({"sites": ()}, "at least one site"),
         ({"sites": ("A", "B")}, "between these sites is missing: A-B"),
-        ({"sites": ("A", "A")}, "same name was given twice"),
-        ({"sites": ("A",), "round_trips_ms": {("A", "X"): 1.0}}, "none of the sites"),
+        ({"sites": ("A", "A")}, "a name was given twice"),
+        ({"sites": ("A",), "round_trips_ms": {("A", "X"): 1.0}}, "unknown site"),
         ({"survive": 4}, "survive 0 to 3"),
-        ({"value_bytes": 2_000_000}, "keep larger data in a store"),
+        ({"value_bytes": 2_000_000}, "Keep larger data in a database"),
         ({"sessions": SESSIONS_MAX + 1}, f"at most {SESSIONS_MAX:,} sessions"),
-        ({"repaired_in_s": 0.0}, "neither is 0"),
+        ({"repaired_in_s": 0.0}, "must both be greater than 0"),
         ({"writes_per_s": math.nan}, "writes_per_s is a number from 0 on"),
     ],
 )
@@ -168,6 +168,6 @@ def test_a_plan_reads_well():
         make_plan(Requirements(sites=tuple("ABC"), round_trips_ms=THREE, fails_every_s=30 * DAY, repaired_in_s=1_800.0))
     )
     assert "3 voters: the cell survives 1 failed machine." in text
-    assert "Without a quorum for 46 seconds a year" in text
-    assert "The leader is best at B, where the mean write takes 25 ms (A 27, C 61)" in text
-    assert "One such outage in 20 years." in text
+    assert "Expected downtime: 46 seconds per year" in text
+    assert "Best leader site: B, with a mean write latency of 25 ms (A 27, C 61)" in text
+    assert "Expect one outage in 20 years." in text

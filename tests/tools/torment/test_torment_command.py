@@ -35,7 +35,7 @@ def test_a_recorded_history_can_be_checked_again(tmp_path) -> None:
     assert done.returncode == 0, done.stderr
     assert done.stderr == ""
     assert "BROKEN" not in done.stdout
-    assert "every promise holds" in done.stdout
+    assert "every guarantee holds" in done.stdout
 
 
 def test_a_broken_promise_ends_with_1_and_is_explained(tmp_path) -> None:
@@ -46,7 +46,7 @@ def test_a_broken_promise_ends_with_1_and_is_explained(tmp_path) -> None:
     done = synod("torment", "--check", path)
     assert done.returncode == 1
     assert "client 3 (locks) had no success within 30 s" in done.stdout
-    assert "PROMISES ARE BROKEN" in done.stdout
+    assert "GUARANTEES WERE VIOLATED" in done.stdout
     found = json.loads(synod("torment", "--check", path, "--json").stdout)
     assert found["holds"] is False
     assert [finding["what"][:8] for finding in found["findings"]] == ["client 3"]
@@ -67,15 +67,15 @@ def test_an_incomplete_last_line_is_ignored_with_a_note(tmp_path) -> None:
     ("content", "says"),
     [
         (None, "cannot be read: No such file"),
-        ("", "is not a history of `synod torment`"),
-        ('{"at": 1, "event": "else"}\n', "is not a history of `synod torment`"),
-        ('{"at": 1, "event": "torment", "format": 99}\n', "has the format 99, and this version reads 1"),
+        ("", "is not a history from `synod torment`"),
+        ('{"at": 1, "event": "else"}\n', "is not a history from `synod torment`"),
+        ('{"at": 1, "event": "torment", "format": 99}\n', "has the format 99, but this version reads 1"),
         (
             '{"at": 1, "event": "torment", "format": 1}\nx\n{"at": 2, "event": "end"}\n',
-            "line 2 is not a line of a history",
+            "line 2 is not a valid history record",
         ),
-        ('{"at": 1, "event": "torment", "format": 1}\n[]\n', "line 2 is not a line of a history"),
-        ("\xff\xfe\n", "line 1 is not a line of a history"),
+        ('{"at": 1, "event": "torment", "format": 1}\n[]\n', "line 2 is not a valid history record"),
+        ("\xff\xfe\n", "line 1 is not a valid history record"),
     ],
 )
 def test_a_file_that_is_not_a_history_is_refused(tmp_path, content: str | None, says: str) -> None:
@@ -96,10 +96,10 @@ def test_a_file_that_is_not_a_history_is_refused(tmp_path, content: str | None, 
     ("arguments", "says"),
     [
         (("--faults", "kill,earthquake"), "there is no fault 'earthquake'; there are kill, pause"),
-        (("--faults", ","), "names none"),
-        (("--network", "namespaces", "--faults", "delay"), "--network namespaces is impossible here"),
-        (("--network", "namespaces", "--cell", "127.0.0.1:1"), "a cell that torment starts itself"),
-        (("--tls", "--cell", "127.0.0.1:1"), "your login says whether one of yours uses TLS"),
+        (("--faults", ","), "--faults is empty"),
+        (("--network", "namespaces", "--faults", "delay"), "--network namespaces is not available here"),
+        (("--network", "namespaces", "--cell", "127.0.0.1:1"), "cannot be combined with --cell"),
+        (("--tls", "--cell", "127.0.0.1:1"), "your client config file decides whether TLS is used"),
         (("--seconds", "1", "--history", "/dev/null/h"), "the history /dev/null/h cannot be written: Not a dir"),
     ],
 )
@@ -117,7 +117,7 @@ def test_a_requested_fault_that_is_impossible_here_is_refused() -> None:
     """If it was not requested, it is omitted, and the report says so (`NOT HERE`)."""
     done = synod("torment", "--faults", "slow-disk", environment={"PATH": "/nowhere"})
     assert done.returncode == 2
-    assert "slow-disk is impossible here" in sentence(done.stderr)
+    assert "slow-disk is not available here" in sentence(done.stderr)
 
 
 def test_an_unreachable_cell_is_reported_in_bounded_time() -> None:
