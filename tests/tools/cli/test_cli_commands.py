@@ -747,7 +747,7 @@ def test_up_reports_dead_replicas_before_it_gives_up(tmp_path, monkeypatch, caps
     finally:
         stop_all(up._processes.values(), 10)
     err = capsys.readouterr().err
-    assert [f"replica {i} ended with -9" in err for i in (1, 2, 3)] == [True, True, False]
+    assert [f"replica {i} exited with code -9" in err for i in (1, 2, 3)] == [True, True, False]
     assert err.endswith("synod: the cell has lost its majority: too many replicas have exited\n")
 
 
@@ -835,7 +835,7 @@ def test_up_runs_a_cell_and_continues_with_its_data(tmp_path):
         assert up.process.wait(timeout=PATIENCE_S) == 3
         code, err = up.end()
         assert code == 3
-        assert "replica 1 ended with -9" in err
+        assert "replica 1 exited with code -9" in err
         assert err.splitlines()[-1] == "synod: the cell has lost its majority: too many replicas have exited"
         assert all(_is_gone(row["pid"]) for row in said["replicas"])
 
@@ -855,7 +855,7 @@ def test_up_restarts_dead_replicas_with_the_option_restart(tmp_path):
             assert cell.exists("/kept")
         code, err = up.end(signal.SIGINT)
         assert code == 0
-        assert "replica 1 ended with -9" in err
+        assert "replica 1 exited with code -9" in err
 
 
 @pytest.mark.slow
@@ -920,7 +920,7 @@ def test_up_judges_by_the_members_of_the_cell(tmp_path):
             operated("member", "remove", "2", cell=hosts)
             wait_for(lambda: "replica 2 has left the cell" in up.said(), "the farewell of the second")
             os.kill(said["replicas"][0]["pid"], signal.SIGKILL)
-            wait_for(lambda: "replica 1 ended with -9" in up.said(), f"a word about the first: {up.said()}")
+            wait_for(lambda: "replica 1 exited with code -9" in up.said(), f"a word about the first: {up.said()}")
             with BlockingCell(hosts) as cell:
                 cell.create("/kept")
             operated("member", "remove", "1", cell=hosts)

@@ -172,7 +172,7 @@ def test_a_script_without_an_interpreter_runs_as_from_a_shell(cell, path, tmp_pa
     ("first", "why"),
     [
         ("#!/bin/sh\r", r"'/bin/sh\r' does not exist. The file has Windows line endings"),
-        ("#! /no/sh -e", "names '/no/sh'"),
+        ("#! /no/sh -e", "'/no/sh' does not exist"),
     ],
 )
 def test_a_missing_interpreter_is_not_reported_as_a_missing_script(cell, path, tmp_path, first, why):

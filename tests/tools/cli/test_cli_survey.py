@@ -317,7 +317,7 @@ def test_operators_commands_work_through_every_replica(tmp_path):
             one = f"127.0.0.1:{port}"
             wait_for(lambda one=one: len(operated("status", cell=one).stdout.splitlines()) == 4, "a row for each")
             assert "replica " in operated("transfer-leader", cell=one).stdout
-            assert ", leads" in operated("member", "list", cell=one).stdout
+            assert ", leader" in operated("member", "list", cell=one).stdout
         member = ("member", "add", "4", "127.0.0.1:9", "--client", "127.0.0.1:8", "--http", "127.0.0.1:7")
         for port in cell.ports:
             one = f"127.0.0.1:{port}"
