@@ -185,11 +185,11 @@ async def test_wrong_arguments_are_refused_at_the_call(local_hosts, client, root
     """With the name of the argument, or of what does not fit, and nothing is taken."""
     cell = await client(local_hosts)
     for wrong, said in (
-        ({"rate": 0}, "rate is more than 0"),
+        ({"rate": 0}, "rate must be more than 0"),
         ({"rate": "50"}, "rate is a number"),
         ({"rate": float("nan")}, "rate"),
-        ({"rate": 5, "burst": 0.5}, "burst is at least one"),
-        ({"rate": 5, "without_cell": "deny"}, "without_cell is 'share', 'refuse' or 'allow'"),
+        ({"rate": 5, "burst": 0.5}, "burst must be at least one"),
+        ({"rate": 5, "without_cell": "deny"}, "without_cell must be 'share', 'refuse' or 'allow'"),
     ):
         with pytest.raises(BadArguments, match=said):
             cell.limit(root, **wrong)
@@ -233,7 +233,7 @@ async def test_a_closed_client_takes_nothing(local_hosts, root):
     await wait_until(lambda: bool(limit._calls), "the call that waits")
     await cell.close()
     for call in (waiting, limit.take()):
-        with pytest.raises(Unavailable, match="client was closed; no permit was taken"):
+        with pytest.raises(Unavailable, match=r"client was closed\. No permit was taken"):
             await call
 
 
@@ -269,7 +269,7 @@ async def test_without_the_cell(relay, client, root, monkeypatch, without_cell, 
     try:
         await wait_until(lambda: not limit._share.is_valid(limit._now()) or limit._share.is_alone, "the share's end")
         if taken is None:
-            with pytest.raises(Unavailable, match="the cell does not answer"):
+            with pytest.raises(Unavailable, match="the cell is not responding"):
                 await limit.take(2)
         else:
             for _ in range(5):

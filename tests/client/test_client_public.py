@@ -424,7 +424,7 @@ def test_a_thread_whose_lock_was_lost_gets_an_error_at_the_end(local_hosts, root
             lock.check()
 
     with synod.BlockingCell(local_hosts) as cell:
-        with pytest.raises(LockLost, match="compare fencing tokens"), cell.lock(root) as lock:
+        with pytest.raises(LockLost, match="use fencing tokens"), cell.lock(root) as lock:
             lose(cell, lock)
         with cell.lock(root) as lock:
             lock.release()
@@ -593,7 +593,7 @@ async def test_a_lease_counts_from_the_send_time_of_the_last_answered_ping(relay
     assert lease.left == left / SECOND
     clock.advance(left)
     assert lease.left == 0
-    with pytest.raises(LockLost, match="did not answer in time"):
+    with pytest.raises(LockLost, match="did not respond in time"):
         lease.check()
     assert lease.lost.is_set()
 

@@ -23,13 +23,28 @@ if TYPE_CHECKING:
 
 
 class BlockingLock(WithBlock):
-    """A lock for synchronous code. `BlockingCell.lock` creates one, and it can wrap any other kind of `Lock`.
+    """A distributed lock for sync code. `BlockingCell.lock` creates one, and it can wrap any other kind of `Lock`.
 
-        with BlockingLock(cell, Semaphore(cell.cell, "/s", 3)) as lock:
+    A thread cannot be canceled when the lock is lost. Call `check` before each step that needs the lock, or have your
+    database compare the fencing token. Create a separate lock object for each thread.
+
+    Example:
+        ```python
+        with cell.lock("/locks/report", timeout=30) as lock:
             lock.check()
+            write_report(token=lock.fencing_token)
 
-    A thread cannot be canceled. So call `check` before each step that needs the lock, or have the resource compare the
-    fencing token. If the lock was lost while the block was running, `with` raises `LockLost` on exit.
+        with BlockingLock(cell, synod.Semaphore(cell.cell, "/semaphores/exports", 3)):
+            export()
+        ```
+
+    Args:
+        cell: A connected `BlockingCell`.
+        lock: The `Lock`, `Semaphore`, `ReadLock` or `WriteLock` to wrap. Create it with `cell.cell`.
+
+    Raises:
+        LockNotAcquired: From `with`, if the lock's timeout passes first. Nothing is held.
+        LockLost: From the end of `with`, if the lock was lost while the block was running.
     """
 
     def __init__(self, cell: BlockingCell, lock: Lock) -> None:
@@ -40,7 +55,11 @@ class BlockingLock(WithBlock):
 
     @property
     def fencing_token(self) -> int:
-        """See `Lock.fencing_token`."""
+        """An integer that is higher for every later holder of the lock. Pass it to your database with each write.
+
+        Raises:
+            LocalProtocolError: The lock is not held.
+        """
         return self._lock.fencing_token
 
     @property
@@ -50,11 +69,16 @@ class BlockingLock(WithBlock):
 
     @property
     def is_valid(self) -> bool:
-        """Whether no other client can hold the lock at this moment."""
+        """Whether the lock is held and its lease has not expired. Unlike `held`, this reads the clock."""
         return self._lock.is_valid
 
     def check(self) -> None:
-        """See `Lock.check`."""
+        """Raise an error unless the lock is held and its lease is valid.
+
+        Raises:
+            LockLost: The lock was lost. Another client may hold it.
+            LocalProtocolError: The lock was never acquired, or has been released.
+        """
         if not self._lock.is_valid:
             self._cell.run(self._check())
 
@@ -62,16 +86,34 @@ class BlockingLock(WithBlock):
         self._lock.check()
 
     def contenders(self) -> list[str]:
-        """See `Lock.contenders`."""
+        """List the holder and the waiters.
+
+        Returns:
+            The `identifier` of each, in queue order. The list is empty if the lock is free.
+        """
         return self._cell.run(self._lock.contenders())
 
     def acquire(self, *, timeout: float | None = None, blocking: bool = True) -> bool:
-        """See `Lock.acquire`."""
+        """Wait for the lock. Check the result, and call `release` in a `finally` block afterward.
+
+        Args:
+            timeout: Seconds to wait. The default, None, waits indefinitely, and 0 tries once. The timeout that the lock
+                was created with does not apply here.
+            blocking: Pass False to try once. `timeout` then limits the wait for the cell's response.
+
+        Returns:
+            True if the lock is held, and False if it was not acquired in time. kazoo raises `LockTimeout` instead.
+
+        Raises:
+            LocalProtocolError: This object is already in use, or the thread would wait forever for a lock that it
+                holds.
+            NotApplied: The cell rejected the request, for example because of an ACL. Nothing is held.
+        """
         was_held = self._lock.held
         if not was_held and self._is_of_another_threads_block():
             raise LocalProtocolError(
-                f"the lock {self._lock.path} was lost, and the `with` of this object that held it has not ended: wait for "
-                f"its end, or use another lock object"
+                f"The lock {self._lock.path} was lost, and the `with` block that held it has not ended. Wait for that "
+                "block to exit, or create another lock object."
             )
         try:
             acquired = self._cell.run(
@@ -101,7 +143,16 @@ class BlockingLock(WithBlock):
             await self._lock.release()
 
     def release(self) -> None:
-        """See `Lock.release`."""
+        """Release the lock, whichever task or thread acquired it with this object. Does nothing if it is not held.
+
+        Call this even if the lock was lost. The session may have survived, and other clients then wait for the release,
+        or until one session timeout after your code learned of the loss. If the cell is unreachable, the release
+        continues in the background until it succeeds or the session ends.
+
+        Raises:
+            LocalProtocolError: An `acquire` of this object is still waiting.
+            UserError: The caller is not in the client's process. The lock is still held.
+        """
         acquisition = self._lock.acquisition
         block = None if acquisition is None else self._block_with(acquisition)
         is_helper = block is not None and not self._lock.is_with(this_caller())
@@ -121,7 +172,10 @@ class BlockingLock(WithBlock):
         was_held = self._lock.held
         try:
             if not self.acquire(timeout=self._lock.timeout):
-                raise LockNotAcquired(f"the lock {self._lock.path} was not acquired in time; nothing is held")
+                raise LockNotAcquired(
+                    f"The lock {self._lock.path} was not acquired in time. Nothing is held. Use a longer timeout, or "
+                    "call contenders() to see who holds it."
+                )
             helped = self._block_with(self._lock.acquisition)
             self._begin_block(self._lock.acquisition)
             if helped is not None and helped[0] != threading.get_ident():
@@ -179,7 +233,23 @@ class BlockingLock(WithBlock):
 
 
 class BlockingElection(BlockingLock):
-    """A leader election for synchronous code; see `Election`."""
+    """A leader election for sync code. Create it with `BlockingCell.elect`.
+
+    `with` waits until this process is the leader. A thread cannot be canceled when leadership is lost, so call `check`
+    regularly. All methods of `BlockingLock` are available.
+
+    Example:
+        ```python
+        with cell.elect("/leaders/indexer", identifier="host-a") as leadership:
+            while True:
+                leadership.check()
+                index_next_batch(token=leadership.fencing_token)
+        ```
+
+    Args:
+        cell: A connected `BlockingCell`.
+        election: The `Election` to wrap.
+    """
 
     def __init__(self, cell: BlockingCell, election: Election) -> None:
         super().__init__(cell, election)
@@ -187,9 +257,13 @@ class BlockingElection(BlockingLock):
 
     @property
     def token(self) -> int:
-        """The leadership's fencing token: every later leader has a higher one."""
+        """Another name for `fencing_token`. Every later leader has a higher token."""
         return self._election.token
 
     def leader(self) -> str | None:
-        """Return the identifier of the current leader, or None if there is no leader."""
+        """Find out who the leader is. You can call this without being a candidate.
+
+        Returns:
+            The leader's `identifier`, or None if there is no leader. The leader can change at any time afterward.
+        """
         return self._cell.run(self._election.leader())

@@ -94,11 +94,11 @@ def tick_of(
     """
     apart = arguments.seconds(apart, "apart")
     if not 0 <= apart < math.inf:
-        raise BadArguments(f"apart is a number of seconds from 0, not {apart!r}; nothing was done")
+        raise BadArguments(f"apart must be a non-negative number of seconds, got {apart!r}")
     if revision is not None and not arguments.text(revision, "a revision"):
-        raise BadArguments("a revision is a text that is not empty, such as a commit's hash; nothing was done")
+        raise BadArguments("revision must be a non-empty string, such as a commit hash")
     if revision is not None and len(revision) > REVISION_CHARS_MAX:
-        raise BadArguments(f"a revision has at most {REVISION_CHARS_MAX} characters; nothing was done: give its hash")
+        raise BadArguments(f"revision must have at most {REVISION_CHARS_MAX} characters. Pass a hash of it instead.")
     return Tick(
         _since_1970(due),
         apart,
@@ -119,9 +119,9 @@ def check_name(name: str, what: str) -> None:
         BadArguments: it cannot; `what` names it in the message.
     """
     if not arguments.text(name, what) or "/" in name or name.startswith("."):
-        raise BadArguments(f"{what} has no '/' and does not begin with a dot, unlike {name!r}; nothing was done")
+        raise BadArguments(f"{what} must be non-empty, contain no '/' and not start with a dot, got {name!r}")
     if problem := path_problem(f"/{name}"):
-        raise BadArguments(f"{what} is part of a path, and {problem}: {name!r}; nothing was done")
+        raise BadArguments(f"{what} must be valid in a znode path, got {name!r}: {problem}")
 
 
 def check_owner(record: JobRecord, path: str, environment: str) -> None:
@@ -180,13 +180,13 @@ def _since_1970(due: datetime | float | None) -> float:
     if isinstance(due, datetime):
         if due.utcoffset() is None:
             raise BadArguments(
-                f"due needs a time zone, as in datetime.now(UTC): {due!r} may be another time in another process; nothing "
-                "was done"
+                f"due needs a time zone, as in datetime.now(UTC), got {due!r}. Without a time zone, processes could "
+                "disagree about the time."
             )
         due = due.timestamp()
     due = arguments.seconds(due, "due")
     if not 0 <= due < _DUE_MAX:
-        raise BadArguments(f"due is a time in seconds since 1970, not {due!r}; nothing was done")
+        raise BadArguments(f"due must be a time in seconds since 1970, got {due!r}")
     return round(due, 3)
 
 
@@ -211,8 +211,8 @@ async def claim(cell: Cell, path: str, tick: Tick, *, known: Known | None = None
     except TimeoutError:
         attempt.withdraw_soon()
         raise Unavailable(
-            f"the job {path}: the cell did not answer in time{attempt.trouble}; nothing has begun, and a claim that "
-            "reached the cell is given back: try again later"
+            f"Could not claim the job {path}: the cell did not respond in time{attempt.trouble}. The run has not "
+            "started, and any claim that reached the cell will be released. Try again later."
         ) from None
     except BaseException:
         attempt.withdraw_soon()
@@ -339,20 +339,24 @@ class Claim:
     No other client runs the job while `is_valid` is true. Use the claim with `async with`, or call `end` or `release`.
     Otherwise no client can run the job until this session ends.
 
+    On exit, `async with` records the outcome: `done`, `failed` with the error message, or `interrupted` if the block
+    was canceled. If the lease expires, the block is canceled before another client can start, and `async with` raises
+    `LockLost`. A block that never yields to the event loop must call `check`, and your database should compare
+    `fencing_token`.
+
+    Example:
+        ```python
         run = await cell.claim("/jobs/shop/report", due=midnight)
         if run is not None:
             async with run:
-                await report()
-
-    On exit, `async with` records the outcome: `done`, `failed` with the error message, or `interrupted` if the block
-    was canceled. If the lease ends, the block is canceled before another client can start, and `async with` raises
-    `LockLost`. A block that never yields to the event loop must call `check`, and the resource should compare
-    `fencing_token`.
+                await send_report()
+        ```
 
     Attributes:
-        due: the scheduled time, in UTC. It is earlier than the requested time if an interrupted run is being retried.
-        fencing_token: the number that a resource compares. It is higher for every later run.
-        start: the attempt number for this scheduled time: 1, or more after interrupted runs.
+        path: The znode of the job's record.
+        due: The scheduled time, in UTC. It is earlier than the requested time if an interrupted run is being retried.
+        fencing_token: An integer that is higher for every later run. Pass it to your database with each write.
+        start: The attempt number for this scheduled time: 1, or more after interrupted runs.
     """
 
     def __init__(self, cell: Cell, path: str, known: Known, token: int, session_id: int) -> None:
@@ -387,42 +391,50 @@ class Claim:
 
     @property
     def lost(self) -> asyncio.Event:
-        """Set when the claim was lost, before another client could run the job."""
+        """An event that is set when the claim is lost, before another client can run the job."""
         return self._hold.lost
 
     def check(self) -> None:
-        """Raise an error unless this client may run the job.
+        """Raise an error unless this client may still run the job.
 
         Raises:
-            LockLost: the claim was lost; another client may run it.
-            LocalProtocolError: the run has ended.
+            LockLost: The claim was lost. Another client may be running the job.
+            LocalProtocolError: The run has ended.
         """
         if self._ending is not None:
             raise self._has_ended()
         self._hold.check()
 
     def _has_ended(self) -> LocalProtocolError:
-        return LocalProtocolError(f"this run of the job {self.path} has ended already: claim its next tick")
+        return LocalProtocolError(f"This run of the job {self.path} has already ended. Claim the next scheduled run.")
 
     async def end(self, outcome: Literal["done", "failed", "interrupted"] = "done", *, error: str = "") -> None:
-        """Write the outcome, and let other clients run the job; `async with` does this.
+        """Record the outcome of the run, and let other clients run the job. Exiting the block does this for you.
 
-        This goes on in the background if the caller is cancelled.
+        If the caller is canceled, the outcome is still recorded in the background.
+
+        Args:
+            outcome: `"done"` (the default), `"failed"` or `"interrupted"`.
+            error: The error message of a failed run. The first 300 characters are stored.
 
         Raises:
-            OperationTimeout: the cell could not be reached in time. The client keeps retrying until the session ends.
-                If it fails, the run counts as interrupted.
-            LocalProtocolError: the run has ended already.
+            OperationTimeout: The cell could not be reached in time. The client keeps retrying until the session ends.
+                If it does not succeed, the run is treated as interrupted.
+            LocalProtocolError: The run has already ended.
+            BadArguments: `outcome` is not one of the three values.
         """
         if outcome not in ("done", "failed", "interrupted"):
-            raise BadArguments(f"an outcome is done, failed or interrupted, not {outcome!r}; nothing was done")
+            raise BadArguments(f"outcome must be 'done', 'failed' or 'interrupted', got {outcome!r}")
         self._begin_to_end(outcome, arguments.text(error, "an error"))
         await self._wait_ended()
 
     async def release(self) -> None:
-        """Give the tick back, because its work was not begun; do nothing if the run has ended.
+        """Release a claim whose work you have not started, so that any client can claim the same scheduled run again.
 
-        Any client may claim it again.
+        Does nothing if the run has ended.
+
+        Raises:
+            OperationTimeout: The cell could not be reached in time. The client keeps retrying until the session ends.
         """
         if self._ending is None and not self._cell.is_forked_child:
             self._end_as(self._known.record.withdraw())
@@ -444,8 +456,9 @@ class Claim:
         done, _ = await asyncio.wait({self._ending}, timeout=self._cell.timeout)
         if not done or self._ending.cancelled():
             raise OperationTimeout(
-                f"the job {self.path}: its run has ended, and the cell did not answer in time to note the outcome; this "
-                "goes on in the background. If the session ends first, the run counts as interrupted"
+                f"The run of the job {self.path} has ended, but the cell did not respond in time to record its "
+                "outcome. The client keeps trying in the background. If the session expires first, the run is "
+                "treated as interrupted."
             )
         self._ending.result()
 
@@ -566,4 +579,4 @@ def error_text(error: BaseException | None) -> str:
     try:
         return f"{type(error).__name__}: {error}"
     except Exception:  # noqa: BLE001 -- the error's own
-        return f"{type(error).__name__}, whose text cannot be made"
+        return f"{type(error).__name__} (its message could not be formatted)"

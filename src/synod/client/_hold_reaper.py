@@ -79,7 +79,7 @@ class HoldReaper:
         if delete is None or self._cell.is_closed or self._cell.session_id != self._lease.session_id:
             return  # the end of the session has deleted the znode
         _log.warning(
-            "%s was lost and not released: it is given up, so that other clients can have it", self._lease.what
+            "%s was lost and not released; releasing it now so that other clients can acquire it", self._lease.what
         )
         self._deleting = self._cell.run_in_background(_quietly(delete))
 

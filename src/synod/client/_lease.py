@@ -49,15 +49,27 @@ if TYPE_CHECKING:
 class Lease:
     """Reports whether something that depends on a session, such as a lock, is still safe. Created by `Cell.lease`.
 
+    Locks, claims and queue items have their own leases. You need this class only to build your own recipe.
+
+    Example:
+        ```python
+        await cell.create("/workers/a", ephemeral=True, makepath=True)
+        lease = cell.lease("the worker slot a")
+        try:
+            await lease.lost.wait()
+        finally:
+            lease.let_go()
+        ```
+
     Args:
-        cell: the client that owns the session.
-        what: names the dependent object in error messages, such as "the lock /locks/a".
-        session_id: the session that the object depends on.
+        cell: The client that owns the session.
+        what: Names the dependent object in error messages, such as "the lock /locks/a".
+        session_id: The session that the object depends on.
 
     Attributes:
-        jeopardy: set while the client is disconnected from the cell, and cleared when it reconnects.
-        lost: set permanently when the lease ends, before the cell can grant the lock to another client.
-        reason: why the lease was lost.
+        jeopardy: An event that is set while the client is disconnected from the cell, and cleared when it reconnects.
+        lost: An event that is set permanently when the lease ends, before the cell can expire the session.
+        reason: Why the lease was lost.
     """
 
     def __init__(self, cell: Cell, what: str, session_id: int) -> None:
@@ -74,11 +86,11 @@ class Lease:
     def begin(self) -> None:
         """Initialize the lease from the session's current state. It may be lost from the start."""
         if self._cell.session_id != self.session_id or self._cell.state in ("expired", "closed"):
-            self.lose("the session is over")
+            self.lose("the session has ended")
         elif self._cell.is_closed:  # the cell may have ended the session before its response arrives
             self.lose("its client is being closed")
         elif not self.left:
-            self.lose("its session's lease had ended already")
+            self.lose("the session's lease had already expired")
         elif self._cell.state != "connected":
             self.jeopardy.set()
 
@@ -100,7 +112,7 @@ class Lease:
         if left > 0:
             return left
         self._has_run_out = True
-        self._cell.call_soon(lambda: self.lose("the cell did not answer in time"))  # callable from any thread
+        self._cell.call_soon(lambda: self.lose("the cell did not respond in time"))  # callable from any thread
         return 0.0
 
     def check(self) -> None:
@@ -110,21 +122,22 @@ class Lease:
             LockLost: the lease has ended, and another client may hold the lock.
         """
         if self._watched and not self.left:
-            self.lose("the cell did not answer in time")
+            self.lose("the cell did not respond in time")
         if self.lost.is_set():
             raise self.error()
 
     def error(self) -> LockLost:
         """Return the error that explains why the lease was lost."""
         return LockLost(
-            f"{self.what} was lost: {self.reason}; the work that it protects may be done in part, and another client "
-            "may hold it now: compare fencing tokens where it matters, and acquire it again"
+            f"{self.what} was lost: {self.reason}. The work that it protects may be incomplete, and another client "
+            "may hold it now. Acquire it again before you continue, and use fencing tokens to reject late writes."
         )
 
     def on_lost(self, callback: Callable[[], object]) -> None:
         """Call `callback` when the lease is lost, or immediately if it is already lost.
 
-        An exception in a callback is logged, and does not affect the other callbacks.
+        Args:
+            callback: A function without arguments. If it raises, the error is logged and the other callbacks still run.
         """
         if self.lost.is_set():
             self._cell.tell(callback)
@@ -159,7 +172,7 @@ class Lease:
     def heard(self, event: Changed | LeaseExpired) -> None:
         """Update the state after a session event. The client calls this for each of its leases."""
         if isinstance(event, LeaseExpired):
-            self.lose(self._cell.refusal or "its session's lease ended before the cell answered again")
+            self.lose(self._cell.refusal or "the session's lease expired before the cell responded")
         elif event.state == "suspended":
             self.jeopardy.set()
         elif event.state == "connected" and self._cell.session_id == self.session_id:

@@ -120,18 +120,23 @@ class _Call:
 class Limit:
     """A rate limit that all processes of an application share. Create it with `Cell.limit`.
 
+    In any T seconds, the processes together take at most `rate * T + burst` permits. Each process serves its callers in
+    order of arrival, usually without a round trip to the cell.
+
+    Example:
+        ```python
         limit = cell.limit("/limits/mail", rate=50)
         await limit.take()
-
-    Together, the processes take at most `rate` permits per second, plus `burst` after an idle period: at most `rate * T
-    + burst` in any T seconds. docs/guide/rate-limiting.md describes what is not guaranteed.
+        await send_mail()
+        ```
 
     Args:
-        cell: a started client.
-        path: the znode that the processes share; it is created if it is missing, and then expires when it is unused.
-        rate: permits per second.
-        burst: maximum number of permits that all processes together can take in one burst.
-        without_cell: what happens while the cell is unreachable.
+        cell: A connected client.
+        path: The znode that the processes share. It is created if it is missing, and then expires when it is unused.
+        rate: Permits per second, for all processes together.
+        burst: The number of permits that accumulate while the limit is unused.
+        without_cell: What happens while the cell is unreachable: `"share"` keeps using this process's last share of the
+            limit, `"refuse"` raises `Unavailable`, and `"allow"` stops limiting.
     """
 
     def __init__(self, cell: Cell, path: str, *, rate: float, burst: float, without_cell: WithoutCell) -> None:
@@ -170,26 +175,26 @@ class Limit:
     # -- for callers ----------------------------------------------------------------------------------------
 
     async def take(self, n: int = 1, *, timeout: float | None = None) -> bool:  # noqa: ASYNC109 -- a limit, as of a lock
-        """Wait for permits, and take them.
-
-        A caller that is cancelled has taken nothing.
+        """Wait for permits, and take them. A canceled call takes nothing.
 
         Args:
-            n: number of permits, such as the tokens of a request to a model.
-            timeout: seconds; None waits without limit, 0 takes only the permits that are available now.
+            n: The number of permits, such as the tokens of a request to a language model. 1 by default.
+            timeout: Seconds to wait. The default, None, waits indefinitely, and 0 takes only permits that are available
+                now.
 
         Returns:
-            Whether the permits were taken; always true without a timeout.
+            True if the permits were taken, and False if the timeout passed first.
 
         Raises:
-            BadArguments: `n` is more than the burst, or the path holds something else; nothing was taken.
-            Unavailable: the client is closed, or, with `without_cell="refuse"`, the cell does not answer; nothing was
+            BadArguments: `n` is less than 1 or more than the burst, or the znode is not a rate limit. Nothing was
+                taken.
+            Unavailable: The client is closed, or the cell is unreachable and `without_cell` is `"refuse"`. Nothing was
                 taken.
         """
-        number = arguments.whole_number(n, "a number of permits")
+        number = arguments.whole_number(n, "the number of permits")
         timeout = arguments.seconds_or_none(timeout)
         if number < 1:
-            raise BadArguments(f"limit {self.path}: take at least one permit, not {number}; nothing was taken")
+            raise BadArguments(f"Rate limit {self.path}: n must be at least one permit, got {number}")
         if number > self.burst:
             raise self._too_many(number)
         self._check_client()
@@ -262,26 +267,40 @@ class Limit:
         return self._is_away or (self._now() - self._client.away_at < KEEP_S and self._cell.state != "connected")
 
     def pause(self, seconds: float) -> None:
-        """Take nothing for this number of seconds, in all processes: this one stops immediately, the others within about a second.
+        """Stop granting permits in all processes, for example after a 429 response with `Retry-After`.
 
-        For an API that answers 429 with Retry-After. A shorter pause does not end a longer one.
+        This process stops immediately, and the others within a second or two.
+
+        Args:
+            seconds: The length of the pause. A shorter pause does not end a longer one.
 
         Raises:
-            BadArguments: `seconds` is no number of seconds, or negative.
+            BadArguments: `seconds` is negative, infinite or not a number.
+            Unavailable: The client is closed.
         """
         seconds = arguments.seconds(seconds, "a pause")
         if not 0 <= seconds < math.inf:
-            raise BadArguments(f"limit {self.path}: a pause has 0 seconds or more, not {seconds}; nothing was done")
+            raise BadArguments(
+                f"Rate limit {self.path}: a pause must be a non-negative number of seconds, got {seconds}"
+            )
         self._check_client()
         self._share.pause(seconds, self._now())
         self._used_at = self._now()
         self._look_soon()
 
     def give_back(self, n: int = 1) -> None:
-        """Return permits that were taken and not used, such as for a request that was not sent."""
-        number = arguments.whole_number(n, "a number of permits")
+        """Return permits that you took but did not use. Any process can take them within about a second.
+
+        Args:
+            n: The number of permits. 1 by default.
+
+        Raises:
+            BadArguments: `n` is negative or not an integer.
+            Unavailable: The client is closed.
+        """
+        number = arguments.whole_number(n, "the number of permits")
         if number < 0:
-            raise BadArguments(f"limit {self.path}: {number} permits cannot be given back; nothing was done")
+            raise BadArguments(f"Rate limit {self.path}: cannot give back a negative number of permits, got {number}")
         self._check_client()
         self._return(number)
 
@@ -324,8 +343,8 @@ class Limit:
 
     def _too_many(self, number: int) -> BadArguments:
         return BadArguments(
-            f"limit {self.path}: {number} permits are more than its burst of {self.burst:g}, so they would never be "
-            "there at once; nothing was taken: take them in parts, or give the limit a larger burst in all copies"
+            f"Rate limit {self.path}: {number} permits are more than its burst of {self.burst:g}, so the call could "
+            "never succeed. No permit was taken. Take fewer permits per call, or raise the burst in all processes."
         )
 
     # -- the queue ------------------------------------------------------------------------------------------
@@ -390,7 +409,7 @@ class Limit:
             raise self._closed()
 
     def _closed(self) -> Unavailable:
-        return Unavailable(f"limit {self.path}: its client was closed; no permit was taken: connect again")
+        return Unavailable(f"Rate limit {self.path}: its client was closed. No permit was taken. Connect again.")
 
     def _now(self) -> float:
         return self._cell.now() / SECOND
@@ -474,8 +493,8 @@ class Limit:
         else:
             self._answer_all(
                 Unavailable(
-                    f"limit {self.path}: the cell does not answer, and this copy has no share of the limit; no permit was "
-                    "taken: try again later"
+                    f"Rate limit {self.path}: the cell is not responding, and this process has no share of the limit. "
+                    "No permit was taken. Try again later."
                 )
             )
 
@@ -534,7 +553,7 @@ class Limit:
                 except NodeExists:
                     pass
                 except TimeoutError:
-                    raise Unavailable(f"limit {self.path}: the cell did not create its znode in time") from None
+                    raise Unavailable(f"Rate limit {self.path}: the cell did not create its znode in time.") from None
                 except QuotaExceeded as full:
                     full.passes = False  # the cell answers, and without the znode no copy ever gets a share
                     raise
@@ -543,8 +562,8 @@ class Limit:
                 ledger = Ledger.decode(data) if data else self._new()
             except ValueError:
                 raise BadArguments(
-                    f"limit {self.path}: the znode holds {data[:40]!r}, which is no limit; nothing was changed or taken: "
-                    "use another path"
+                    f"Rate limit {self.path}: the znode holds {data[:40]!r}, which is not a rate limit. Nothing was "
+                    "changed or taken. Use another path."
                 ) from None
             self._identify(stat)
             with contextlib.suppress(BadVersion, NoNode):
@@ -568,7 +587,9 @@ class Limit:
                         self._cell, self.path, ledger.lifetime
                     )
             except TimeoutError:
-                raise Unavailable(f"limit {self.path}: the cell did not extend its znode in time") from None
+                raise Unavailable(
+                    f"Rate limit {self.path}: the cell did not extend the lifetime of its znode in time."
+                ) from None
         stat = await self._cell.set(self.path, ledger.encode(), version=version, timeout=ANSWER_S)
         self._hear_clock(stat, sent_at)
         self._version = stat.version
@@ -667,13 +688,13 @@ def limit_of(cell: Cell, path: str, *, rate: float, burst: float | None, without
     validate_path(path)
     rate = _number(rate, "a limit's rate")
     if not 0 < rate < math.inf:
-        raise BadArguments(f"limit {path}: its rate is more than 0 permits a second, not {rate:g}; nothing was done")
+        raise BadArguments(f"Rate limit {path}: rate must be more than 0 permits per second and finite, got {rate:g}")
     burst = max(1.0, rate) if burst is None else _number(burst, "a limit's burst")
     if not 1 <= burst < math.inf:
-        raise BadArguments(f"limit {path}: its burst is at least one permit, not {burst:g}; nothing was done")
+        raise BadArguments(f"Rate limit {path}: burst must be at least one permit and finite, got {burst:g}")
     if without_cell not in get_args(WithoutCell):
         raise BadArguments(
-            f"limit {path}: without_cell is 'share', 'refuse' or 'allow', not {without_cell!r}; nothing was done"
+            f"Rate limit {path}: without_cell must be 'share', 'refuse' or 'allow', got {without_cell!r}"
         )
     known = _clients.setdefault(cell, _Client()).limits
     limit = known.get(path)
@@ -681,8 +702,8 @@ def limit_of(cell: Cell, path: str, *, rate: float, burst: float | None, without
         limit = known[path] = Limit(cell, path, rate=rate, burst=burst, without_cell=without_cell)
     elif limit.without_cell != without_cell:
         raise BadArguments(
-            f"limit {path}: this client already uses it with without_cell={limit.without_cell!r}; nothing was done: use the "
-            "same value everywhere, or another path"
+            f"Rate limit {path}: this client already uses it with without_cell={limit.without_cell!r}. Use the same "
+            "value everywhere, or use another path."
         )
     elif (limit.rate, limit.burst) != (rate, burst):
         limit._change(rate, burst)  # noqa: SLF001 -- callers change a limit through `Cell.limit`
@@ -691,22 +712,51 @@ def limit_of(cell: Cell, path: str, *, rate: float, burst: float | None, without
 
 def _number(value: object, what: str) -> float:
     if isinstance(value, str | bytes | bool):
-        raise BadArguments(f"{what} is a number, not {value!r}; nothing was done")
+        raise BadArguments(f"{what} must be a number, got {value!r}")
     try:
         return float(value)  # type: ignore[arg-type]  # the mistake that this is for
     except (TypeError, ValueError, OverflowError):
-        raise BadArguments(f"{what} is a number, not {value!r}; nothing was done") from None
+        raise BadArguments(f"{what} must be a number, got {value!r}") from None
 
 
 class BlockingLimit:
-    """The rate limit of a `BlockingCell`; see `Limit`. Threads are served in FIFO order."""
+    """A rate limit that all processes share, for sync code. Create it with `BlockingCell.limit`.
+
+    Threads can share the object, and are served in order of arrival.
+
+    Example:
+        ```python
+        limit = cell.limit("/limits/mail", rate=50)
+        if limit.take(timeout=5):
+            send_mail()
+        ```
+
+    Args:
+        cell: A connected `BlockingCell`.
+        limit: The `Limit` to wrap.
+    """
 
     def __init__(self, cell: BlockingCell, limit: Limit) -> None:
         self._cell = arguments.blocking_client(cell, "BlockingLimit")
         self._limit = limit
 
     def take(self, n: int = 1, *, timeout: float | None = None) -> bool:
-        """See `Limit.take`."""
+        """Wait for permits, and take them.
+
+        Args:
+            n: The number of permits, such as the tokens of a request to a language model. 1 by default.
+            timeout: Seconds to wait. The default, None, waits indefinitely, and 0 takes only permits that are available
+                now.
+
+        Returns:
+            True if the permits were taken, and False if the timeout passed first.
+
+        Raises:
+            BadArguments: `n` is less than 1 or more than the burst, or the znode is not a rate limit. Nothing was
+                taken.
+            Unavailable: The client is closed, or the cell is unreachable and `without_cell` is `"refuse"`. Nothing was
+                taken.
+        """
 
         async def give_back(taken: bool) -> None:
             if taken:
@@ -715,7 +765,17 @@ class BlockingLimit:
         return self._cell.run(self._limit.take(n, timeout=timeout), give_back=give_back)
 
     def pause(self, seconds: float) -> None:
-        """See `Limit.pause`."""
+        """Stop granting permits in all processes, for example after a 429 response with `Retry-After`.
+
+        This process stops immediately, and the others within a second or two.
+
+        Args:
+            seconds: The length of the pause. A shorter pause does not end a longer one.
+
+        Raises:
+            BadArguments: `seconds` is negative, infinite or not a number.
+            Unavailable: The client is closed.
+        """
 
         async def pause() -> None:
             self._limit.pause(seconds)
@@ -723,7 +783,15 @@ class BlockingLimit:
         self._cell.run(pause())
 
     def give_back(self, n: int = 1) -> None:
-        """See `Limit.give_back`."""
+        """Return permits that you took but did not use. Any process can take them within about a second.
+
+        Args:
+            n: The number of permits. 1 by default.
+
+        Raises:
+            BadArguments: `n` is negative or not an integer.
+            Unavailable: The client is closed.
+        """
 
         async def give_back() -> None:
             self._limit.give_back(n)

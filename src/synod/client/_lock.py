@@ -65,31 +65,45 @@ _NEXT_NUMBER: Final = "9999999999"
 
 
 class Lock:
-    """A distributed lock with a fencing token.
+    """A distributed lock with a fencing token. Create it with `Cell.lock`, and use it with `async with`.
 
-        async with cell.lock("/locks/a") as lock:
-            await store.write(data, token=lock.fencing_token)
+    One client holds the lock at a time, and waiters acquire it in order of arrival. If the holder's process is killed,
+    the lock is released when its session expires: after the session timeout (10 s by default), and normally at most 3 s
+    later.
 
-    If the lease ends, the block is canceled before another client can get the lock, and `async with` raises `LockLost`.
-    A block that never yields to the event loop cannot be canceled: it must call `check`, and the resource should
-    compare `fencing_token`. The lock is not reentrant: one `Lock` object is one contender at a time.
+    If the client cannot renew its lease, the `async with` block is canceled before another client can acquire the lock,
+    and `async with` raises `LockLost`. A block that never yields to the event loop cannot be canceled. Such a block
+    must call `check`, and your database should compare `fencing_token`.
 
-    A missing directory is created, and deleted some time after its last contender has left. Create the directory
-    yourself if other clients expect it to stay, as long-lived kazoo lock objects do. Contenders are numbered up to
-    2^31. The numbering restarts when the directory is empty after number 2^30.
+    The lock is not reentrant. Create a separate `Lock` object for each task. A `Lock` and an `RWLock` on the same path
+    do not exclude each other, so use one kind of lock for each path.
 
-    A `Lock` and the two sides of an `RWLock` on the same path ignore each other, so use only one kind for a path.
+    A missing directory is created, and is deleted some time after the last holder or waiter has left. Create the
+    directory yourself if other clients expect it to stay, as long-lived kazoo lock objects do.
+
+    Example:
+        ```python
+        async with cell.lock("/locks/report", timeout=30) as lock:
+            await write_report(token=lock.fencing_token)
+        ```
 
     Args:
-        cell: a started client.
-        path: the lock's directory.
-        identifier: a description of this contender that other clients can read.
-        timeout: seconds that `async with` waits for the lock; None waits forever.
+        cell: A connected client.
+        path: The znode that names the lock. It is the directory of the holder and the waiters.
+        identifier: A description of this holder, which other clients see in `contenders`. Empty by default.
+        timeout: Seconds that `async with` waits for the lock. The default, None, waits indefinitely.
 
     Attributes:
-        has_waited: whether the last `acquire` had to wait for another contender.
-        is_always_released: set this if the application releases the lock after every loss, however late. A lost lock
+        path: The znode that names the lock.
+        has_waited: Whether the last `acquire` had to wait for another client.
+        is_always_released: Set this to True if your code releases the lock after every loss, however late. A lost lock
             then keeps its znode until that release or the end of the session.
+
+    Raises:
+        LockNotAcquired: From `async with`, if `timeout` passes first. Nothing is held.
+        LockLost: From `async with`, if the lock was lost while the block was running.
+        LocalProtocolError: From `async with`, if this object is already in use, or the task would wait for itself.
+        NotApplied: From `async with`, if the cell rejects the request, for example because of an ACL.
     """
 
     MARK: ClassVar[str] = LOCK_MARK
@@ -106,7 +120,7 @@ class Lock:
         self.timeout = arguments.seconds_or_none(timeout)
         self.is_always_released = False
         self._cell = arguments.asyncio_client(cell, type(self).__name__, self.FOR_THREADS)
-        self._data = arguments.text(identifier, "an identifier").encode(errors="surrogatepass")
+        self._data = arguments.text(identifier, "identifier").encode(errors="surrogatepass")
         self._contender: Contender | None = None
         self._hold: Hold | None = None  # set from a successful `acquire` until the release, even after a loss
         self._acquiring = False
@@ -128,13 +142,13 @@ class Lock:
 
     @property
     def fencing_token(self) -> int:
-        """The number that a resource compares. It is higher for every later holder of the lock.
+        """An integer that is higher for every later holder of the lock. Pass it to your database with each write.
 
         Raises:
-            LocalProtocolError: the lock is not held.
+            LocalProtocolError: The lock is not held.
         """
         if self._hold is None:
-            raise LocalProtocolError(f"the {self._what} is not held, so it has no fencing token: acquire it first")
+            raise LocalProtocolError(f"The {self._what} is not held, so it has no fencing token. Acquire it first.")
         return self._hold.fencing_token
 
     @property
@@ -153,7 +167,7 @@ class Lock:
 
     @property
     def is_valid(self) -> bool:
-        """Whether no other client can hold the lock at this moment."""
+        """Whether the lock is held and its lease has not expired. Unlike `held`, this reads the clock."""
         return self._report((lease := self._lease) is not None and lease.left > 0)
 
     @property
@@ -179,14 +193,14 @@ class Lock:
         return 0.0 if self._lease is None else self._lease.deadline
 
     def check(self) -> None:
-        """Raise an error unless the lock is held and valid. Use this in a block that cannot be canceled.
+        """Raise an error unless the lock is held and its lease is valid. Use this in code that cannot be canceled.
 
         Raises:
-            LockLost: the lock was lost; another client may hold it.
-            LocalProtocolError: the lock was never acquired.
+            LockLost: The lock was lost. Another client may hold it.
+            LocalProtocolError: The lock was never acquired, or has been released.
         """
         if self._lease is None:
-            raise LocalProtocolError(f"the {self._what} is not held: acquire it first")
+            raise LocalProtocolError(f"The {self._what} is not held. Acquire it first.")
         if not self.is_valid:
             self._lease.check()
 
@@ -202,7 +216,11 @@ class Lock:
             hold.report_loss()
 
     async def contenders(self) -> list[str]:
-        """Return the identifiers of the holder and all waiters, in queue order."""
+        """List the holder and the waiters.
+
+        Returns:
+            The `identifier` of each, in queue order. The list is empty if the lock is free.
+        """
         try:
             names = await self._cell.children(self.path)
         except NoNode:
@@ -218,34 +236,37 @@ class Lock:
 
     @has_owner
     async def acquire(self, *, timeout: float | None = None, blocking: bool = True) -> bool:  # noqa: ASYNC109 -- a limit
-        """Wait for the lock.
+        """Wait for the lock. Call `release` in a `finally` block afterward.
 
-        If the session expires during the wait, the lock rejoins the queue at its end with a new session.
+        Unlike `async with`, this does not cancel your task if the lock is lost: use `lost` or `check` to find out. If
+        the session expires during the wait, the client rejoins the end of the queue with a new session.
 
         Args:
-            timeout: seconds to wait; None waits forever, and 0 tries once.
-            blocking: False tries once. `timeout` then limits the wait for the cell's response.
+            timeout: Seconds to wait. The default, None, waits indefinitely, and 0 tries once. The timeout that the lock
+                was created with does not apply here.
+            blocking: Pass False to try once. `timeout` then limits the wait for the cell's response.
 
         Returns:
-            Whether the lock is held. After False, the contender's znode is deleted, at the latest when the cell is
-            reachable again.
+            True if the lock is held. False if it was not acquired in time: the client then leaves the queue, at the
+            latest when the cell is reachable again.
 
         Raises:
-            LocalProtocolError: this object already holds or awaits the lock, or lost it in an `async with` block that is
+            LocalProtocolError: This object already holds or is waiting for the lock, or lost it in a block that is
                 still running. Also raised if the caller would wait forever for a lock that it holds through another
                 object, or for a writer queued between two of its read locks. With a timeout, such a call returns False
                 instead: immediately inside `async with`, and otherwise after the timeout, because another task may
                 release the lock or the writer may give up.
-            NotApplied: the cell rejected the request, for example because of an ACL. Nothing is held.
+            NotApplied: The cell rejected the request, for example because of an ACL. Nothing is held.
         """
         if self._acquiring or self._is_held:
             raise LocalProtocolError(
-                f"this object holds or awaits the {self._what} already; it is not re-entrant: use another Lock object"
+                f"This object already holds or is waiting for the {self._what}, and locks are not reentrant. Create a "
+                "separate lock object for each task."
             )
         if self._hold is not None and self._blocks.is_held_elsewhere(self._lease):
             raise LocalProtocolError(
-                f"the {self._what} was lost, and the `async with` of this object that held it has not ended: wait for its "
-                f"end, or use another Lock object"
+                f"The {self._what} was lost, and the `async with` block that held it has not ended. Wait for that "
+                "block to exit, or create another lock object."
             )
         timeout = arguments.seconds_or_none(timeout)
         await self._withdraw()  # delete the znode of an earlier acquisition that was lost
@@ -341,7 +362,7 @@ class Lock:
 
     def _blocker_of(self, contender: Contender, names: list[str]) -> str | None:
         if contender.name not in names:
-            raise SessionExpired(f"the contender for the {self._what} is gone: nothing is held")
+            raise SessionExpired(f"This client's znode in the queue of the {self._what} is gone. Nothing is held.")
         return self._blocker(contender.name, names)
 
     def _blocker(self, me: str, names: list[str]) -> str | None:
@@ -368,19 +389,22 @@ class Lock:
     # -- release --------------------------------------------------------------------------------------
 
     async def release(self) -> None:
-        """Release the lock, whichever task acquired it with this object. Does nothing if the lock is not held.
+        """Release the lock, whichever task or thread acquired it with this object. Does nothing if it is not held.
 
-        Call this even after a loss. The session may have survived, and other clients then wait for the release, or
-        until one session timeout after the application learned of the loss from `held`, `is_valid`, `lost` or `check`.
-        If the cell is unreachable, the release continues in the background until it succeeds or the session ends.
+        Call this even if the lock was lost. The session may have survived, and other clients then wait for the release,
+        or until one session timeout after your code learned of the loss. If the cell is unreachable, the release
+        continues in the background until it succeeds or the session ends.
 
         Raises:
-            UserError: the caller is not on the client's event loop. The lock is still held.
+            LocalProtocolError: An `acquire` of this object is still waiting.
+            UserError: The caller is not in the client's process, or is on another event loop. The lock is still held.
         """
         if self._is_held or (self._lease is not None and not self._cell.is_closed):
             self._cell.check_owner()
         if self._acquiring:
-            raise LocalProtocolError(f"the {self._what} is being acquired: cancel that instead of releasing it")
+            raise LocalProtocolError(
+                f"The {self._what} is still being acquired. Cancel the acquire() call instead of releasing the lock."
+            )
         self._blocks.releasing(self._lease, self.untold_loss)
         await self._withdraw()
 
@@ -390,7 +414,7 @@ class Lock:
             return None
         lease = self._hold.lease
         if not lease.lost.is_set():  # the loop has not noticed the loss, and a block that releases needs no canceling
-            lease.leave("the cell did not answer in time")
+            lease.leave("the cell did not respond in time")
         return lease.error()
 
     def leave_soon(self) -> None:
@@ -434,12 +458,10 @@ class Lock:
         self._blocks.entering()
         if not await self.acquire(timeout=self.timeout):
             if self._enclosing():
-                raise LockNotAcquired(
-                    f"{ALREADY_HELD.format('task', self._what)}; nothing more is held: use the lock that is held"
-                )
+                raise LockNotAcquired(f"{ALREADY_HELD.format('task', self._what)}. Use the lock that you already hold.")
             raise LockNotAcquired(
-                f"the {self._what} was not acquired within {self.timeout:g} s; nothing is held: wait longer, or call "
-                "contenders() to see who holds it"
+                f"The {self._what} was not acquired within {self.timeout:g} s. Nothing is held. Use a longer timeout, "
+                "or call contenders() to see who holds it."
             )
         assert self._hold is not None
         self._blocks.enter(self, self._hold.lease)
@@ -499,19 +521,36 @@ class Lock:
 
 
 class Election(Lock):
-    """A leader election: a lock whose holder is the leader.
+    """A leader election: a `Lock` whose holder is the leader. Create it with `Cell.elect`.
 
-    async with cell.elect("/leaders/indexer") as leadership:
-        await lead(token=leadership.token)
+    `async with` waits until this process is the leader. If leadership is lost, the block is canceled before another
+    process can become the leader, and `async with` raises `LockLost`. All methods of `Lock` are available.
+
+    Example:
+        ```python
+        async with cell.elect("/leaders/indexer", identifier="host-a") as leadership:
+            await run_indexer(token=leadership.fencing_token)
+        ```
+
+    Args:
+        cell: A connected client.
+        path: The znode that names the election.
+        identifier: The name that `leader` returns while this process leads. Empty by default.
+        timeout: Seconds that `async with` waits before it raises `LockNotAcquired`. The default, None, waits
+            indefinitely.
     """
 
     @property
     def token(self) -> int:
-        """The leadership's fencing token: every later leader has a higher one."""
+        """Another name for `fencing_token`. Every later leader has a higher token."""
         return self.fencing_token
 
     async def leader(self) -> str | None:
-        """Return the identifier of the current leader, or None if there is no leader."""
+        """Find out who the leader is. You can call this without being a candidate.
+
+        Returns:
+            The leader's `identifier`, or None if there is no leader. The leader can change at any time afterward.
+        """
         names = await self.contenders()
         return names[0] if names else None
 

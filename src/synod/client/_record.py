@@ -107,7 +107,8 @@ class JobRecord:
         except (ValueError, TypeError):
             pass
         raise UserError(
-            f"the znode {path} does not hold the record of a job; nothing was claimed: use another path, or delete the znode"
+            f"The znode {path} does not hold the record of a job. Nothing was claimed. Use another path, or delete "
+            "the znode."
         )
 
     def encode(self) -> bytes:

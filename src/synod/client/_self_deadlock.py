@@ -23,9 +23,12 @@ from ._lock_owner import caller
 if TYPE_CHECKING:
     from ._lease import Lease
 
-ALREADY_HELD: Final = "this {} holds the {} already with another object, and it is not re-entrant"
+ALREADY_HELD: Final = "This {} already holds the {} through another object, and locks are not reentrant"
 
-_THROUGH_WRITER: Final = "this {} holds the {} already with another object; a writer waits for that one, and this one would wait for the writer"
+_THROUGH_WRITER: Final = (
+    "This {} already holds the {} through another object. A writer is waiting for that lock, and this call would "
+    "wait for the writer forever"
+)
 
 _held_by: Final[WeakKeyDictionary[object, WeakValueDictionary[str, Lease]]] = WeakKeyDictionary()
 """For each owner, the leases of its locks by contender name."""
@@ -76,7 +79,7 @@ def would_deadlock(
     if waits_for(enclosing):
         if has_timeout:
             return True
-        raise LocalProtocolError(f"{ALREADY_HELD.format('task', what)}: use the lock that is held")
+        raise LocalProtocolError(f"{ALREADY_HELD.format('task', what)}. Use the lock that you already hold.")
     if has_timeout:
         return False
     owner = caller()
@@ -84,10 +87,12 @@ def would_deadlock(
     kind = "task" if isinstance(owner, asyncio.Task) else "thread"
     if held and waits_for(held):
         raise LocalProtocolError(
-            f"{ALREADY_HELD.format(kind, what)}: use the lock that is held, or a timeout where others release it"
+            f"{ALREADY_HELD.format(kind, what)}. Use the lock that you already hold, or pass a timeout if other code "
+            "will release it."
         )
     if held and waits_through_others(held):
         raise LocalProtocolError(
-            f"{_THROUGH_WRITER.format(kind, what)}: use the lock that is held, or a timeout where the writer has one"
+            f"{_THROUGH_WRITER.format(kind, what)}. Use the lock that you already hold, or pass a timeout if the "
+            "writer may give up."
         )
     return False

@@ -182,7 +182,7 @@ async def watch_for_deletion(cell: Cell, path: str, czxid: int, lease: Lease) ->
                 except TRANSIENT_ERRORS as error:
                     await backoff(cell, error)
                     continue
-            lease.lose("its znode was deleted, by an operator or another client")
+            lease.lose("its znode was deleted by an operator or another client")
 
 
 # Released names of `synod.client.waiting`.

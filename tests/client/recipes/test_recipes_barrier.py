@@ -159,7 +159,7 @@ async def test_a_member_enters_once(local_hosts, client, root):
     with pytest.raises(LocalProtocolError, match="not entered"):
         await barrier.leave()
     async with barrier:
-        with pytest.raises(LocalProtocolError, match="entered already"):
+        with pytest.raises(LocalProtocolError, match="already entered"):
             await barrier.enter()
     assert not barrier.inside
     with pytest.raises(ValueError, match="at least one"):
@@ -231,7 +231,7 @@ async def test_an_unreachable_cell_is_not_reported_as_a_barrier(local_hosts, rel
     cell = await client(relay.hosts)
     assert await Barrier(cell, root).wait(timeout=0)
     relay.cut()
-    with pytest.raises(Unavailable, match="may exist or not"):
+    with pytest.raises(Unavailable, match="may or may not exist"):
         await Barrier(cell, root).wait(timeout=0.05)
     with pytest.raises(OperationTimeout, match="not inside"):
         await DoubleBarrier(cell, f"{root}-double", 2).enter(timeout=0.05)

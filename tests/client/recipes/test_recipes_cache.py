@@ -129,9 +129,9 @@ async def test_a_caller_that_waits_for_a_view_gets_an_error_when_it_stops(local_
         waiting = asyncio.create_task(cache.wait_until(lambda view: "leader" in view))
         await asyncio.sleep(0)
         await end()
-        with pytest.raises(Unavailable, match="not updated any more"):
+        with pytest.raises(Unavailable, match="no longer updated"):
             await asyncio.wait_for(waiting, 10)
-        with pytest.raises(Unavailable, match="not updated any more"):
+        with pytest.raises(Unavailable, match="no longer updated"):
             await cache.wait_until(lambda view: "leader" in view)
         assert not cache.is_fresh
 

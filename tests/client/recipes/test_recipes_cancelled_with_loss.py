@@ -57,7 +57,7 @@ def test_a_cancellation_just_before_the_loss_ends_the_task(wrap):
             task = asyncio.create_task(work(lock))
             await held.wait()
             task.cancel()
-            lock.acquisition.lose("the cell did not answer in time")
+            lock.acquisition.lose("the cell did not respond in time")
             await asyncio.wait([task])
             assert task.cancelled()
 
@@ -76,10 +76,10 @@ def test_a_lock_tells_its_cancellation_from_that_of_another_holder_at_its_path()
                 with contextlib.suppress(synod.LockLost):
                     async with inner:
                         try:
-                            outer.acquisition.lose("the cell did not answer in time")
+                            outer.acquisition.lose("the cell did not respond in time")
                             await asyncio.sleep(30)
                         finally:
-                            inner.acquisition.lose("the cell did not answer in time")
+                            inner.acquisition.lose("the cell did not respond in time")
                             await asyncio.sleep(30)
                 went_on = True
 
@@ -100,7 +100,7 @@ def test_a_body_that_raises_after_its_loss_keeps_another_cancellation(error):
             with contextlib.suppress(synod.LockLost, ValueError):
                 async with lock:
                     asyncio.get_running_loop().call_soon(task.cancel)
-                    lock.acquisition.lose("the cell did not answer in time")
+                    lock.acquisition.lose("the cell did not respond in time")
                     if error is not None:
                         raise error("the body has failed")
             await asyncio.sleep(30)
@@ -126,10 +126,10 @@ def test_the_check_of_an_inner_lock_keeps_the_cancellation_of_an_outer_one(is_ou
                 with contextlib.suppress(synod.LockLost):
                     async with inner:
                         if is_outer_first:
-                            outer.acquisition.lose("the cell did not answer in time")
+                            outer.acquisition.lose("the cell did not respond in time")
                         else:
                             asyncio.get_running_loop().call_soon(outer.acquisition.lose, "the lease has ended")
-                        inner.acquisition.lose("the cell did not answer in time")
+                        inner.acquisition.lose("the cell did not respond in time")
                         inner.check()
                 await asyncio.sleep(30)
                 went_on = True
@@ -154,7 +154,7 @@ def test_a_task_group_that_fails_together_with_the_loss_does_not_end_the_task_as
         async def lose(lease):
             for _ in range(turns):
                 await asyncio.sleep(0)
-            lease.lose("the cell did not answer in time")
+            lease.lose("the cell did not respond in time")
 
         async def work(lock):
             async with lock, asyncio.TaskGroup() as group:
@@ -180,7 +180,7 @@ def test_a_request_that_was_taken_back_does_not_end_the_task_as_cancelled(error)
         async def work(lock):
             async with lock:
                 task.cancel()
-                lock.acquisition.lose("the cell did not answer in time")
+                lock.acquisition.lose("the cell did not respond in time")
                 task.uncancel()
                 if error is not None:
                     raise error("the body has failed")

@@ -35,7 +35,7 @@ async def test_a_missing_counter_is_zero(local_hosts, client, root):
     await cell.create(root)
     assert await counter.add(3) == 3
     await cell.set(root, b"three")
-    with pytest.raises(BadArguments, match="no whole number"):
+    with pytest.raises(BadArguments, match="not an integer"):
         await counter.add()
     assert (await cell.get(root))[0] == b"three"
 

@@ -46,7 +46,7 @@ def test_a_transaction_checks_the_token_first_and_is_atomic(store, mode):
     assert stock_of(reader) == 1
     with pytest.raises(sqlite3.IntegrityError), guard.transaction("a", 7) as connection:
         connection.execute("INSERT INTO items VALUES ('b', 1), ('a', 1)")
-    with pytest.raises(StaleToken, match="nothing was written"), guard.transaction("a", 4):
+    with pytest.raises(StaleToken, match="Nothing was written"), guard.transaction("a", 4):
         pytest.fail("the body ran")
     with guard.transaction("a", 5):  # 7 was rolled back
         pass
@@ -61,7 +61,7 @@ def test_a_stale_token_says_that_earlier_writes_are_rolled_back(store):
     with guard.transaction("a", 5):
         pass
     connection.execute("UPDATE items SET stock = 7 WHERE name = 'a'")
-    with pytest.raises(StaleToken, match="earlier writes that were not committed are rolled back"):
+    with pytest.raises(StaleToken, match="Earlier uncommitted writes were rolled back"):
         guard.transaction("a", 4).__enter__()
     connection.commit()
     assert stock_of(store()) == 0
@@ -88,7 +88,7 @@ def test_a_body_that_ends_the_transaction_gets_an_error(store, end, writes_on):
             if writes_on:
                 connection.execute("UPDATE items SET stock = 2")
 
-    with pytest.raises(LocalProtocolError, match="the body has ended the transaction"):
+    with pytest.raises(LocalProtocolError, match="block has ended the transaction"):
         write()
     assert not connection.in_transaction
     assert stock_of(connection) == 3
@@ -104,7 +104,7 @@ def test_a_body_that_rolls_back_is_not_told_that_its_writes_are_stored(store, mo
             connection.execute("UPDATE items SET stock = stock + 3")
             connection.execute(end)
 
-    with pytest.raises(LocalProtocolError, match="gone after a rollback"):
+    with pytest.raises(LocalProtocolError, match="gone if it rolled back"):
         write("ROLLBACK")
     assert stock_of(store()) == 0
     with pytest.raises(sqlite3.OperationalError, match="no such table"):
@@ -170,7 +170,7 @@ def test_a_check_that_would_protect_nothing_is_refused(store):
         guard.check("a", 1)
     connection.execute("BEGIN IMMEDIATE")
     guard.check("a", 1)
-    with pytest.raises(LocalProtocolError, match="open already"), guard.transaction("a", 2):
+    with pytest.raises(LocalProtocolError, match="already open"), guard.transaction("a", 2):
         pytest.fail("the body ran")
     connection.execute("COMMIT")
     with pytest.raises(StaleToken), guard.transaction("a", 0):
@@ -208,9 +208,9 @@ def test_an_invalid_token_is_refused_and_not_stored(store, wrong):
     """This holds for every call with a token; the next valid token is accepted as before."""
     connection = store()
     guard, memory = SqliteGuard(connection), TokenGuard()
-    with pytest.raises(BadArguments, match="a fencing token is a whole number"), guard.transaction("a", wrong):
+    with pytest.raises(BadArguments, match="fencing token must be an integer"), guard.transaction("a", wrong):
         pytest.fail("the body ran")
-    with pytest.raises(BadArguments, match="nothing was written"):
+    with pytest.raises(BadArguments, match="Nothing was written"):
         guard.check("a", wrong)
     with pytest.raises(BadArguments, match="SYNOD_FENCING_TOKEN"):
         memory.check("a", wrong)

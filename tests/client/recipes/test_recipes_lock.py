@@ -129,7 +129,7 @@ async def test_a_lock_that_times_out_leaves_no_contender(hosts, client, root):
     async with holder.lock(root):
         assert not await waiter.lock(root).acquire(timeout=0.1)
         assert not await waiter.lock(root).acquire(blocking=False)
-        with pytest.raises(LockNotAcquired, match="nothing is held"):
+        with pytest.raises(LockNotAcquired, match="Nothing is held"):
             async with waiter.lock(root, timeout=0.05):
                 pass
         assert len(await waiter.children(root)) == 1
@@ -247,7 +247,7 @@ async def test_one_object_is_one_contender(local_hosts, client, root):
         lock.check()
     async with lock:
         lock.check()
-        with pytest.raises(LocalProtocolError, match="not re-entrant"):
+        with pytest.raises(LocalProtocolError, match="not reentrant"):
             await lock.acquire()
         await lock.release()
     await lock.release()
@@ -452,7 +452,7 @@ async def test_the_lock_is_lost_before_another_client_could_get_it(local_hosts, 
     assert lock.is_valid
     assert not lock.lost.is_set()
     clock.advance(SECOND // 100)
-    with pytest.raises(LockLost, match="may be done in part"):  # although the program has not asked
+    with pytest.raises(LockLost, match="may be incomplete"):  # although the program has not asked
         await asyncio.wait_for(task, 5)
     assert not lock.is_valid
     assert not lock.held
@@ -464,7 +464,7 @@ async def test_a_body_that_blocks_the_loop_gets_the_loss_at_its_end(local_hosts,
     """It could not be cancelled; `check` raises during the body, and `async with` at its end."""
     clock = ManualClock()
     cell = await client(local_hosts, session_timeout_ms=TIMEOUT_MS, clock=clock)
-    with pytest.raises(LockLost, match="did not answer in time"):
+    with pytest.raises(LockLost, match="did not respond in time"):
         async with cell.lock(root):
             clock.advance(LEASE)
     lock = cell.lock(root)
@@ -682,7 +682,7 @@ async def test_a_task_does_not_wait_for_a_lock_that_only_it_can_release(local_ho
     shared = RWLock(cell, f"{root}/rw")
     async with cell.lock(root), shared.read(), Semaphore(cell, f"{root}/s", 2):
         for again in (cell.lock(root), cell.elect(root), shared.write()):
-            with pytest.raises(LocalProtocolError, match="re-entrant"):
+            with pytest.raises(LocalProtocolError, match="reentrant"):
                 await again.acquire()
             assert not await again.acquire(timeout=1_000)
         with pytest.raises(LockNotAcquired, match="this task holds"):
@@ -719,7 +719,7 @@ async def test_a_reader_does_not_wait_for_itself_through_a_writer(local_hosts, c
 
     tasks: list[asyncio.Task] = []
     loop = asyncio.get_running_loop()
-    with pytest.raises(LocalProtocolError, match="this one would wait for the writer"):
+    with pytest.raises(LocalProtocolError, match="this call would wait for the writer"):
         await (asyncio.to_thread(read_in_thread) if is_thread else read_in_task())
     assert await tasks[0]
 

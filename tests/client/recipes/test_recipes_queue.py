@@ -343,7 +343,7 @@ async def test_consuming_without_a_connection_is_completed_later(local_hosts, re
 
 async def test_a_priority_has_three_digits(local_hosts, client, root):
     """A fourth digit would break the order of the names."""
-    with pytest.raises(BadArguments, match="nothing was put"):
+    with pytest.raises(BadArguments, match="priority must be 0 to 999"):
         await Queue(await client(local_hosts), root).put(b"a", priority=1_000)
 
 
@@ -356,7 +356,7 @@ async def test_take_raises_when_the_cell_cannot_be_reached(local_hosts, relay, c
     await item.release()
     relay.cut()
     await wait_until(lambda: cell.state == "suspended", "the loss")
-    with pytest.raises(Unavailable, match="not known"):
+    with pytest.raises(Unavailable, match="could not find out whether there is an item"):
         await Queue(cell, root).take(timeout=0.05)
     relay.mend()
     async with await Queue(cell, root).take() as again:

@@ -146,7 +146,7 @@ class Cents(BaseModel):
 @pytest.mark.parametrize(
     ("answer", "returns", "message"),
     [
-        (None, Receipt, "set write.answer to a value of the type"),
+        (None, Receipt, "Set write.answer to a value of the type"),
         ({"amount": "hunter2"}, Cents, "amount: Input should be"),
         (Cents(amount=500), Cents, "does not read back"),
         (None, sqlite3.Cursor, "pydantic does not support"),
@@ -165,6 +165,6 @@ def test_an_answer_that_does_not_fit_its_type_is_refused_before_the_commit(
 def test_a_stored_answer_that_no_longer_fits_is_not_applied_again(connection: sqlite3.Connection) -> None:
     """A new release has changed the model."""
     store(connection, {"total": 5})
-    with pytest.raises(synod.UserError, match=r"applied earlier.*give new fields a default"):
+    with pytest.raises(synod.UserError, match=r"applied earlier.*Give new fields a default"):
         store(connection, RECEIPT, Receipt)
     assert not connection.in_transaction

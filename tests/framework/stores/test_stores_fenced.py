@@ -97,7 +97,7 @@ async def test_an_open_transaction_is_refused_and_left_as_it_is(store: Store) ->
         if not kind.is_sqlalchemy:
             await kind.run(connection, "BEGIN") if kind != Kind("psycopg") else None
         await store.set_stock(connection, 1)
-        with pytest.raises(LocalProtocolError, match="a transaction is open already"):
+        with pytest.raises(LocalProtocolError, match="A transaction is already open"):
             async with kind.fenced(connection, key="a", token=5):
                 pytest.fail("the body ran")
         assert await store.stock(connection) == 1
@@ -129,7 +129,7 @@ async def test_a_body_that_ends_the_transaction_gets_an_error(store: Store) -> N
             await kind.run(connection, "ROLLBACK")
 
     async with store.connect() as connection:
-        with pytest.raises(LocalProtocolError, match="the body has ended the transaction"):
+        with pytest.raises(LocalProtocolError, match="block has ended the transaction"):
             await write_on(connection)
         assert await store.look() == 0
         async with kind.fenced(connection, **request) as write:  # the connection can be used as always
@@ -155,14 +155,14 @@ async def test_a_commit_in_the_body_never_stores_an_unrecorded_write(store: Stor
 
     async with store.connect() as connection:
         if kind.is_postgres or not (by_statement or kind.name == "sqlite3"):
-            with pytest.raises(LocalProtocolError, match=r"commit\(\) is not allowed.*nothing was committed"):
+            with pytest.raises(LocalProtocolError, match=r"commit\(\) is not allowed.*Nothing was committed"):
                 await add(connection, commits=True)
             assert await store.look() == 0
             await add(connection, commits=False)
         else:
-            with pytest.raises(LocalProtocolError, match="the body has ended the transaction"):
+            with pytest.raises(LocalProtocolError, match="block has ended the transaction"):
                 await add(connection, commits=True)
-            with pytest.raises(LocalProtocolError, match="it was not applied again"):
+            with pytest.raises(LocalProtocolError, match="request was not applied again"):
                 await add(connection, commits=True)
         await kind.commit(connection)  # allowed again after the block
     assert await store.look() == 1

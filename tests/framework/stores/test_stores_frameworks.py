@@ -62,7 +62,7 @@ def test_a_session_that_could_not_write_its_objects_writes_nothing(sqlite: str) 
             with contextlib.suppress(sa.exc.IntegrityError):
                 session.flush()
 
-    with Session(engine) as session, pytest.raises(synod.NotApplied, match="the body has caught the error"):
+    with Session(engine) as session, pytest.raises(synod.NotApplied, match="the block caught the error"):
         write(session)
     assert stocks(sqlite) == {"a": 0}
     engine.dispose()
@@ -154,14 +154,14 @@ def test_django_gives_up_a_transaction_in_which_a_block_has_failed(djangos: Any)
         with synod.fenced(djangos, key="a", token=5), caught, transaction.atomic(savepoint=False):
             run(djangos, f"UPDATE items SET stock = {1 // 0}")
 
-    with pytest.raises(synod.NotApplied, match="the body has caught the error"):
+    with pytest.raises(synod.NotApplied, match="the block caught the error"):
         write()
 
 
 def test_django_refuses_a_block_inside_a_transaction(djangos: Any) -> None:
     """The application's own `atomic` would delay the block's commit."""
     with transaction.atomic():
-        refused = pytest.raises(LocalProtocolError, match="a transaction is open already")
+        refused = pytest.raises(LocalProtocolError, match="A transaction is already open")
         with refused, synod.fenced(djangos, key="a", token=5):
             pytest.fail("the body ran")
         run(djangos, "UPDATE items SET stock = 8")

@@ -108,7 +108,7 @@ async def test_a_block_has_the_transaction_settings_of_psycopg(store: Store) -> 
             assert connection.execute("SHOW transaction_isolation").fetchone() == ("repeatable read",)
             assert connection.execute("SHOW transaction_deferrable").fetchone() == ("on",)
         connection.read_only = True
-        with pytest.raises(synod.NotApplied, match="can only be read"), synod.fenced(connection, key="a", token=1):
+        with pytest.raises(synod.NotApplied, match="database is read-only"), synod.fenced(connection, key="a", token=1):
             pytest.fail("the body ran")
 
 

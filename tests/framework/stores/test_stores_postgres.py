@@ -125,7 +125,7 @@ async def test_an_administrator_can_create_the_tables(store: Store, ask: Callabl
     async with store.connect() as connection:
         await kind.run(connection, "SET ROLE plain")
         await kind.commit(connection)
-        with pytest.raises(synod.UserError, match="nothing was written: let an administrator run: ") as caught:
+        with pytest.raises(synod.UserError, match=r"Nothing was written\. Ask an administrator to run: ") as caught:
             async with kind.fenced(connection, key="a", token=1):
                 pytest.fail("the body ran")
         statements = str(caught.value).partition("run: ")[2]
@@ -142,7 +142,7 @@ async def test_a_standby_is_named(store: Store) -> None:
     async with store.connect() as connection:
         await kind.run(connection, "SET SESSION CHARACTERISTICS AS TRANSACTION READ ONLY")
         await kind.commit(connection)
-        with pytest.raises(synod.NotApplied, match="can only be read"):
+        with pytest.raises(synod.NotApplied, match="database is read-only"):
             async with kind.fenced(connection, key="a", token=1):
                 pytest.fail("the body ran")
 
@@ -159,7 +159,7 @@ async def test_a_body_that_catches_the_error_of_a_statement_is_told(store: Store
                 await kind.run(connection, "SELECT 1 / 0")
 
     async with store.connect() as connection:
-        with pytest.raises(synod.NotApplied, match="the body has caught the error"):
+        with pytest.raises(synod.NotApplied, match="the block caught the error"):
             await write(connection)
         async with kind.fenced(connection, key="a", token=1):
             assert await store.stock(connection) == 0
@@ -185,9 +185,12 @@ async def test_a_connection_that_breaks_at_the_commit_leaves_the_outcome_unknown
         async with kind.fenced(connection, key="a", token=1, **request):
             await store.set_stock(connection, 1)
 
-    for request, advice in ({"idempotency_key": "1"}, "with the same idempotency key"), ({}, "read before you repeat"):
+    for request, advice in (
+        ({"idempotency_key": "1"}, "with the same idempotency key"),
+        ({}, "Read the data before you retry"),
+    ):
         async with store.connect() as connection:
-            with pytest.raises(synod.OutcomeUnknown, match=f"all of it was applied, or nothing: .*{advice}"):
+            with pytest.raises(synod.OutcomeUnknown, match=f"either completely or not at all. .*{advice}"):
                 await write(connection, **request)
 
 
@@ -216,7 +219,7 @@ async def test_a_commit_that_the_database_refuses_is_no_unknown_outcome(
 def test_a_connection_that_commits_each_statement_is_refused(postgres: str) -> None:
     """SQLAlchemy calls it AUTOCOMMIT. A lock on the key's row would end with the statement that takes it."""
     engine = sa.create_engine(f"postgresql+psycopg://postgres@/postgres?host={postgres}", isolation_level="AUTOCOMMIT")
-    refused = pytest.raises(LocalProtocolError, match="commits each statement by itself")
+    refused = pytest.raises(LocalProtocolError, match="commits each statement automatically")
     with engine.connect() as connection, refused, synod.fenced(connection, key="a", token=1):
         pytest.fail("the body ran")
     engine.dispose()

@@ -85,7 +85,10 @@ def test_the_second_answer_of_a_request_is_refused(connection: sqlite3.Connectio
     with run_of("1").as_current():
         with synod.fenced(connection):
             pass
-        with pytest.raises(LocalProtocolError, match="final=False for each but the last"), synod.fenced(connection):
+        with (
+            pytest.raises(LocalProtocolError, match="final=False to every block but the last"),
+            synod.fenced(connection),
+        ):
             pytest.fail("the body ran")
     with run_of("1").as_current(), synod.fenced(connection) as write:
         assert write.is_repeat
@@ -112,7 +115,7 @@ async def test_the_second_answer_of_another_thread_is_refused(sqlite: str) -> No
             connection.close()
 
     def refused() -> None:
-        with pytest.raises(LocalProtocolError, match="final=False for each but the last"):
+        with pytest.raises(LocalProtocolError, match="final=False to every block but the last"):
             write()
 
     with run_of("1").as_current():
@@ -155,7 +158,7 @@ def test_a_refusal_after_an_unknown_outcome_does_not_say_that_nothing_was_writte
         assert run.has_written
         with run_of("2", token=6).as_current():
             write()
-        with pytest.raises(synod.StaleToken, match="an earlier one of the request may have written"):
+        with pytest.raises(synod.StaleToken, match="an earlier block of the request may have written"):
             write()
 
 
@@ -169,7 +172,7 @@ def test_a_block_with_a_key_of_its_own_is_a_write_of_the_request(connection: sql
             pass
         assert run.has_written
         with (
-            pytest.raises(synod.StaleToken, match="an earlier one of the request may have written"),
+            pytest.raises(synod.StaleToken, match="an earlier block of the request may have written"),
             synod.fenced(connection),
         ):
             pytest.fail("the body ran")
@@ -310,7 +313,7 @@ def test_a_long_run_checks_twice_and_answers_once(connection: sqlite3.Connection
 def test_without_a_request_the_error_says_both_ways(connection: sqlite3.Connection) -> None:
     """A caller has to know where the token comes from."""
     for arguments in ({}, {"key": "a"}, {"token": 5}, {"idempotency_key": "1"}):
-        with pytest.raises(synod.UserError, match=r"synod\.Service.*or hold a lock and give key=.*nothing was written"):
+        with pytest.raises(synod.UserError, match=r"synod\.Service.*or hold a lock and pass key=.*Nothing was written"):
             synod.fenced(connection, **arguments)
 
 
@@ -335,7 +338,7 @@ async def test_the_longest_keys_can_be_stored(store: Store) -> None:
 
 def test_an_invalid_token_is_refused(connection: sqlite3.Connection) -> None:
     """As the other guards do it."""
-    with pytest.raises(BadArguments, match="token must be an integer"):
+    with pytest.raises(BadArguments, match="fencing token must be an integer"):
         synod.fenced(connection, key="a", token="5.0")
 
 
@@ -381,7 +384,7 @@ def test_an_answer_that_cannot_be_stored_undoes_the_write(
             connection.execute("UPDATE items SET stock = 1")
             write.answer = wrong
 
-    with pytest.raises(synod.UserError, match=f"{message}.*nothing was written"):
+    with pytest.raises(synod.UserError, match=f"{message}.*Nothing was written"):
         write()
     assert connection.execute("SELECT stock FROM items").fetchone() == (0,)
 
@@ -435,19 +438,19 @@ def test_an_unknown_connection_gets_the_list_of_known_ones(connection: sqlite3.C
     """Also a cursor, or a pool."""
     for wrong in (connection.cursor(), None, "postgresql://"):
         with pytest.raises(
-            synod.UserError, match=r"does not know .*nothing was written: give it .*sqlite3.*psycopg.*SQLAlchemy"
+            synod.UserError, match=r"does not support .*Nothing was written. Pass .*sqlite3.*psycopg.*SQLAlchemy"
         ):
             synod.fenced(wrong, key="a", token=1)
 
 
 async def test_the_wrong_with_is_explained(connection: sqlite3.Connection, sqlite: str) -> None:
     """The kind of the connection decides which one it is."""
-    with pytest.raises(synod.UserError, match="use `with synod"):
+    with pytest.raises(synod.UserError, match="Use `with synod"):
         async with synod.fenced(connection, key="a", token=1):
             pytest.fail("the body ran")
     async with aiosqlite.connect(sqlite) as other:
         with (
-            pytest.raises(synod.UserError, match="use `async with synod"),
+            pytest.raises(synod.UserError, match="Use `async with synod"),
             synod.fenced(other, key="a", token=1),
         ):
             pytest.fail("the body ran")
@@ -507,7 +510,7 @@ def test_an_old_read_is_no_base_for_a_write(sqlite: str, is_first: bool) -> None
     connection.execute("SELECT stock FROM items").fetchone()
     with synod.fenced(other, key="a", token=1):
         other.execute("UPDATE items SET stock = 1")
-    refused = pytest.raises(LocalProtocolError, match="what it has read is out of date")
+    refused = pytest.raises(LocalProtocolError, match="that data is out of date")
     with refused, synod.fenced(connection, key="a", token=1):
         pytest.fail("the body ran")
     with synod.fenced(connection, key="a", token=1):
@@ -535,7 +538,7 @@ def test_earlier_writes_of_an_open_transaction_share_its_fate(sqlite: str) -> No
 def test_a_file_that_can_only_be_read_is_named(sqlite: str) -> None:
     """Before the body runs."""
     reader = sqlite3.connect(f"{Path(sqlite).as_uri()}?mode=ro", uri=True)
-    with pytest.raises(synod.NotApplied, match="can only be read"), synod.fenced(reader, key="a", token=1):
+    with pytest.raises(synod.NotApplied, match="database is read-only"), synod.fenced(reader, key="a", token=1):
         pytest.fail("the body ran")
     reader.close()
 

@@ -145,7 +145,7 @@ async def test_an_explicit_transaction_of_psycopg_is_not_joined(store: Store) ->
     """psycopg would refuse the block's commit."""
     connection: psycopg.Connection[Any]
     async with store.connect() as connection:
-        refused = pytest.raises(LocalProtocolError, match="begun explicitly")
+        refused = pytest.raises(LocalProtocolError, match="started explicitly")
         with connection.transaction(), refused, synod.fenced(connection, **REQUEST):
             pytest.fail("the body ran")
 

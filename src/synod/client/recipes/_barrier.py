@@ -1,5 +1,13 @@
 """Barriers: wait until a znode is removed, or until all members have entered or left. Compatible with kazoo clients.
 
+The last member to arrive at a double barrier writes all members' names into the znode `ready`, and each member that
+finds its name there has entered.
+
+Differs: in kazoo and in the ZooKeeper recipe, `ready` is empty, and the first member to leave deletes it. A member that
+is disconnected at that time never learns that the round has started, and all members deadlock. After a crash, a stale
+`ready` starts the next round too early. With the names in it, `ready` belongs to a single round, so it can stay until
+that round ends. If some members use kazoo, `DoubleBarrier` follows kazoo's rules.
+
 Read `Barrier.wait`, then `DoubleBarrier` (which defines a round), `_wait_let_in`, `_was_let_in` and `leave`.
 Ref: Hunt 2010 s2.4 (double barrier); kazoo `recipe/barrier.py`.
 """
@@ -56,28 +64,37 @@ _GIVEN_UP: Final = b"\0given up"
 
 
 class Barrier:
-    """A barrier: clients wait as long as its znode exists.
+    """A barrier: clients wait as long as its znode exists. The barrier stays even if the client that created it exits.
+
+    Example:
+        ```python
+        maintenance = synod.Barrier(cell, "/maintenance")
+        await maintenance.wait()  # returns when there is no barrier
+        ```
 
     Args:
-        cell: a started client.
-        path: the barrier's znode; kazoo's `Barrier` uses the same.
+        cell: A connected client.
+        path: The barrier's znode. kazoo's `Barrier` can use the same znode.
+
+    Raises:
+        BadArguments: `path` is invalid, or is the root.
     """
 
     def __init__(self, cell: Cell, path: str) -> None:
         validate_path(path)
         if path == "/":
-            raise BadArguments("the root cannot be a barrier, because it always exists: choose a path below it")
+            raise BadArguments("The root cannot be a barrier, because it always exists. Choose a path below it.")
         self.path = path
         self._cell = arguments.asyncio_client(cell, "Barrier", "BlockingBarrier")
 
     async def create(self) -> bool:
-        """Create the barrier's znode, and its missing parents.
+        """Create the barrier's znode and its missing parents, so that calls of `wait` block.
 
         Returns:
-            False when it existed already.
+            True if the barrier was created, and False if it already existed.
 
         Raises:
-            OutcomeUnknown: it may have been created; calling this again is safe.
+            OutcomeUnknown: The barrier may have been created. It is safe to retry.
         """
         try:
             await self._cell.create(self.path, makepath=True)
@@ -86,13 +103,13 @@ class Barrier:
         return True
 
     async def remove(self) -> bool:
-        """Remove the barrier: all waiting clients proceed.
+        """Remove the barrier, so that all waiting clients continue.
 
         Returns:
-            False when there was none.
+            True if the barrier was removed, and False if there was no barrier.
 
         Raises:
-            OutcomeUnknown: it may have been removed; calling this again is safe.
+            OutcomeUnknown: The barrier may have been removed. It is safe to retry.
         """
         try:
             await self._cell.delete(self.path)
@@ -101,16 +118,16 @@ class Barrier:
         return True
 
     async def wait(self, *, timeout: float | None = None) -> bool:  # noqa: ASYNC109 -- a limit
-        """Wait until there is no barrier; keep waiting after a lost connection or session.
+        """Wait until there is no barrier. The wait continues across lost connections and expired sessions.
 
         Args:
-            timeout: seconds; None waits without limit, 0 only checks.
+            timeout: Seconds to wait. The default, None, waits indefinitely, and 0 only checks.
 
         Returns:
-            False when the barrier still existed at the end of that time.
+            True if there is no barrier, and False if it still existed when the timeout passed.
 
         Raises:
-            Unavailable: the timeout was over while the cell could not be reached: the barrier may exist or not.
+            Unavailable: The timeout passed while the cell was unreachable. The barrier may or may not exist.
         """
         timeout = arguments.seconds_or_none(timeout)
         if timeout is None or timeout > 0:
@@ -121,41 +138,47 @@ class Barrier:
         try:
             return await self._cell.exists(self.path, timeout=waiting.REPLY_GRACE_S) is None
         except Unavailable as away:
-            raise Unavailable(f"the barrier {self.path} may exist or not, as the cell did not answer: {away}") from None
+            raise Unavailable(
+                f"The barrier {self.path} may or may not exist, because the cell did not respond: {away}"
+            ) from None
 
 
 class DoubleBarrier:
-    """A barrier at which members start together and finish together: `async with DoubleBarrier(cell, path, 3):`.
+    """A barrier at which a fixed number of members start together and finish together.
 
-    A *round* starts when `members` members have arrived. The last to arrive writes all their names into the znode
-    `ready`, and each member that finds its name there has entered. The round ends when every member has left or lost
-    its session. The same members can start the next round immediately.
-
-    Differs: in kazoo and in the ZooKeeper recipe, `ready` is empty, and the first member to leave deletes it. A member
-    that is disconnected at that time never learns that the round has started, and all members deadlock. After a crash,
-    a stale `ready` starts the next round too early. With the names in it, `ready` belongs to a single round, so it can
-    stay until that round ends. If some members use kazoo, this class follows kazoo's rules.
+    A *round* starts when `members` members have arrived, and ends when every member has left or lost its session. The
+    same members can start the next round immediately. `async with` enters and leaves without a timeout. If the block
+    raises, the member leaves without waiting for the others.
 
     A member that is killed and immediately restarted has two znodes until its old session expires. It is counted once
-    if it has a unique `identifier`. Members that share an identifier are each counted, because each live member
-    confirms its znode.
+    if it has a unique `identifier`. Live members that share an identifier are each counted.
+
+    Example:
+        ```python
+        async with synod.DoubleBarrier(cell, "/rounds/training", 3, identifier="worker-1"):
+            await train_one_epoch()
+        ```
 
     Args:
-        cell: a started client.
-        path: the barrier's directory. It is created if missing, and deleted some time after the last member has left.
-        members: the number of members. No more than that may use the path at the same time.
-        identifier: a name for this member that stays the same after a restart. Other clients can read it.
+        cell: A connected client.
+        path: The barrier's directory. It is created if missing, and deleted some time after the last member has left.
+        members: The number of members. No more than this number may use the path concurrently.
+        identifier: A name for this member that stays the same after a restart. Other clients can read it. Empty by
+            default.
+
+    Raises:
+        ValueError: `members` is less than 1.
     """
 
     def __init__(self, cell: Cell, path: str, members: int, *, identifier: str = "") -> None:
-        members = arguments.whole_number(members, "the number of a barrier's members")
+        members = arguments.whole_number(members, "members")
         if members < 1:
-            raise ValueError(f"a barrier has at least one member, not {members}")
+            raise ValueError(f"A double barrier must have at least one member, got {members}")
         validate_path(path)
         self.path = path
         self.members = members
         self._cell = arguments.asyncio_client(cell, "DoubleBarrier", "BlockingDoubleBarrier")
-        self._data = arguments.text(identifier, "an identifier").encode(errors="surrogatepass")
+        self._data = arguments.text(identifier, "identifier").encode(errors="surrogatepass")
         self._contender: Contender | None = None
         self._round: frozenset[str] | None = None
         self._inside = False
@@ -169,19 +192,22 @@ class DoubleBarrier:
         """Wait until all members have arrived.
 
         Args:
-            timeout: seconds; None waits without limit, 0 enters only as the last member.
+            timeout: Seconds to wait. The default, None, waits indefinitely, and 0 enters only as the last member.
 
         Returns:
-            False when they had not in that time: then this member has left, and no round includes it.
+            True if the round has started. False if the timeout passed first: this member has then left, and no round
+            includes it.
 
         Raises:
-            SessionExpired: this member's session ended while it waited; it is not inside: enter again.
-            OperationTimeout: the timeout was over while the cell could not be reached. The round may have begun with
-                this member, which is not inside and leaves as soon as it can.
-            LocalProtocolError: this object has entered already.
+            SessionExpired: This member's session ended while it waited. The member is not inside, and can enter again.
+            OperationTimeout: The timeout passed while the cell was unreachable. The round may have started with this
+                member, but the member is not inside and leaves as soon as it can.
+            LocalProtocolError: This object has already entered.
         """
         if self._contender is not None:
-            raise LocalProtocolError(f"this member of the double barrier {self.path} has entered already: leave first")
+            raise LocalProtocolError(
+                f"This member has already entered the double barrier {self.path}. Call leave() first."
+            )
         timeout = arguments.seconds_or_none(timeout)
         contender = self._contender = Contender(self._cell, self.path, MARK, self._data)
         session_id = self._cell.session_id
@@ -258,8 +284,8 @@ class DoubleBarrier:
 
     def _gone(self) -> SessionExpired:
         return SessionExpired(
-            f"the session of this member of the double barrier {self.path} is over, or another client deleted the member; it is "
-            "not inside: enter again"
+            "This member's session has ended, or another client deleted its znode. The member is not inside the "
+            f"double barrier {self.path}. Call enter() again."
         )
 
     async def _names(self, watcher: Watcher | None) -> list[str]:
@@ -360,30 +386,31 @@ class DoubleBarrier:
                         return not names or me.name in names
         except TimeoutError:
             raise OperationTimeout(
-                f"the double barrier {self.path}: the cell did not say in time whether the round has begun with this member; "
-                "it is not inside, and leaves as soon as it can: the others may count on it"
+                f"Double barrier {self.path}: the cell did not confirm in time whether the round has started with "
+                "this member. The member is not inside and will leave as soon as possible, but the other members may "
+                "have started the round."
             ) from None
 
     async def leave(self, *, timeout: float | None = None) -> bool:  # noqa: ASYNC109 -- a limit
-        """Leave, and wait until all other members of this round have left as well, or their sessions have ended.
+        """Leave, and wait until all other members of this round have left or lost their sessions.
 
         Args:
-            timeout: seconds to wait for the others; None waits without limit, 0 only checks.
+            timeout: Seconds to wait for the others. The default, None, waits indefinitely, and 0 only checks.
 
         Returns:
-            False when some had not left in that time, or the cell did not answer. This member has left in any case, or
-            leaves as soon as it can.
+            True if all members have left. False if some had not left in time, or the cell did not respond. In either
+            case this member has left, or leaves as soon as it can.
 
         Raises:
-            LocalProtocolError: this member has not entered.
-            UserError: the call comes from another event loop or process than the client's; nothing was done.
+            LocalProtocolError: This member has not entered.
+            UserError: The caller is not in the client's process, or is on another event loop. Nothing was changed.
         """
         timeout = arguments.seconds_or_none(timeout)
         self._cell.check_owner()
         contender, self._contender = self._contender, None
         if contender is None or not self._inside:
             self._contender = contender
-            raise LocalProtocolError(f"this member of the double barrier {self.path} has not entered: enter first")
+            raise LocalProtocolError(f"This member has not entered the double barrier {self.path}. Call enter() first.")
         self._inside = False
         looks_once = timeout is not None and timeout <= 0
         others, is_over = self._round, False

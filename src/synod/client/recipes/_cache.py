@@ -60,24 +60,31 @@ class _Followed:
 
 
 class Cache:
-    """An automatically updated view of the znodes below a path, and of their data.
+    """An in-memory view of the znodes below a path and their data, which is updated automatically.
 
-    The view shows a recent state. It catches up soon after every change, reconnect or new session, but may skip
-    intermediate states. While the cell is unreachable, the view stays unchanged and `is_fresh` is False.
+    The view catches up soon after every change, reconnect or new session, but may skip intermediate states. While the
+    cell is unreachable, the view stays unchanged and `is_fresh` is False.
+
+    Example:
+        ```python
+        async with synod.Cache(cell, "/config") as config:
+            rate = int(config.view["rate"])
+        ```
 
     Args:
-        cell: a started client.
-        path: the znode whose children are watched; it need not exist yet.
-        depth: the number of levels; None is all of them. Keys are paths relative to `path`.
-        on_change: called on the event loop with the new view after every change, the first view included. An error goes
-            to the loop's exception handler, and does not stop the updates. A coroutine function is run as a task.
+        cell: A connected client.
+        path: The znode whose children are watched. It need not exist yet.
+        depth: The number of levels to watch: 1 by default, or None for all. The view's keys are paths relative to
+            `path`.
+        on_change: Called on the event loop with the first view and with each new view. A coroutine function runs as a
+            task. An exception goes to the loop's exception handler, and does not stop the updates.
     """
 
     def __init__(self, cell: Cell, path: str, *, depth: int | None = 1, on_change: OnChange | None = None) -> None:
         validate_path(path)
         self._cell = arguments.asyncio_client(cell, "Cache", "BlockingCell.watch", only_reads=True)
         self._path = path
-        self._depth = None if depth is None else arguments.whole_number(depth, "a depth")
+        self._depth = None if depth is None else arguments.whole_number(depth, "depth")
         self._on_change = on_change
         self._stats: dict[str, Stat] = {}  # as of the view
         self._view: Mapping[str, bytes] = MappingProxyType({})
@@ -111,17 +118,30 @@ class Cache:
         return self._fresh and self._cell.state == "connected"
 
     def stat(self, name: str) -> Stat | None:
-        """Return the stat of the znode that `view[name]` shows; None when there is none. "" is the znode at `path`."""
+        """Look up the metadata of a znode in the view.
+
+        Args:
+            name: A key of `view`, or an empty string for the znode at `path`.
+
+        Returns:
+            The znode's `Stat` as of the current view, or None if there is no such znode.
+        """
         return self._stats.get(name)
 
     async def wait_until(
         self, condition: Callable[[Mapping[str, bytes]], bool | Awaitable[bool]]
     ) -> Mapping[str, bytes]:
-        """Wait for a view for which the condition is true, and return it.
+        """Wait for a view that satisfies a condition.
+
+        Args:
+            condition: A sync or async function that receives a view and returns True or False.
+
+        Returns:
+            The first view for which the condition is true. This can be the current view.
 
         Raises:
-            Unavailable: the view is not updated any more: it was stopped, or the client was closed.
-            NoAuth: an ACL hides the znode from this client; updates go on when it may be read.
+            Unavailable: The cache was stopped, or the client was closed.
+            NoAuth: An ACL hides the znode from this client. Updates resume when the znode becomes readable.
         """
         while True:
             view = self._view
@@ -141,7 +161,7 @@ class Cache:
                 self._waiters.pop(changed, None)
 
     def _over(self) -> Unavailable:
-        return Unavailable(f"the view of {self._path} is not updated any more; it stays as it was: start it again")
+        return Unavailable(f"The cache of {self._path} is no longer updated, and keeps its last view. Start it again.")
 
     def _wake(self, error: SynodError | None = None) -> None:
         """Wake the callers of `wait_until`, to check the new view or to get this error."""
@@ -154,10 +174,10 @@ class Cache:
                     waiter.set_exception(error)
 
     async def start(self) -> None:
-        """Start the updates; returns when the first view is there.
+        """Start the updates, and wait for the first view. `async with` does this for you.
 
         Raises:
-            NotApplied: the cell refused, or the client was closed; no updates run.
+            NotApplied: The cell rejected the request, or the client was closed. The cache is not running.
         """
         if self._task is None or self._task.done():
             self._begin()
@@ -190,7 +210,7 @@ class Cache:
         self._wake(self._over())
 
     async def stop(self) -> None:
-        """Stop the updates; the view stays as it is."""
+        """Stop the updates. The last view stays available."""
         task = self._task
         if task is None:
             return

@@ -17,13 +17,18 @@ if TYPE_CHECKING:
 
 
 class Counter:
-    """An integer in a znode. Every change is either applied exactly once or raises an error.
+    """An integer that many clients can change. Each change is applied exactly once, or raises an error.
 
-        number = await Counter(cell, "/counters/invoices").add(1)
+    Each change is a read and a conditional write, which is retried if another client changed the value in between.
+
+    Example:
+        ```python
+        invoice_number = await synod.Counter(cell, "/counters/invoices").add(1)
+        ```
 
     Args:
-        cell: a started client.
-        path: the counter's znode. The first change creates it; until then the value is 0.
+        cell: A connected client.
+        path: The counter's znode. The first change creates it; until then the value is 0.
     """
 
     def __init__(self, cell: Cell, path: str) -> None:
@@ -32,30 +37,36 @@ class Counter:
         self._cell = arguments.asyncio_client(cell, "Counter", "BlockingCounter")
 
     async def value(self) -> int:
-        """Return the number as the replica knows it; call `Cell.sync` first if it must be the latest one.
+        """Read the counter from the connected replica. Call `Cell.sync` first if you need the very latest value.
+
+        Returns:
+            The value, or 0 if the znode does not exist.
 
         Raises:
-            BadArguments: the znode holds no whole number.
+            BadArguments: The znode does not hold an integer.
         """
         number, _ = await self._read()
         return number
 
     async def add(self, amount: int = 1) -> int:
-        """Add to the number, or subtract with a negative amount.
+        """Add to the counter atomically.
 
-        If the reply is lost, this finds out whether the change was applied, unless others have changed the number
-        since.
+        If the response is lost, the client finds out whether the change was applied, unless other clients have changed
+        the counter since.
+
+        Args:
+            amount: The integer to add, 1 by default. A negative amount subtracts.
 
         Returns:
-            The number right after this change.
+            The value immediately after this change.
 
         Raises:
-            BadArguments: the amount is no whole number, or the znode holds none; nothing was changed.
-            OutcomeUnknown: the reply was lost and others have changed the number since, or the cell cannot be asked:
-                it may have been added.
-            Unavailable: no replica could be reached; nothing was changed.
+            BadArguments: `amount` or the znode's data is not an integer. Nothing was changed.
+            OutcomeUnknown: The response was lost, and the counter has changed since or the cell is unreachable. The
+                amount may have been added, so read the value before you retry.
+            Unavailable: No replica could be reached. Nothing was changed.
         """
-        amount = arguments.whole_number(amount, f"counter {self.path}: an amount")
+        amount = arguments.whole_number(amount, f"Counter {self.path}: amount")
         while True:
             number, stat = await self._read()
             changed = number + amount
@@ -70,8 +81,9 @@ class Counter:
             except OutcomeUnknown as unknown:
                 if await self._may_have_happened(stat):
                     raise OutcomeUnknown(
-                        f"counter {self.path}: the reply was lost and others have changed the number since, or the cell "
-                        f"does not answer; {amount} may or may not have been added: read the number before adding again"
+                        f"Counter {self.path}: the response was lost, and either other clients have changed the "
+                        f"counter since or the cell is not responding. {amount} may or may not have been added. Read "
+                        "the value before you retry."
                     ) from unknown
                 continue
             return changed
@@ -85,8 +97,8 @@ class Counter:
             return int(data or b"0"), stat
         except ValueError:
             raise BadArguments(
-                f"counter {self.path}: the znode holds {data[:40]!r}, which is no whole number; nothing was changed: use "
-                "another path"
+                f"Counter {self.path}: the znode holds {data[:40]!r}, which is not an integer. Nothing was changed. "
+                "Use another path."
             ) from None
 
     async def _may_have_happened(self, before: Stat | None) -> bool:

@@ -29,14 +29,33 @@ _DIGITS_MAX: Final = len(str(TOKEN_MAX))
 
 
 class StaleToken(NotApplied):
-    """The write was rejected because another client has acquired the lock since."""
+    """The write was rejected because the resource has seen a higher fencing token.
+
+    Another client has acquired the lock or taken over the key. Nothing was written. Stop working on the resource.
+
+    Example:
+        ```python
+        try:
+            guard.check("report", lock.fencing_token)
+        except synod.StaleToken:
+            print("another process has taken over")
+        ```
+    """
 
 
 def token_of(value: object, resource: str) -> int:
-    """Return a fencing token as an int, also from a text of digits, such as `synod lock` puts into the environment.
+    """Validate a fencing token, and convert it to an integer.
+
+    Args:
+        value: An integer, or a string of digits such as `SYNOD_FENCING_TOKEN` under `synod lock`.
+        resource: The name of the protected resource, for the error message.
+
+    Returns:
+        The token.
 
     Raises:
-        BadArguments: the value is something else. SQLite might sort it above all tokens, and refuse every later holder.
+        BadArguments: The value is not a token. SQLite could sort such a value above all tokens, and would then reject
+            every later holder.
     """
     token: object = value
     if isinstance(value, str) and value.isascii() and value.isdecimal():
@@ -46,16 +65,24 @@ def token_of(value: object, resource: str) -> int:
             token = operator.index(value)  # type: ignore[arg-type]  # also accepts numpy's integers
     if not isinstance(token, int) or isinstance(token, bool) or abs(token) > TOKEN_MAX:
         raise BadArguments(
-            f"a fencing token is a whole number, not {value!r}; nothing was written to {resource}: give the `fencing_token` of "
-            f"the lock, or inside `synod lock` os.environ['SYNOD_FENCING_TOKEN']"
+            f"A fencing token must be an integer, got {value!r}. Nothing was written to {resource}. Pass the lock's "
+            "`fencing_token`, or os.environ['SYNOD_FENCING_TOKEN'] under `synod lock`."
         )
     return token
 
 
 class TokenGuard:
-    """An in-memory, thread-safe check that rejects tokens below the highest one seen for each resource.
+    """An in-memory, thread-safe check that rejects fencing tokens below the highest one seen for each resource.
 
-    Call `check` before reading the data from which a write is computed, and again with the write.
+    Call `check` before you read the data from which you compute a write, and again together with the write. The guard
+    forgets its tokens when the process exits.
+
+    Example:
+        ```python
+        guard = synod.TokenGuard()
+        guard.check("report", 57)
+        guard.check("report", 41)  # raises StaleToken
+        ```
     """
 
     def __init__(self) -> None:
@@ -63,33 +90,39 @@ class TokenGuard:
         self._mutex = threading.Lock()
 
     def check(self, resource: str, token: int | str) -> None:
-        """Accept a token, or refuse it.
+        """Record a fencing token, or reject it if a higher token was seen.
+
+        Args:
+            resource: The name of the protected resource.
+            token: The fencing token, as an integer or a string of digits.
 
         Raises:
-            StaleToken: a higher token was seen; nothing was changed.
-            BadArguments: it is no token; nothing was changed.
+            StaleToken: A higher token was seen. Nothing was changed.
+            BadArguments: `token` is not a token. Nothing was changed.
         """
         call_locked(self._mutex, self._check, resource, token_of(token, resource))
 
     def _check(self, resource: str, token: int) -> None:
         highest = self._highest.get(resource, token)
         if token < highest:
-            raise StaleToken(f"token {token} for {resource} is stale: {highest} was seen; nothing was written")
+            raise StaleToken(f"Fencing token {token} for {resource} is stale: {highest} was seen. Nothing was written.")
         self._highest[resource] = token
 
 
 class SqliteGuard:
     """A fencing token check in a SQLite database, in the same transaction as the write.
 
-        guard = SqliteGuard(connection)
-        with guard.transaction("sku-17", lock.fencing_token):    # StaleToken, if a later holder was here
-            (stock,) = connection.execute("SELECT stock FROM items WHERE sku = 'sku-17'").fetchone()
-            connection.execute("UPDATE items SET stock = ? WHERE sku = 'sku-17'", (stock - 1,))
+    `synod.fenced` does the same for more databases, and also applies retried requests only once.
 
-    A token is an int, or a string of digits, such as `synod lock` sets in `os.environ["SYNOD_FENCING_TOKEN"]`.
+    Example:
+        ```python
+        guard = synod.SqliteGuard(connection)
+        with guard.transaction("sku-17", lock.fencing_token):
+            connection.execute("UPDATE items SET stock = stock - 1 WHERE sku = 'sku-17'")
+        ```
 
     Args:
-        connection: the database connection. The token table is created immediately, or by the first check if a
+        connection: The database connection. The table `synod_fences` is created immediately, or by the first check if a
             transaction is open.
     """
 
@@ -105,21 +138,29 @@ class SqliteGuard:
 
     @contextlib.contextmanager
     def transaction(self, resource: str, token: int | str) -> Iterator[sqlite3.Connection]:
-        """Run the body in a transaction that has checked the token. All reads and writes belong into the body.
+        """Run a block in a transaction that has checked the fencing token. Do all reads and writes inside the block.
 
-        The transaction is committed at the end, and rolled back when the body raises. Other writers wait until then.
+        The transaction commits when the block ends, and rolls back if the block raises. Other writers wait until then.
 
-        A connection with `autocommit=False` (Python 3.12) always has a transaction open, and this is the one that is used.
-        So earlier writes that were not committed share its fate, also after a StaleToken: commit them first.
+        A connection with `autocommit=False` (Python 3.12) always has an open transaction, and the block uses it.
+        Earlier uncommitted writes are then committed or rolled back with the block, even after `StaleToken`, so commit
+        them first.
+
+        Args:
+            resource: The name of the protected data, such as `sku-17`.
+            token: The fencing token, as an integer or a string of digits.
+
+        Yields:
+            The connection.
 
         Raises:
-            StaleToken: a higher token was seen; nothing was changed, and the body does not run.
-            BadArguments: it is no token; nothing was changed.
-            LocalProtocolError: a transaction is open already; nothing was changed. Or the body has ended this one, by a
-                commit, a rollback, `with connection:` or `executescript`. Then its writes before that are stored, or
-                gone after a rollback, and its later writes may be stored without a check of the token.
-            sqlite3.OperationalError: a statement of the body is still running, such as an INSERT with RETURNING whose
-                rows were not all read; nothing was changed.
+            StaleToken: A higher token was seen. Nothing was changed, and the block does not run.
+            BadArguments: `token` is not a token. Nothing was changed.
+            LocalProtocolError: A transaction was already open, and nothing was changed. Also raised if the block ended
+                the transaction with a commit, a rollback, `with connection:` or `executescript`. Its earlier writes are
+                then stored, or gone after a rollback, and its later writes may be stored without a token check.
+            sqlite3.OperationalError: A statement of the block is still running, such as an INSERT with RETURNING whose
+                rows were not all read. Nothing was changed.
         """
         token = token_of(token, resource)
         connection = self._connection
@@ -130,14 +171,15 @@ class SqliteGuard:
             connection.execute("BEGIN IMMEDIATE")
         elif not always_open:
             raise LocalProtocolError(
-                "a transaction is open already, and what it has read may be out of date; nothing was written: commit it first"
+                "A transaction is already open, and the data that it has read may be out of date. Nothing was "
+                "written. Commit it first."
             )
         try:
             try:
                 self.check(resource, token)
             except StaleToken as stale:
                 if always_open:  # a rollback to a savepoint would keep other writers waiting
-                    raise StaleToken(f"{stale}, and earlier writes that were not committed are rolled back") from None
+                    raise StaleToken(f"{stale} Earlier uncommitted writes were rolled back.") from None
                 raise
             connection.execute(f"SAVEPOINT {_SAVEPOINT}")
             yield connection
@@ -168,26 +210,31 @@ class SqliteGuard:
             if "no such savepoint" not in str(error):
                 raise
             raise LocalProtocolError(
-                f"the body has ended the transaction that had checked the token of {resource}; its writes before that are "
-                f"stored after a commit, and gone after a rollback; its later writes may be stored without a check: use no "
-                f"commit(), rollback(), `with connection:` or executescript() in the body, and raise an error to roll back"
+                f"The block has ended the transaction that checked the fencing token for {resource}. Its earlier "
+                "writes are stored if it committed, and gone if it rolled back. Its later writes may be stored "
+                "without a token check. Do not use commit(), rollback(), `with connection:` or executescript() in "
+                "the block. To roll back, raise an exception."
             ) from error
 
     def check(self, resource: str, token: int | str) -> None:
-        """Accept a token, or refuse it; call this first in the transaction that reads and writes.
+        """Record a fencing token in your own transaction, or reject it. Call this before you read or write.
+
+        Args:
+            resource: The name of the protected data, such as `sku-17`.
+            token: The fencing token, as an integer or a string of digits.
 
         Raises:
-            StaleToken: a higher token was seen; roll back.
-            BadArguments: it is no token; nothing was changed.
-            LocalProtocolError: no transaction is open, and this connection begins none by itself, so the check would
-                protect nothing.
+            StaleToken: A higher token was seen. Roll the transaction back.
+            BadArguments: `token` is not a token. Nothing was changed.
+            LocalProtocolError: No transaction is open, and this connection does not start one automatically, so the
+                check would protect nothing.
         """
         token = token_of(token, resource)
         begins_none = self._connection.isolation_level is None or _autocommit(self._connection) is True
         if begins_none and not self._connection.in_transaction:
             raise LocalProtocolError(
-                "a token is checked in the transaction that writes, and none is open; nothing was written: use "
-                "SqliteGuard.transaction, or BEGIN IMMEDIATE"
+                "The fencing token must be checked in the transaction that writes, but none is open. Nothing was "
+                "written. Use SqliteGuard.transaction, or run BEGIN IMMEDIATE first."
             )
         import sqlite3  # only here: every program that uses a lock imports this module, and few use SQLite
 
@@ -206,8 +253,9 @@ class SqliteGuard:
             taken = self._connection.execute(take, (resource, token))
         if taken.rowcount != 1:
             raise StaleToken(
-                f"token {token} for {resource} is stale: a higher one was seen (if this persists with a newly acquired lock, "
-                f"it came from another cell: delete its row from {TABLE}); nothing was written"
+                f"Fencing token {token} for {resource} is stale: a higher token was seen. Nothing was written. If "
+                "this persists with a newly acquired lock, the stored token came from another cell: delete its row "
+                f"from {TABLE}."
             )
 
 

@@ -60,32 +60,31 @@ the same time."""
 
 
 class Queue:
-    """A queue for any number of producers and consumers.
+    """A work queue for any number of producers and consumers. Each item is delivered at least once, and removed once.
 
-        async for item in Queue(cell, "/queues/jobs"):
-            async with item:            # consumed on exit; requeued if the block raises
-                work(item.data)
-
-    Items are delivered by priority, then in insertion order. Claimed items are skipped. Concurrent consumers get the
-    first items in any order.
+    Items are delivered by priority, then in insertion order. Concurrent consumers get the first items in any order.
+    Every `take` lists the whole queue, so the queue suits thousands of items, not millions.
 
     An item that is requeued after an error is ranked behind all others for a while, so that it does not delay them.
     That period grows with each failure. If there is no other item, `take` returns the same item again after an
     exponential backoff from 1 s to 30 s, but never waits longer than its own `timeout`. Each `Queue` object tracks
     failures separately.
 
-    Every `take` lists the whole queue, so the queue suits thousands of items, not millions.
-
     Missing directories are created, and deleted some time after the queue becomes empty. kazoo's consumers do not
-    notice that deletion. If you have any, let them or the application create `entries` and `taken`.
+    notice that deletion. If you have any, let them or your application create `entries` and `taken`.
 
-    Items are numbered up to 2^31. The numbering restarts when the queue is empty after number 2^30. A queue that
-    reaches the last number without ever being empty rejects new items with `QuotaExceeded` until all items are
-    consumed.
+    Example:
+        ```python
+        queue = synod.Queue(cell, "/queues/images")
+        await queue.put(b"photo-17.jpg")
+        async for item in queue:
+            async with item:  # removed on exit; requeued if the block raises
+                await resize(item.data)
+        ```
 
     Args:
-        cell: a started client.
-        path: the queue's directory.
+        cell: A connected client.
+        path: The znode that names the queue.
     """
 
     def __init__(self, cell: Cell, path: str) -> None:
@@ -104,14 +103,16 @@ class Queue:
         """Add an item.
 
         Args:
-            data: the item's content.
-            priority: 0 to 999; lower ones come first.
+            data: The item's content.
+            priority: 0 to 999, and 100 by default. Lower numbers are delivered first.
 
         Returns:
             The item's name.
 
         Raises:
-            OutcomeUnknown: the item may be in the queue; if it is put again, it may be there twice.
+            OutcomeUnknown: The item may be in the queue. If you retry, it may be there twice.
+            QuotaExceeded: A quota is exhausted, or the queue has used 2^31 item numbers without ever being empty.
+            BadArguments: The priority is out of range.
         """
         entry = self._entry(priority)
         is_renewed = False
@@ -128,11 +129,18 @@ class Queue:
                 return path.rpartition("/")[2]
 
     async def put_all(self, items: Sequence[bytes], *, priority: int = PRIORITY_DEFAULT) -> list[str]:
-        """Add several items, all or none. They keep their order, without items of other producers between them.
+        """Add several items atomically. They keep their order, with no items of other producers between them.
+
+        Args:
+            items: The content of each item.
+            priority: 0 to 999, and 100 by default. Lower numbers are delivered first.
+
+        Returns:
+            The items' names.
 
         Raises:
-            OutcomeUnknown: either all of them are in the queue, or none.
-            QuotaExceeded: there are too many for one transaction (8,192, or a megabyte); none was added.
+            OutcomeUnknown: Either all of the items are in the queue, or none are.
+            QuotaExceeded: The items do not fit in one transaction (8,192 items, or a megabyte). None were added.
         """
         entry = self._entry(priority)
         items = tuple(items)  # a retry reads them again
@@ -153,9 +161,9 @@ class Queue:
                 return [str(path).rpartition("/")[2] for path in results]
 
     def _entry(self, priority: int) -> str:
-        priority = arguments.whole_number(priority, f"queue {self.path}: a priority")
+        priority = arguments.whole_number(priority, f"Queue {self.path}: priority")
         if not 0 <= priority <= PRIORITY_MAX:
-            raise BadArguments(f"queue {self.path}: a priority is 0 to {PRIORITY_MAX}, not {priority}; nothing was put")
+            raise BadArguments(f"Queue {self.path}: priority must be 0 to {PRIORITY_MAX}, got {priority}")
         return f"{self._entries}/entry-{priority:03d}-"
 
     async def _make_directories(self) -> None:
@@ -166,7 +174,7 @@ class Queue:
                     self._made[path] = czxid
         except OutcomeUnknown as unknown:  # the item itself was not sent, so its outcome is known
             raise Unavailable(
-                f"queue {self.path}: its directories could not be made ({unknown}); no item was touched"
+                f"Queue {self.path}: could not create its directories ({unknown}). No item was added or claimed."
             ) from unknown
 
     def _leave_directories(self) -> None:
@@ -176,26 +184,31 @@ class Queue:
                 directories.EmptyDirectories.of(self._cell).made_in_vain(*self._made.popitem())
 
     async def size(self) -> int:
-        """Return the number of items, claimed ones included."""
+        """Count the items.
+
+        Returns:
+            The number of items in the queue, including those that consumers are processing.
+        """
         stat = await self._cell.exists(self._entries)
         return 0 if stat is None else stat.children_count
 
     # -- consumers ------------------------------------------------------------------------------------
 
     async def take(self, *, timeout: float | None = None) -> QueueItem | None:  # noqa: ASYNC109 -- a limit
-        """Claim the next free item; wait for one if there is none.
+        """Claim the next item, and wait if there is none. The item stays in the queue until you consume it.
 
-        This goes on after a lost connection or session. A claim whose reply was lost is given back.
+        The wait continues across lost connections and expired sessions. A claim whose response was lost is released.
 
         Args:
-            timeout: seconds; None waits without limit, 0 returns an item only if there is one now.
+            timeout: Seconds to wait. The default, None, waits indefinitely, and 0 returns an item only if there is one
+                now.
 
         Returns:
-            None when there was no item in that time: then nothing is claimed.
+            The claimed item, or None if the timeout passed first.
 
         Raises:
-            Unavailable: the timeout was over while the cell could not be reached, or had not confirmed a claim. There
-                may be items; nothing is claimed.
+            Unavailable: The timeout passed while the cell was unreachable or had not confirmed a claim. There may be
+                items, but nothing is claimed.
         """
         timeout = arguments.seconds_or_none(timeout)
         claims = _Claims(self._cell)
@@ -211,7 +224,8 @@ class Queue:
             if claims.trouble or self._cell.state != "connected":
                 why = claims.trouble or "the cell cannot be reached"
                 raise Unavailable(
-                    f"queue {self.path}: it is not known whether there is an item ({why}); nothing is claimed: call take again"
+                    f"Queue {self.path}: could not find out whether there is an item ({why}). Nothing is claimed. "
+                    "Call take() again."
                 ) from None
             return None
         finally:
@@ -466,8 +480,21 @@ async def _delete_claim(cell: Cell, claim: _Claim) -> None:
 class QueueItem:
     """An item that this client has claimed. Created by `Queue.take`.
 
-    No other client can claim the item while `is_valid` is true. `async with` consumes the item on exit, or requeues it
-    if the block raises.
+    `async with` removes the item from the queue on exit, or requeues it if the block raises. No other client can claim
+    the item while `is_valid` is true. The block is not canceled if the claim is lost: use `check` or `lost` to find
+    out.
+
+    Example:
+        ```python
+        item = await queue.take()
+        async with item:
+            await resize(item.data)
+        ```
+
+    Attributes:
+        name: The name that `Queue.put` returned.
+        data: The item's content.
+        fencing_token: An integer that is higher for every later delivery of the item.
     """
 
     def __init__(
@@ -484,7 +511,7 @@ class QueueItem:
         self._taken_at = cell.now()
         self._session_id = stat.ephemeral_owner
         self._ending: asyncio.Task[None] | None = None
-        self._ending_as: Literal["consumed", "given back"] = "consumed"
+        self._ending_as: Literal["consumed", "requeued"] = "consumed"
         self._over = False  # a caller has got the result of the ending
         self._trouble = ""
         lease = cell.lease(f"the item {name} of the queue {queue.path}", session_id=self._session_id)
@@ -497,36 +524,37 @@ class QueueItem:
 
     @property
     def lost(self) -> asyncio.Event:
-        """Set when the claim was lost, before another client could get the item."""
+        """An event that is set when the claim is lost, before another client can get the item."""
         return self._hold.lost
 
     def check(self) -> None:
-        """Raise an error unless this client holds the item.
+        """Raise an error unless this client still holds the item.
 
         Raises:
-            LockLost: the claim was lost; another client may work on the item.
-            LocalProtocolError: the item was consumed or given back.
+            LockLost: The claim was lost. Another client may be processing the item.
+            LocalProtocolError: The item was already consumed or requeued.
         """
         if self._ending is not None:
             raise self._ended()
         self._hold.check()
 
     def _ended(self) -> LocalProtocolError:
-        return LocalProtocolError(f"the item {self.name} was {self._ending_as} already, or that is under way")
+        return LocalProtocolError(f"The item {self.name} was already {self._ending_as}, or is being {self._ending_as}.")
 
     async def consume(self) -> None:
-        """Remove the item from the queue: the work is done.
+        """Acknowledge the item: remove it from the queue because its work is done.
 
-        If the session ends before the answer comes, and the item is gone, this returns too: another consumer may have
-        done the work again, and removed it.
+        This also succeeds if the session ends before the response arrives and the item is gone. In that case another
+        consumer may have processed the item again and removed it.
 
         Raises:
-            SessionExpired: the session had ended: the item was not removed, and is delivered again.
-            NoNode: another client has deleted the claim, or this one has given it up after a loss: this call did not remove the item.
-            OperationTimeout: the cell could not be reached in time, or accepts no writes at the moment. The client goes
-                on trying to remove the item until the session ends; if it fails, the item is delivered again. Call this
-                again to wait longer.
-            LocalProtocolError: the item was consumed or given back already.
+            SessionExpired: The session had ended. The item was not removed, and will be delivered again.
+            NoNode: Another client deleted the claim, or this client released it after a loss. This call did not remove
+                the item.
+            OperationTimeout: The cell could not be reached in time, or is not accepting writes. The client keeps trying
+                until the session ends. If it does not succeed, the item is delivered again. Call this again to wait
+                longer.
+            LocalProtocolError: The item was already consumed or requeued.
         """
         if self._ending is None:
             self._queue.consumed(self.name)
@@ -543,7 +571,10 @@ class QueueItem:
                         entry = await self._cell.exists(self._entry)
                         _, stat = await self._cell.get(self._claim.path)
                         if stat.czxid != self.fencing_token:
-                            raise NoNode(f"the claim of the item {self.name} was deleted; the item was not removed")
+                            raise NoNode(
+                                f"The claim of the item {self.name} was deleted. The item was not removed from the "
+                                "queue."
+                            )
                         if entry is None or entry.czxid != self._entry_czxid:
                             # It was deleted, and a later item may get its name.
                             await _delete_claim(self._cell, self._claim)
@@ -573,7 +604,8 @@ class QueueItem:
                 return
             doubtful = True
         raise SessionExpired(
-            f"the session that claimed the item {self.name} is over; it was not removed and is delivered again"
+            f"The session that claimed the item {self.name} has ended. The item was not removed, and will be "
+            "delivered again."
         )
 
     async def _entry_is_gone(self) -> bool:
@@ -589,26 +621,26 @@ class QueueItem:
                 return stat is None or stat.czxid != self._entry_czxid
 
     async def release(self) -> None:
-        """Give the item back: it is delivered again, to this client or another one.
+        """Requeue the item, so that it is delivered again to this consumer or another.
 
-        An item that this consumer gives back repeatedly comes after others, if there are any.
+        If this consumer requeues the same item repeatedly, it prefers other items for a while.
 
         Raises:
-            OperationTimeout: as for `consume`; the item is given back as soon as that is possible, or when the session
-                ends.
-            LocalProtocolError: the item was consumed or given back already.
+            OperationTimeout: The cell could not be reached in time. The item is requeued as soon as possible, at the
+                latest when the session ends.
+            LocalProtocolError: The item was already consumed or requeued.
         """
         await self._release(has_failed=False)
 
     async def _release(self, *, has_failed: bool) -> None:
         if self._ending is None:
             self._queue.given_back(self.name, has_failed=has_failed)
-        await self._end("given back", self._requeue)
+        await self._end("requeued", self._requeue)
 
     async def _requeue(self) -> None:
         await _delete_claim(self._cell, self._claim)
 
-    async def _end(self, how: Literal["consumed", "given back"], work: Callable[[], Coroutine[Any, Any, None]]) -> None:
+    async def _end(self, how: Literal["consumed", "requeued"], work: Callable[[], Coroutine[Any, Any, None]]) -> None:
         """Consume the item or give it back, in the background.
 
         That has no time limit. The caller waits up to the client's timeout, or is cancelled.
@@ -621,10 +653,10 @@ class QueueItem:
         done, _ = await asyncio.wait({self._ending}, timeout=self._cell.timeout)
         if not done or self._ending.cancelled():
             why = f" ({self._trouble})" if self._trouble else ""
-            what = "the client was closed before the cell answered" if done else "the cell did not answer in time"
+            what = ("the client was closed before the cell responded") if done else "the cell did not respond in time"
             raise OperationTimeout(
-                f"the item {self.name}: {what}{why}; the request may or may not have happened, "
-                "or still happen: expect the item to be delivered again"
+                f"Queue item {self.name}: {what}{why}. The request may or may not have been applied, and may still be "
+                "applied later. Expect the item to be delivered again."
             )
         self._over = True
         self._ending.result()

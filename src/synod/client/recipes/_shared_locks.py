@@ -15,13 +15,27 @@ if TYPE_CHECKING:
 
 
 class WriteLock(Lock):
-    """The write lock of an `RWLock`: waits for all earlier readers and writers."""
+    """The write lock of an `RWLock`. It waits for all earlier readers and writers, and has the methods of `Lock`.
+
+    Example:
+        ```python
+        async with synod.RWLock(cell, "/locks/prices").write() as lock:
+            await update_prices(token=lock.fencing_token)
+        ```
+    """
 
     BLOCKING_MARKS: ClassVar[tuple[str, ...]] = (LOCK_MARK, READ_LOCK_MARK)
 
 
 class ReadLock(Lock):
-    """The read lock of an `RWLock`: waits for all earlier writers, and is shared with other readers."""
+    """The read lock of an `RWLock`. It waits only for earlier writers, and has the methods of `Lock`.
+
+    Example:
+        ```python
+        async with synod.RWLock(cell, "/locks/prices").read():
+            await export_prices()
+        ```
+    """
 
     MARK: ClassVar[str] = READ_LOCK_MARK
 
@@ -33,21 +47,27 @@ class ReadLock(Lock):
 
 
 class RWLock:
-    """A readers-writer lock: many readers or one writer, in order of arrival.
+    """A read-write lock: many readers or one writer, in order of arrival.
 
-        async with RWLock(cell, "/locks/catalog").read():
-            ...
+    Readers hold the lock concurrently, so your database must compare a reader's fencing token only with the tokens of
+    writers. The znode layout is that of kazoo's `ReadLock` and `WriteLock`.
 
-    It uses the layout of kazoo's ReadLock and WriteLock. Readers hold the lock together, so a resource must not reject
-    an older reader because of a newer one: it should compare a reader's token only with writers' tokens.
+    Hold only one read lock at a time in each task or thread. If a writer has queued in between, acquiring a second read
+    lock would deadlock, so it raises `LocalProtocolError`.
 
-    A task or thread should hold one read lock at a time. If a writer has queued in between, `acquire` rejects a second
-    one.
+    Example:
+        ```python
+        prices = synod.RWLock(cell, "/locks/prices")
+        async with prices.read():
+            await export_prices()
+        async with prices.write(timeout=30):
+            await update_prices()
+        ```
 
     Args:
-        cell: a started client.
-        path: the lock's directory.
-        identifier: a description of this contender that other clients can read.
+        cell: A connected client.
+        path: The znode that names the lock. Do not use the same path for a `Lock`.
+        identifier: A description of this holder that other clients can read. Empty by default.
     """
 
     def __init__(self, cell: Cell, path: str, *, identifier: str = "") -> None:
@@ -57,28 +77,52 @@ class RWLock:
         self._identifier = identifier
 
     def read(self, *, timeout: float | None = None) -> ReadLock:
-        """Return a lock that is shared with other readers."""
+        """Create a lock that is shared with other readers.
+
+        Args:
+            timeout: Seconds that `async with` waits before it raises `LockNotAcquired`. The default, None, waits
+                indefinitely.
+
+        Returns:
+            A new lock that has not been acquired yet.
+        """
         return ReadLock(self._cell, self.path, identifier=self._identifier, timeout=timeout)
 
     def write(self, *, timeout: float | None = None) -> WriteLock:
-        """Return a lock that excludes all others."""
+        """Create a lock that excludes all readers and other writers.
+
+        Args:
+            timeout: Seconds that `async with` waits before it raises `LockNotAcquired`. The default, None, waits
+                indefinitely.
+
+        Returns:
+            A new lock that has not been acquired yet.
+        """
         return WriteLock(self._cell, self.path, identifier=self._identifier, timeout=timeout)
 
 
 class Semaphore(Lock):
-    """A lock with up to `limit` simultaneous holders, in order of arrival.
+    """A lock with up to `limit` concurrent holders, in order of arrival. It has the methods and errors of `Lock`.
 
-        async with Semaphore(cell, "/semaphores/exports", 3):
-            ...
+    Each object holds one slot, so create one for each task. Every waiter watches the whole directory, because any
+    holder may leave first. A semaphore therefore suits a small number of waiters.
 
-    Every waiter watches the whole directory, because any holder may leave first. So it suits a small number of waiters.
+    Example:
+        ```python
+        async with synod.Semaphore(cell, "/semaphores/exports", 3, timeout=30):
+            await export()
+        ```
 
     Args:
-        cell: a started client.
-        path: the semaphore's directory.
-        limit: the maximum number of holders. All clients must use the same limit.
-        identifier: a description of this contender that other clients can read.
-        timeout: seconds that `async with` waits; None waits forever.
+        cell: A connected client.
+        path: The znode that names the semaphore.
+        limit: The maximum number of holders. All clients must pass the same number; synod does not check this.
+        identifier: A description of this holder that other clients can read. Empty by default.
+        timeout: Seconds that `async with` waits before it raises `LockNotAcquired`. The default, None, waits
+            indefinitely.
+
+    Raises:
+        ValueError: `limit` is less than 1.
     """
 
     STAYS_WITH_CALLER: ClassVar[bool] = False  # often one task acquires it, and others release it

@@ -12,9 +12,9 @@ def include_name(name: str | None, type_: str, parent_names: object) -> bool:  #
     """Hide synod's tables from alembic: pass this function as `context.configure(include_name=...)` in `env.py`.
 
     Args:
-        name: the name of an object that alembic has found in the database.
-        type_: the kind of the object, such as `"table"`.
-        parent_names: the schema and table that contain the object; not used.
+        name: The name of an object that alembic has found in the database.
+        type_: The kind of the object, such as `"table"`.
+        parent_names: The schema and table that contain the object; not used.
 
     Returns:
         False for synod's tables, and True for everything else.

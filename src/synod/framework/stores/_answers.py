@@ -33,18 +33,18 @@ def encode(answer: object, returns: object) -> str:
         text = json.dumps(plain, allow_nan=False, separators=(",", ":"))
     except (TypeError, ValueError, RecursionError) as error:
         advice = (
-            "use JSON types, pydantic models, dataclasses, dates and times, UUID, Decimal and enums, or declare the "
-            "answer's type with returns="
+            "Use JSON types, pydantic models, dataclasses, dates and times, UUID, Decimal and enums, or declare the "
+            "type with returns="
             if returns is None
-            else f"set write.answer to a value of the type {returns!r}"
+            else f"Set write.answer to a value of the type {returns!r}"
         )
         raise UserError(
-            f"the answer cannot be stored as JSON: {_summary(error)}; nothing was written: {advice}"
+            f"write.answer cannot be stored as JSON: {_summary(error)}. Nothing was written. {advice}."
         ) from error
     if len(text) > ANSWER_BYTES_MAX:
         raise UserError(
-            f"the answer has {len(text):,} bytes as JSON, and synod.fenced stores up to {ANSWER_BYTES_MAX:,}; nothing was "
-            f"written: store the data in one of your own tables, and use its key as the answer"
+            f"write.answer has {len(text):,} bytes as JSON, but synod.fenced stores up to {ANSWER_BYTES_MAX:,}. "
+            "Nothing was written. Store the data in one of your own tables, and set write.answer to its key."
         )
     return text
 
@@ -61,8 +61,9 @@ def decode(text: str, returns: object) -> Any:
         return adapter_of(returns).validate_json(text)
     except ValueError as error:
         raise UserError(
-            f"this request was applied earlier, but its stored answer does not fit returns={returns!r}: {_summary(error)}; "
-            f"it was not applied again: give new fields a default, because answers are kept for 24 hours"
+            f"This request was applied earlier, but its stored answer does not fit returns={returns!r}: "
+            f"{_summary(error)}. The request was not applied again. Give new fields a default, because answers are "
+            "kept for 24 hours."
         ) from error
 
 
@@ -76,12 +77,13 @@ def adapter_of(returns: Any) -> Any:
     try:
         import pydantic
     except ImportError as error:
-        raise UserError("synod.fenced(returns=...) needs pydantic 2; nothing was written: install it") from error
+        raise UserError("synod.fenced(returns=...) needs pydantic 2. Nothing was written. Install pydantic.") from error
     try:
         adapter = pydantic.TypeAdapter(returns)
     except pydantic.PydanticUserError as error:
         raise UserError(
-            f"pydantic does not support returns={returns!r}; nothing was written: pass the response model, not an ORM class"
+            f"pydantic does not support returns={returns!r}. Nothing was written. Pass the response model, not an ORM "
+            "class."
         ) from error
     is_table = hasattr(returns, "__table__") and hasattr(returns, "model_validate")
     return _TableAdapter(returns, adapter) if is_table else adapter

@@ -106,8 +106,8 @@ class Driver(abc.ABC):
 
 
 COMMIT_REFUSED: Final = (
-    "commit() is not allowed inside a synod.fenced block, because a retry would apply the write again; nothing was "
-    "committed: remove the call, or use flush() to get generated ids. The block commits when it ends"
+    "commit() is not allowed inside a synod.fenced block, because a retry would apply the write again. Nothing was "
+    "committed. Remove the call, or use flush() to get generated ids. The block commits when it ends."
 )
 
 
@@ -156,5 +156,5 @@ def sql_of(dialect: str) -> Sql:
     """
     known = {"sqlite": SQLITE, "postgresql": POSTGRES}
     if dialect not in known:
-        raise UserError(f"synod.fenced knows SQLite and PostgreSQL, and not {dialect}; nothing was written")
+        raise UserError(f"synod.fenced supports SQLite and PostgreSQL, not {dialect}. Nothing was written.")
     return known[dialect]

@@ -190,7 +190,7 @@ def driver_of(connection: object) -> Driver:
         if make is not None:
             return make(connection)
     raise UserError(
-        f"synod.fenced does not know {type(connection).__module__}.{type(connection).__qualname__}; nothing was written: give it a "
-        f"connection of sqlite3, aiosqlite, psycopg (version 3), asyncpg or Django, or a Connection, Session, AsyncConnection or "
-        f"AsyncSession of SQLAlchemy"
+        f"synod.fenced does not support {type(connection).__module__}.{type(connection).__qualname__}. Nothing was "
+        "written. Pass a connection of sqlite3, aiosqlite, psycopg (version 3), asyncpg or Django, or a Connection, "
+        "Session, AsyncConnection or AsyncSession of SQLAlchemy."
     )

@@ -90,40 +90,53 @@ def fenced(
 ) -> Fenced[Any]:
     """Run a block in a transaction that rejects writes from a former owner and applies a retried request only once.
 
+    The fencing token is checked before the block starts. The transaction commits when the block ends, and rolls back if
+    the block raises. Read the data that you change inside the block, and do not call `commit` or `rollback` there.
+
+    If the request has an idempotency key, `write.answer` is stored in the same transaction for 24 hours. A retry gets
+    the stored result, and whatever the block writes for the retry is discarded.
+
+    Example:
+        ```python
         with synod.fenced(session, returns=Stock) as write:
             if not write.is_repeat:
                 write.answer = reserve(session, sku, 2)
         return write.answer
-
-    The token is checked before the block starts. The transaction commits when the block ends, and rolls back if the block
-    raises. Read the data that you change inside the block, and do not call `commit` or `rollback` there.
-
-    If the request has an idempotency key, `write.answer` is stored in the same transaction for 24 hours. A retry gets the
-    stored answer, and whatever the block writes for the retry is discarded.
+        ```
 
     Args:
-        connection: a connection of sqlite3, psycopg or Django, or a Connection or Session of SQLAlchemy. With `async with`:
-            a connection of aiosqlite, asyncpg or psycopg, or an AsyncConnection or AsyncSession. If SQLAlchemy or psycopg
-            has begun a transaction that has only read, the block continues it.
-        key: a name for the data that the block writes, such as `sku-17`. Defaults to the key of the current request to a
-            `synod.Service`.
-        token: the fencing token of the lock that protects the key. Pass both `key` and `token`, or neither.
-        idempotency_key: the same string for each retry of a request. Defaults to the current request's, unless you pass
-            `key`: then also pass `synod.current_run().idempotency_key`, or a retry is applied again.
-        fingerprint: a hash of the request, to detect a different request with the same idempotency key.
-        final: whether this block completes the request. Pass False for every block but the last. Such a block is a step:
-            it is recorded by its place in its function and, in a loop, by its iteration, and is applied once too.
-        step: a name that identifies the step instead. Use it in a loop whose items can differ between attempts.
-            Implies `final=False`.
-        returns: the type of `write.answer`, such as a pydantic model or a dataclass. Requires pydantic. Without it, the
-            answer comes back as plain JSON data.
-        idle_timeout_s: how long the block may run without a statement before PostgreSQL ends it. Defaults to 5 seconds.
+        connection: For `with`: a connection of sqlite3, psycopg or Django, or a SQLAlchemy `Connection` or `Session`.
+            For `async with`: a connection of aiosqlite, asyncpg or psycopg, or an `AsyncConnection` or `AsyncSession`.
+            If SQLAlchemy or psycopg has started a transaction that has only read, the block continues it.
+        key: A name for the data that the block writes, such as `sku-17`. Defaults to the key of the current request to
+            a `synod.Service`.
+        token: The fencing token of the lock that protects the key. Pass both `key` and `token`, or neither.
+        idempotency_key: The same string for each retry of a request. Defaults to the current request's idempotency key,
+            unless you pass `key`. In that case pass `synod.current_run().idempotency_key` too, or a retry is applied
+            again.
+        fingerprint: A hash of the request, to detect a different request with the same idempotency key.
+        final: Whether this block completes the request; True by default. Pass False for every block but the last. Such
+            a block is a *step*. It is applied once too, and is identified by its position in its function and, in a
+            loop, by its iteration.
+        step: A name that identifies the step instead. Use it in a loop whose items can differ between attempts. Implies
+            `final=False`.
+        returns: The type of `write.answer`, such as a pydantic model or a dataclass. Requires pydantic. By default the
+            result comes back as plain JSON data.
+        idle_timeout_s: How long the block may run without a statement before PostgreSQL closes the connection. Defaults
+            to 5 seconds.
 
     Returns:
-        A context manager whose value is a `synod.stores.Write`.
+        A context manager whose value is a `synod.stores.Write`. Entering or exiting it raises most of the errors below.
 
     Raises:
-        UserError: an argument is invalid, or there is no current request to take the key and the token from.
+        StaleToken: A later owner has written to the key. Nothing was written.
+        LockLost: The request has lost its key or has ended. This block has written nothing.
+        IdempotencyKeyReused: The idempotency key was used for a different request. Nothing was written.
+        UserError: An argument or the result is invalid, there is no current request to take the key and the token from,
+            or the tables cannot be created.
+        LocalProtocolError: The block cannot join an open transaction, or its code committed or rolled back.
+        NotApplied: The database is read-only, closed the connection before the commit, or aborted the transaction.
+        OutcomeUnknown: The connection broke during the commit. Retry with the same idempotency key.
     """
     driver = driver_of(connection)
     run = None
@@ -133,7 +146,7 @@ def fenced(
         if idempotency_key is None:
             idempotency_key, fingerprint = run.idempotency_key, run.fingerprint
     elif key is None or token is None:
-        raise UserError(f"{_BOTH_WAYS}; only one of them was given, and nothing was written")
+        raise UserError(f"{_BOTH_WAYS} Only one of key and token was passed. Nothing was written.")
     caller = sys._getframe(1)  # noqa: SLF001 -- a documented function
     claim = Block(
         key=_checked("key", key),
@@ -155,8 +168,8 @@ def fenced(
 
 
 _BOTH_WAYS: Final = (
-    "synod.fenced needs a key and a fencing token: call it in a request to a synod.Service, which has both, or hold a lock and "
-    'give key="sku-17", token=lock.fencing_token'
+    "synod.fenced needs a key and a fencing token. Call it in a request to a synod.Service, which provides both, or "
+    'hold a lock and pass key="sku-17", token=lock.fencing_token.'
 )
 
 
@@ -164,14 +177,14 @@ def _present_run() -> Run:
     try:
         return current_run()
     except UserError as error:
-        raise UserError(f"{_BOTH_WAYS}; nothing was written") from error
+        raise UserError(f"{_BOTH_WAYS} Nothing was written.") from error
 
 
 def _milliseconds(seconds: object) -> int:
     if isinstance(seconds, bool) or not isinstance(seconds, (int, float)) or not 0 < seconds <= _IDLE_TIMEOUT_S_MAX:
         raise UserError(
-            f"idle_timeout_s must be a positive number of seconds up to {_IDLE_TIMEOUT_S_MAX:,}, got {seconds!r}; nothing was "
-            f"written"
+            f"idle_timeout_s must be a positive number of seconds up to {_IDLE_TIMEOUT_S_MAX:,}, got {seconds!r}. "
+            "Nothing was written."
         )
     return math.ceil(seconds * 1000)
 
@@ -188,13 +201,21 @@ def _checked(what: str, text: str, bytes_max: int = KEY_BYTES_MAX) -> str:
         size = 0
     if not 0 < size <= bytes_max or "\0" in text:
         raise UserError(
-            f"the {what} has to be a text of 1 to {bytes_max:,} bytes without zero bytes, not {text!r:.80}; nothing was written"
+            f"The {what} must be a string of 1 to {bytes_max:,} bytes without NUL characters, got {text!r:.80}. "
+            "Nothing was written."
         )
     return text
 
 
 class Fenced(Generic[Answer]):
-    """The context manager that `synod.fenced` returns. Use `with` or `async with`, to match the connection."""
+    """The context manager that `synod.fenced` returns. Use `with` or `async with`, to match the connection.
+
+    Example:
+        ```python
+        async with synod.fenced(async_session) as write:
+            write.answer = await charge(async_session)
+        ```
+    """
 
     def __init__(self, driver: Driver, claim: Block) -> None:
         self._driver = driver
@@ -205,9 +226,7 @@ class Fenced(Generic[Answer]):
 
     def __enter__(self) -> Write[Answer]:
         if self._driver.is_async:
-            raise UserError(
-                "this connection is one for asyncio; nothing was written: use `async with synod.fenced(...)`"
-            )
+            raise UserError("This is an async connection. Nothing was written. Use `async with synod.fenced(...)`.")
         transaction = self._reserve()
         try:
             return at_once(transaction.open())
@@ -227,7 +246,7 @@ class Fenced(Generic[Answer]):
 
     async def __aenter__(self) -> Write[Answer]:
         if not self._driver.is_async:
-            raise UserError("this connection is not one for asyncio; nothing was written: use `with synod.fenced(...)`")
+            raise UserError("This is not an async connection. Nothing was written. Use `with synod.fenced(...)`.")
         transaction = self._reserve()
         try:
             return await transaction.open()
@@ -249,8 +268,8 @@ class Fenced(Generic[Answer]):
         transaction = Transaction(self._driver, self._claim)
         if call_locked(_mutex, _in_use.setdefault, id(self._driver.connection), transaction) is not transaction:
             raise LocalProtocolError(
-                "this connection is inside another block of synod.fenced, and it has one transaction at a time; this block has "
-                "written nothing: use one block, or another connection"
+                "This connection is already inside another block of synod.fenced, and can run only one transaction "
+                "at a time. This block has written nothing. Merge the blocks, or use another connection."
             )
         self._transaction = transaction
         if (request := self._claim.request) is not None:

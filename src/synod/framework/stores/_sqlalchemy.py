@@ -167,8 +167,8 @@ def _bind_of(session: Any) -> Any:
         if len(binds) == 1:
             return binds.pop()
         raise UserError(
-            f"synod.fenced protects one database, but this session has {len(binds)} engines and no default; nothing was "
-            f"written: create the session with bind=ENGINE for the database that the block writes to"
+            f"synod.fenced protects one database, but this session has {len(binds)} engines and no default. Nothing "
+            "was written. Create the session with bind=ENGINE for the database that the block writes to."
         ) from error
 
 
@@ -257,7 +257,8 @@ class Async(Driver):
             self._driver = Connection(connection.sync_connection)
         else:
             raise UserError(
-                "this AsyncConnection is not connected; nothing was written: `async with engine.connect() as ...`"
+                "This AsyncConnection is not connected. Nothing was written. Open it with `async with "
+                "engine.connect()`."
             )
         self.sql = self._driver.sql
 

@@ -43,7 +43,19 @@ _unsettled: Final[dict[int, asyncio.Future[object]]] = {}
 
 
 class IdempotencyKeyReused(NotApplied):
-    """The same idempotency key was used for a different request within 24 hours. Nothing was written; respond with 422."""
+    """The same idempotency key was used for a different request within 24 hours.
+
+    Nothing was written. `synod.Service` responds with status 422; do the same in your own handlers.
+
+    Example:
+        ```python
+        try:
+            with synod.fenced(db, key=sku, token=token, idempotency_key=order, fingerprint=digest):
+                reserve(db, sku)
+        except synod.IdempotencyKeyReused:
+            raise HTTPException(422) from None
+        ```
+    """
 
 
 class Transaction:
@@ -95,8 +107,8 @@ class Transaction:
             if obstacle is Failure.NO_TABLE:
                 await self._create_tables()
         raise NotApplied(
-            f"others have written to {self._claim.key} {OPENINGS_MAX} times while this write was waiting; nothing "
-            f"was written: try again later"
+            f"Other transactions wrote to {self._claim.key} {OPENINGS_MAX} times while this write was waiting. "
+            "Nothing was written. Try again later."
         )
 
     async def _join(self) -> bool:
@@ -110,14 +122,15 @@ class Transaction:
             [(has_written, has_tables)] = await self._driver.run(probe, {})
         if found is Found.FOREIGN or (has_written and found is not Found.TEST):
             raise LocalProtocolError(
-                "a transaction is open already, and it may have unfenced changes or locks, or was begun explicitly; the block "
-                "did not start, and the transaction is unchanged: move its writes into the block, or commit or roll back first. "
-                'If a test binds a Session to its own transaction, pass join_transaction_mode="create_savepoint"'
+                "A transaction is already open, and it was started explicitly or may have unfenced changes or locks. "
+                "The block did not start, and the transaction is unchanged. Move its writes into the block, or "
+                "commit or roll back first. If a test binds a Session to its own transaction, pass "
+                'join_transaction_mode="create_savepoint".'
             )
         if found is Found.ENCLOSING and not self._claim.is_final:
             raise LocalProtocolError(
-                "a block with final=False must commit, but ATOMIC_REQUESTS commits only when the view returns; nothing was "
-                "written: decorate the view with @transaction.non_atomic_requests"
+                "A block with final=False must commit, but ATOMIC_REQUESTS commits only when the view returns. "
+                "Nothing was written. Decorate the view with @transaction.non_atomic_requests."
             )
         return not has_tables
 
@@ -165,16 +178,17 @@ class Transaction:
             raise self._stale(highest)
         if sql.returns_ids and begun[0][0] != transaction:
             raise LocalProtocolError(
-                "this connection commits each statement by itself (AUTOCOMMIT), so a check would protect nothing; nothing was "
-                "written: use a connection with transactions"
+                "This connection commits each statement automatically (AUTOCOMMIT), so a token check would protect "
+                "nothing. Nothing was written. Use a connection with transactions."
             )
         self._check_run()
         self._stored = self._answer_in(*record)
         self._is_repeat = self._stored is not None
         if self._is_repeat and claim.run is not None and claim.id in claim.run.answered:
             raise LocalProtocolError(
-                f"this request has stored its answer for {claim.key} in an earlier block, and a repeat of it would end there; "
-                f"nothing was written by this block: do all writes in one block, or say final=False for each but the last"
+                f"This request has already stored its answer for {claim.key} in an earlier block, so a retry would "
+                "stop there. This block has written nothing. Do all writes in one block, or pass final=False to "
+                "every block but the last."
             )
         self._record_id = None if self._is_repeat else claim.id
         if self._record_id is not None and not claim.is_final:
@@ -189,8 +203,8 @@ class Transaction:
             report_other_cell(claim, highest)
         hint = "" if claim.run is not None else _OTHER_CELL
         return StaleToken(
-            f"token {claim.token} for {claim.key} is stale: {highest} was seen, so another instance or client may write "
-            f"there now; {self._written}: stop{hint}"
+            f"Fencing token {claim.token} for {claim.key} is stale: {highest} was seen, so another instance or client "
+            f"may own the key now. {self._written}. Stop writing to this key.{hint}"
         )
 
     def _answer_in(self, is_known: object, is_same: object, answer: str | bytes) -> str | None:
@@ -200,14 +214,15 @@ class Transaction:
             return None
         if not is_same:
             raise IdempotencyKeyReused(
-                f"the idempotency key {claim.id!r} was used for another request to {claim.key} within the last 24 hours; "
-                f"{self._written}: use a new key for each request, and the same one only to repeat it"
+                f"The idempotency key {claim.id!r} was used for another request to {claim.key} within the last 24 "
+                f"hours. {self._written}. Use a new idempotency key for each request, and reuse it only for retries."
             )
         text = answer.decode() if isinstance(answer, bytes) else answer  # sqlite3 with another `text_factory`
         if text == UNFINISHED:
             raise LocalProtocolError(
-                f"an earlier attempt of this request to {claim.key} called commit() inside its synod.fenced block, so part of "
-                f"it is stored, without an answer; it was not applied again: remove the commit() from the block"
+                f"An earlier attempt of this request to {claim.key} called commit() inside its synod.fenced block, so "
+                "part of it is stored, without an answer. The request was not applied again. Remove the commit() "
+                "from the block."
             )
         return text
 
@@ -221,8 +236,8 @@ class Transaction:
         if claim.step is not None:
             if claim.request is not None and claim.note_of(prefix) in claim.request.answered:
                 raise LocalProtocolError(
-                    f"this request has already passed step={claim.step!r}; nothing was written by this block: give each step "
-                    f"its own name, such as one with the index of the loop"
+                    f"This request has already passed step={claim.step!r}. This block has written nothing. Give each "
+                    "step its own name, for example by including the loop index."
                 )
             return prefix
         if claim.request is not None:
@@ -262,8 +277,8 @@ class Transaction:
     def _written(self) -> str:
         """What was written if this block is refused, for error messages. `synod.Service` passes them on to its callers."""
         if self._claim.request is None or not self._claim.request.has_written:
-            return "nothing was written"
-        return "this block has written nothing, and an earlier one of the request may have written"
+            return "Nothing was written"
+        return "This block has written nothing, but an earlier block of the request may have written"
 
     def _check_run(self) -> None:
         """Reject a thread that outlives its request. The next run of the key may have the same token.
@@ -387,11 +402,11 @@ class Transaction:
             if progress is not Commit.SENT or is_refusal(error) or not isinstance(error, Exception):
                 raise
             advice = (
-                "read before you repeat it" if self._claim.id is None else "repeat it with the same idempotency key"
+                "Read the data before you retry" if self._claim.id is None else "Retry with the same idempotency key"
             )
             raise OutcomeUnknown(
-                f"the connection broke while the database committed the write to {self._claim.key}: all of it was applied, or "
-                f"nothing: {advice}"
+                f"The connection broke while the database was committing the write to {self._claim.key}. The write "
+                f"was applied either completely or not at all. {advice}."
             ) from error
 
     async def _undo(self) -> bool:
@@ -419,9 +434,9 @@ class Transaction:
 
     def _ended(self) -> LocalProtocolError:
         return LocalProtocolError(
-            f"the body has ended the transaction that had checked the token of {self._claim.key}; its writes before that are "
-            f"gone, or stored if it has committed on SQLite; its later writes may be stored without a check: leave commit and "
-            f"rollback to synod.fenced, and raise an error to roll back"
+            f"The block has ended the transaction that checked the fencing token for {self._claim.key}. Its earlier "
+            "writes are gone, or stored if it committed on SQLite. Its later writes may be stored without a token "
+            "check. Let synod.fenced commit and roll back. To roll back, raise an exception."
         )
 
     def _explain(self, error: BaseException, failure: Failure | None) -> None:
@@ -430,26 +445,27 @@ class Transaction:
             case Failure.NO_RIGHT | Failure.NO_TABLE:
                 tables = "; ".join(" ".join(text.split()) for text in self._driver.sql.tables if "CREATE" in text)
                 raise UserError(
-                    f"this user of the database may not create or use the tables of synod.fenced; nothing was written: let an "
-                    f"administrator run: {tables}; GRANT SELECT, INSERT, UPDATE, DELETE ON synod_fences, synod_answers TO ...;"
+                    "This database user may not create or use the tables of synod.fenced. Nothing was written. Ask "
+                    f"an administrator to run: {tables}; GRANT SELECT, INSERT, UPDATE, DELETE ON synod_fences, "
+                    "synod_answers TO ...;"
                 ) from error
             case Failure.READ_ONLY:
                 raise NotApplied(
-                    "this database can only be read: it is a standby, or its file is not writable; nothing was written: use a "
-                    "connection to the one that can be written"
+                    "The database is read-only: it is a standby, or its file is not writable. Nothing was written. "
+                    "Connect to a writable database."
                 ) from error
             case Failure.OLD_READ:
                 raise LocalProtocolError(
-                    "this connection has read in its open transaction, and what it has read is out of date; nothing was written: "
-                    "commit or roll back before synod.fenced"
+                    "This connection has already read data in its open transaction, and that data is out of date. "
+                    "Nothing was written. Commit or roll back before you call synod.fenced."
                 ) from error
             case Failure.ENDED:
                 raise self._ended() from error
             case Failure.ABORTED:
                 raise NotApplied(
-                    "a statement of the body has failed, and the body has caught the error; PostgreSQL, SQLAlchemy's sessions and "
-                    "Django then give up the whole transaction, so nothing was written: let the error pass, or run the statement "
-                    "in a savepoint"
+                    "A statement in the block failed, and the block caught the error. PostgreSQL, SQLAlchemy "
+                    "sessions and Django then abort the whole transaction, so nothing was written. Let the error "
+                    "propagate, or run the statement in a savepoint."
                 ) from error
             case Failure.LOST:
                 raise NotApplied(self._lost) from error
@@ -458,15 +474,16 @@ class Transaction:
     def _lost(self) -> str:
         seconds = (self._claim.idle_timeout_ms or IDLE_MS_MAX) / 1000
         return (
-            f"the connection to the database broke before the commit, so nothing was written: try again with a new one. "
-            f"synod.fenced makes PostgreSQL close the connection if a block runs for {seconds:g} s without a statement, because "
-            f"other writers wait for the key: do slow work outside the block, or pass a higher idle_timeout_s"
+            "the connection to the database broke before the commit, so nothing was written. Retry with a new "
+            f"connection. synod.fenced makes PostgreSQL close the connection if a block runs for {seconds:g} s "
+            "without a statement, because other writers wait for the key. Do slow work outside the block, or pass a "
+            "higher idle_timeout_s."
         )
 
 
 _OTHER_CELL: Final = (
-    ". If this persists with a newly acquired lock, the database was written under another cell: delete the key's row from "
-    "synod_fences"
+    " If this persists with a newly acquired lock, the database was written under another cell: delete the key's row "
+    "from synod_fences."
 )
 
 

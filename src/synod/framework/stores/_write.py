@@ -18,17 +18,20 @@ else:
 
 
 class Write(Generic[Answer]):
-    """One checked write: the value of `with synod.fenced(...) as write`.
+    """The state of one fenced transaction: the value of `with synod.fenced(...) as write`.
 
+    Example:
+        ```python
         with synod.fenced(session, returns=Receipt) as write:
             if not write.is_repeat:
                 write.answer = Receipt(total=charge(session))
         return write.answer
+        ```
 
     Attributes:
-        key: the key that is written to.
-        token: the fencing token that was checked.
-        idempotency_key: the same for each retry of the request, or None.
+        key: The key that the block writes to.
+        token: The fencing token that was checked.
+        idempotency_key: The string that is the same for each retry of the request, or None.
     """
 
     __slots__ = ("_outcome", "idempotency_key", "key", "token")
@@ -41,7 +44,10 @@ class Write(Generic[Answer]):
 
     @property
     def is_repeat(self) -> bool:
-        """Whether an earlier attempt completed this request. If so, `answer` is its answer, and the block's writes are discarded."""
+        """Whether this is a retry of a completed request.
+
+        If so, `answer` is the stored result of that request, and the block's writes are discarded.
+        """
         self._outcome.is_noticed |= self._outcome.is_repeat
         return self._outcome.is_repeat
 
