@@ -1,4 +1,4 @@
-"""The examples of docs/guide/services.md run when they are pasted."""
+"""The examples in the guides to `synod.Service` run when they are pasted."""
 
 from __future__ import annotations
 
@@ -8,19 +8,29 @@ import re
 import subprocess
 import sys
 import urllib.request
+from concurrent.futures import ThreadPoolExecutor
 
+import httpx2
 import pytest
 from bench.peers import free_ports
 from starlette.testclient import TestClient
-from test_service_readme import ROOT, python_blocks, run
 
 import synod
+from _docs import example, page, printed, rows
 from _forks import started
 from synod.framework.service.asgi import _problems
 
-GUIDE = ROOT / "docs" / "guide" / "services.md"
-[SHOP] = [block for block in python_blocks(GUIDE) if block.startswith("# shop.py")]
-[BILLING] = [block for block in python_blocks(GUIDE) if "billing = " in block]
+SERVICES = page("guide/services")
+CALLING = page("guide/calling-services")
+SHOP = example(SERVICES, "shop")
+
+
+def run(code, directory, environment=None):
+    """Run an example as a script. A warning fails it."""
+    (directory / "example.py").write_text(code)
+    environment = {"PYTHONWARNINGS": "error", **(environment or os.environ)}
+    command = [sys.executable, "example.py"]
+    return subprocess.run(command, cwd=directory, env=environment, capture_output=True, text=True, timeout=60)
 
 
 @pytest.mark.slow
@@ -37,9 +47,12 @@ def test_the_first_example_runs_with_the_command_below_it(tmp_path):
                 asked = urllib.request.Request(f"http://127.0.0.1:{port}/items/sku-17", method="POST")
                 with urllib.request.urlopen(asked, timeout=30) as answer:
                     assert json.load(answer) == {"sku": "sku-17", "stock": stock}
+            with ThreadPoolExecutor(4) as pool:
+                url = f"http://127.0.0.1:{port}/items/sku-17"
+                assert set(pool.map(lambda _: httpx2.post(url, timeout=30).status_code, range(12))) == {200}
             for _ in range(8):  # each is a new connection, which either instance may take
                 with urllib.request.urlopen(f"http://127.0.0.1:{port}/items/sku-17", timeout=30) as answer:
-                    assert json.load(answer) == {"sku": "sku-17", "stock": 3}
+                    assert json.load(answer) == {"sku": "sku-17", "stock": 15}
         finally:
             running.terminate()
 
@@ -47,9 +60,9 @@ def test_the_first_example_runs_with_the_command_below_it(tmp_path):
 @pytest.mark.slow
 def test_the_callers_reach_the_service_that_their_section_starts(tmp_path):
     """Both examples find the instances only in a cell that they share, so the section must name one."""
-    section = GUIDE.read_text().partition("## Calling a service\n")[2].partition("\n## ")[0]
+    section = CALLING.partition("## Call a service from Python\n")[2].partition("\n## ")[0]
     assert "export SYNOD_CELL=" in section
-    awaiting, blocking = re.findall(r"```python\n(.*?)```", section, flags=re.DOTALL)
+    awaiting, blocking = example(section, "transport"), example(section, "blocking")
     (tmp_path / "shop.py").write_text(SHOP)
     (port,) = free_ports(1)
     command = [sys.executable, "-m", "synod", "run", "shop:app", "--port", str(port)]
@@ -59,8 +72,8 @@ def test_the_callers_reach_the_service_that_their_section_starts(tmp_path):
             try:
                 assert running.stdout.readline().startswith(b"1 instance")
                 done = run(f"exec({awaiting!r}, {{}})\nexec({blocking!r}, {{}})", tmp_path, environment)
-                assert done.returncode == 0, done.stderr
-                with urllib.request.urlopen(f"http://127.0.0.1:{port}/items/sku-17", timeout=30) as answer:
+                assert (done.returncode, done.stdout.splitlines()) == (0, printed(awaiting)), done.stderr
+                with urllib.request.urlopen(f"http://127.0.0.1:{port}/items/sku-42", timeout=30) as answer:
                     assert json.load(answer)["stock"] == 2
             finally:
                 running.terminate()
@@ -69,18 +82,17 @@ def test_the_callers_reach_the_service_that_their_section_starts(tmp_path):
 @pytest.mark.usefixtures("synod_cell")
 def test_the_marked_route_answers():
     """The example has its imports and its service."""
-    [example] = [block for block in python_blocks(GUIDE) if block.startswith("# chat.py")]
-    exec(example, names := {})
+    exec(example(page("guide/streaming-and-cancellation"), "chat"), names := {})
     with TestClient(names["app"]) as client:
-        assert client.post("/chats/7/run").text == "Hello, 7"
+        assert client.post("/chats/7/run?words=1").text == "word 0\n"
+        assert client.post("/chats/7/cancel").json() == "cancelled"
 
 
 @pytest.mark.usefixtures("synod_cell")
 def test_the_middleware_fits_into_the_first_example(tmp_path, monkeypatch):
     """It replaces the last line, and needs no other package."""
     monkeypatch.chdir(tmp_path)
-    [example] = [block for block in python_blocks(GUIDE) if "CORSMiddleware" in block]
-    exec(SHOP.rstrip().rpartition("\n")[0] + "\n" + example, names := {})
+    exec(SHOP.rstrip().rpartition("\n")[0] + "\n" + example(SERVICES, "cors"), names := {})
     with TestClient(names["app"]) as client:
         answer = client.post("/items/sku-17", headers={"Origin": "https://shop.example"})
     assert answer.json() == {"sku": "sku-17", "stock": 1}
@@ -89,7 +101,7 @@ def test_the_middleware_fits_into_the_first_example(tmp_path, monkeypatch):
 
 def test_the_functions_run_when_pasted(tmp_path):
     """Without a cell, in one process."""
-    done = run(BILLING, tmp_path)
+    done = run(example(CALLING, "billing"), tmp_path)
     assert (done.returncode, done.stdout) == (0, "{'order': 'o-17', 'paid': 500}\n"), done.stderr
 
 
@@ -97,5 +109,4 @@ def test_the_answers_of_the_service_are_listed():
     """The guide has each status that a caller can get."""
     inside = {"421", "499"}  # at the internal port; and when there is no caller any more
     known = set(re.findall(r"^    (\d{3}) ", _problems.__doc__, flags=re.MULTILINE)) - inside
-    table = GUIDE.read_text().split("<!-- table: problems -->\n")[1].split("\n\n")[0]
-    assert set(re.findall(r"^\| (\d{3}) ", table, flags=re.MULTILINE)) == known
+    assert {row[0] for row in rows(CALLING, "problems")} == known

@@ -2,10 +2,8 @@
 
 import asyncio
 import contextlib
-import re
 import sqlite3
 import uuid
-from pathlib import Path
 from unittest import mock
 
 import httpx2
@@ -16,11 +14,10 @@ from fastapi.testclient import TestClient
 from starlette.middleware.gzip import GZipMiddleware
 
 import synod
+from _docs import example, page
 from client.client_systems import wait_until
 from synod.framework.service.owned_keys import _lifespan, _unprotected
 from synod.framework.shards import is_creation_key
-
-GUIDE = Path(__file__).parents[3] / "docs" / "guide" / "keys.md"
 
 
 def client_of(app):
@@ -240,9 +237,8 @@ def test_a_task_of_the_lifespan_can_call_a_function_and_the_lifespan_cannot(loca
 
 def test_the_websocket_of_the_guide_streams_a_keyed_request(local_hosts, monkeypatch):
     monkeypatch.setenv("SYNOD_CELL", local_hosts)
-    [example] = re.findall(r"```python\n(# talk\.py.*?)```", GUIDE.read_text(), flags=re.DOTALL)
     names = {}
-    exec(example, names)
+    exec(example(page("guide/streaming-and-cancellation"), "talk"), names)
     with TestClient(names["app"]) as client, client.websocket_connect("/chats/a/socket") as socket:
         socket.send_text("one two")
         assert list(iter(socket.receive_json, {"status": 200})) == [{"line": "one"}, {"line": "two"}]
