@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import re
-from pathlib import Path
 
 import pytest
 
 import synod
+from _docs import example, page, printed
 from client.client_systems import PATIENCE_S, Relay, wait_until
 from synod.base import BadArguments, ConfigError, NodeExists, NoNode
 from synod.client import READ_ACL, Check, Create, Delete, SetData, parse_hosts, split_chroot
@@ -178,7 +177,6 @@ def test_a_renewed_login_does_not_move_a_client_to_another_environment(tmp_path,
 
 def test_the_example_of_the_guide_prints_what_it_says(synod_cell, capsys):
     """Two environments hold a lock of the same name."""
-    guide = (Path(__file__).parents[2] / "docs" / "guide" / "existing-zookeeper.md").read_text()
-    example = guide.split("```python\n")[1].split("```")[0]
-    exec(example.replace("127.0.0.1:2181", synod_cell.hosts), {})
-    assert capsys.readouterr().out.splitlines() == re.findall(r"# (.*)", example)
+    code = example(page("guide/existing-zookeeper"), "chroots")
+    exec(code.replace("127.0.0.1:2181", synod_cell.hosts), {})
+    assert capsys.readouterr().out.splitlines() == printed(code)

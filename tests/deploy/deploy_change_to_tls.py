@@ -34,7 +34,7 @@ from synod.tools.torment._namespaces import NetworkNamespaces, _ip
 
 NAMES = {i: f"db{i}.example.test" for i in IDS}
 HOSTS = ",".join(f"{name}:2181" for name in NAMES.values())
-GUIDE = Path(__file__).parents[2] / "docs" / "guide" / "connecting.md"
+GUIDE = Path(__file__).parents[2] / "docs" / "guide" / "zookeeper-clients.md"
 
 
 def report(**observed: object) -> None:
