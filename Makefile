@@ -25,7 +25,7 @@ packages := import sysconfig; print(sysconfig.get_path("purelib"))
 .DEFAULT_GOAL := help
 
 .PHONY: help demo wheel dist test check thorough lint types platforms compiled machines test-compiled test-lowest test-newest sim torment mutants
-.PHONY: engines bench bench-quick bench-smoke bench-growth bench-self clean .smoke-load .smoke-start .smoke-tls .smoke-killed
+.PHONY: docs docs-serve engines bench bench-quick bench-smoke bench-growth bench-self clean .smoke-load .smoke-start .smoke-tls .smoke-killed
 .PHONY: .smoke-silent .test-compiled-core .test-compiled-server .test-newest .thorough-seeds .thorough-searches .thorough-cells .before-tests
 
 help:
@@ -34,6 +34,7 @@ help:
 	@echo 'make dist     the files of a release in dist/: sources, a pure wheel, and a compiled one for other Linux machines'
 	@echo 'make test     lint, types, layers and the test suite (about 5 minutes on 2 cores)'
 	@echo 'make check    the same without the slow tests (about 1 minute)'
+	@echo 'make docs     the manual as a web site in site/, with search and the API reference (make docs-serve shows it)'
 	@echo 'make platforms       type-check the source for macOS and Windows'
 	@echo 'make thorough        tests that compute for long: searches, many seeds (needs a C compiler; about 5 minutes)'
 	@echo 'make test-compiled   the tests of the hot packages on a core compiled by mypyc (needs a C compiler)'
@@ -98,6 +99,12 @@ searching := -m pytest --quiet --numprocesses 2 --dist worksteal --timeout 3600 
 .thorough-cells:
 	$(in_memory) $(bin)/pytest --quiet --numprocesses 4 --dist worksteal -m thorough tests/bench tests/tools/cli tests/client tests/tools/demo \
 	  tests/interop tests/server tests/framework/service tests/framework/stores tests/integrations/testing tests/tools/torment tests/core/tree
+
+docs: .venv/.docs
+	$(bin)/zensical build --strict --clean
+
+docs-serve: .venv/.docs
+	$(bin)/zensical serve
 
 lint: .venv/.tests
 	$(bin)/ruff check --quiet .
@@ -208,7 +215,7 @@ bench-self: .venv/.runs
 	@$(bin)/python -m bench --self $(BENCH)
 
 clean:
-	rm -rf .venv .venv-compiled .venv-lowest .venv-newest .machines .engines .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache
+	rm -rf .venv .venv-compiled .venv-lowest .venv-newest .machines .engines site .cache .mypy_cache .pytest_cache .ruff_cache .hypothesis .import_linter_cache
 
 # An environment is made once, and updated only if the files that it depends on have changed.
 .venv/.made: constraints.txt
@@ -237,7 +244,12 @@ clean:
 	@$(bin)/pytest --collect-only >/dev/null 2>&1 || true
 	@touch $@
 
-# For the tests of the page, which use Debian's Chromium.
+# mkdocstrings formats signatures with ruff.
+.venv/.docs: .venv/.runs
+	@$(pip) --no-compile --group docs ruff
+	@touch $@
+
+# For the tests of the dashboard, which use Debian's Chromium.
 .venv/.browser: .venv/.tests
 	@$(pip) --no-compile --group browser
 	@touch $@

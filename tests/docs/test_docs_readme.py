@@ -1,10 +1,53 @@
-"""The examples of the README and the first pages run when they are pasted."""
+"""The examples of the README and the tutorials run when they are pasted."""
 
 from __future__ import annotations
 
-import pytest
+import contextlib
+import os
+import queue
+import re
+import subprocess
+import sys
+import threading
+from collections.abc import Callable, Iterator
+from pathlib import Path
 
-from _docs import README, at, blocks, empty
+import pytest
+import uvicorn
+
+from _cells import PATIENCE_S, wait_for
+from _docs import README, blocks, example, page, paste, printed
+from synod.testing import CellFixture
+
+QUICKSTART = page("start/quickstart")
+TUTORIAL = page("start/distributed-system")
+Terminal = Callable[[str], subprocess.Popen[str]]
+
+
+@pytest.fixture
+def lines() -> queue.Queue[str]:
+    """What the programs in all terminals have printed."""
+    return queue.Queue()
+
+
+@pytest.fixture
+def terminal(tmp_path: Path, synod_cell: CellFixture, lines: queue.Queue[str]) -> Iterator[Terminal]:
+    """Start a pasted program, with `SYNOD_CELL` set."""
+    with contextlib.ExitStack() as stack:
+
+        def start(code: str) -> subprocess.Popen[str]:
+            (tmp_path / "program.py").write_text(code)
+            environment = {**os.environ, "SYNOD_CELL": synod_cell.hosts}
+            command = [sys.executable, "-u", "program.py"]
+            process = subprocess.Popen(command, cwd=tmp_path, env=environment, stdout=subprocess.PIPE, text=True)
+            stack.enter_context(process)
+            reader = threading.Thread(target=lambda: [lines.put(line.strip()) for line in process.stdout])
+            reader.start()
+            stack.callback(reader.join)
+            stack.callback(process.kill)
+            return process
+
+        yield start
 
 
 def test_the_readme_begins_with_two_commands() -> None:
@@ -16,15 +59,52 @@ def test_the_readme_begins_with_two_commands() -> None:
 
 
 def test_the_example_of_the_readme_prints_what_it_says(hosts: str, capsys: pytest.CaptureFixture[str]) -> None:
-    """The block with connect, pasted, against a cell that is really there."""
-    [example] = [block for block in blocks("python") if "synod.connect" in block]
-    empty(hosts)
-    exec(at(hosts, example), {})
-    assert capsys.readouterr().out.splitlines() == ["True", "b'v2'"]
+    [code] = [block for block in blocks("python") if "DistributedSystem" in block]
+    paste(code, hosts)
+    assert capsys.readouterr().out.splitlines() == printed(code) != []
 
 
-def test_the_service_of_the_readme_can_be_loaded(monkeypatch: pytest.MonkeyPatch) -> None:
-    """A new user pastes it into a file of its own, without a cell; `synod run` starts it."""
-    monkeypatch.delenv("SYNOD_CELL", raising=False)
-    [example] = [block for block in blocks("python") if "synod.Service(" in block]
-    exec(example, {"__name__": "shop"})
+@pytest.mark.slow
+def test_the_second_holder_of_the_quickstart_gets_a_higher_token(terminal: Terminal, lines: queue.Queue[str]) -> None:
+    code = example(QUICKSTART, "quickstart-holder")
+    first = terminal(code)
+    assert lines.get(timeout=PATIENCE_S) == "waiting for the lock"
+    held = lines.get(timeout=PATIENCE_S)
+    assert held.startswith(f"process {first.pid} holds the lock")
+    second = terminal(code)
+    assert lines.get(timeout=PATIENCE_S) == "waiting for the lock"
+    first.kill()
+    taken_over = lines.get(timeout=PATIENCE_S)
+    assert taken_over.startswith(f"process {second.pid} holds the lock")
+    assert int(taken_over.split()[-1]) > int(held.split()[-1])
+
+
+@pytest.mark.slow
+def test_another_worker_of_the_readme_takes_over(terminal: Terminal, lines: queue.Queue[str]) -> None:
+    """The quickstart has the same program."""
+    code = example(QUICKSTART, "quickstart-worker")
+    assert blocks("python")[0] == "# worker.py\n" + code
+    workers = {worker.pid: worker for worker in (terminal(code), terminal(code))}
+    workers.pop(int(lines.get(timeout=PATIENCE_S).split()[-1])).terminate()
+    [other] = workers
+    assert lines.get(timeout=PATIENCE_S) == f"report sent by process {other}"
+
+
+@pytest.mark.usefixtures("synod_cell")
+def test_the_tutorial_sends_one_write_to_each_server(capsys: pytest.CaptureFixture[str]) -> None:
+    names = {}
+    exec(example(TUTORIAL, "system-node"), names)
+    code = example(TUTORIAL, "system-urls")
+    [expected] = blocks("text", TUTORIAL)[-1:]
+    with contextlib.ExitStack() as stack:
+        for documented in re.findall(r":(800\d)", code):
+            server = uvicorn.Server(uvicorn.Config(names["app"], port=0, log_config=None, ws="none", lifespan="off"))
+            thread = threading.Thread(target=server.run)
+            thread.start()
+            stack.callback(thread.join)
+            stack.callback(setattr, server, "should_exit", True)
+            wait_for(lambda server=server: server.started, "the server")
+            port = str(server.servers[0].sockets[0].getsockname()[1])
+            code, expected = code.replace(f":{documented}", f":{port}"), expected.replace(f" {documented}", f" {port}")
+        exec(code, {})
+    assert sorted(capsys.readouterr().out.splitlines()) == sorted(expected.splitlines())

@@ -1,0 +1,83 @@
+"""The documentation site is complete: readers can reach every page, and look up every public name."""
+
+from __future__ import annotations
+
+import importlib
+import inspect
+import re
+import tomllib
+from collections.abc import Iterator
+
+import synod
+from _docs import DOCS, ROOT
+
+API = "".join(page.read_text() for page in sorted((DOCS / "reference" / "api").glob("*.md")))
+DIRECTIVES = dict(re.findall(r"^::: ([\w.]+)\n((?:    .*\n)*)", API, flags=re.MULTILINE))
+
+
+def pages_in(entries: list) -> Iterator[str]:
+    for entry in entries:
+        if isinstance(entry, str):
+            yield entry
+        else:
+            yield from pages_in(*entry.values())
+
+
+def resolve(path: str) -> object:
+    """The object that a dotted path names."""
+    try:
+        return importlib.import_module(path)
+    except ModuleNotFoundError:
+        parent, _, name = path.rpartition(".")
+        return getattr(resolve(parent), name)
+
+
+def test_every_page_is_in_the_navigation() -> None:
+    navigation = tomllib.loads((ROOT / "zensical.toml").read_text())["project"]["nav"]
+    assert sorted(pages_in(navigation)) == sorted(str(page.relative_to(DOCS)) for page in DOCS.rglob("*.md"))
+
+
+def test_every_page_of_the_manual_is_linked_from_the_index() -> None:
+    """In the repository there is no navigation, so the index takes its place."""
+    linked = set(re.findall(r"\]\(([^)#]+)", (DOCS / "index.md").read_text()))
+    folders = ("start", "concepts", "guide", "operations", "reference")
+    assert {str(page.relative_to(DOCS)) for folder in folders for page in (DOCS / folder).rglob("*.md")} <= linked
+
+
+def test_every_public_name_is_on_an_api_page() -> None:
+    """These are the names of `synod`, and the names that the manual imports from its packages."""
+    wanted = {f"synod.{name}" for name in synod.__all__ if not name.startswith("_")}
+    for folder in ("start", "concepts", "guide"):
+        for page in (DOCS / folder).glob("*.md"):
+            for module, names in re.findall(
+                r"^from (synod[\w.]*) import ([\w, ]+)", page.read_text(), flags=re.MULTILINE
+            ):
+                wanted |= {f"{module}.{name.split()[0]}" for name in names.split(",")}
+    documented = [resolve(path) for path in DIRECTIVES]
+    objects = {path: resolve(path) for path in wanted}
+    missing = [path for path, found in objects.items() if not inspect.ismodule(found) and found not in documented]
+    assert sorted(missing) == []
+
+
+def test_every_listed_member_exists_and_is_documented() -> None:
+    """mkdocstrings silently leaves out a member that is misspelled or has no docstring."""
+    faults = []
+    for path, options in DIRECTIVES.items():
+        owner = resolve(path)
+        if (inspect.isclass(owner) or inspect.isfunction(owner)) and not inspect.getdoc(owner):
+            faults.append(path)
+        if not inspect.isclass(owner):
+            continue
+        listed = re.search(r"members:(.*?)(?=^ +\w+:|\Z)", options, flags=re.DOTALL | re.MULTILINE)
+        for name in re.findall(r"\w+", listed[1]) if listed and listed[1].strip() != "false" else ():
+            member = getattr(owner, name, None)
+            if inspect.isfunction(member) or isinstance(member, property):
+                known = bool(inspect.getdoc(member))
+            else:  # an attribute, which may only be assigned in `__init__`
+                bases = [base for base in owner.__mro__ if base.__module__.startswith("synod")]
+                known = hasattr(owner, name) or any(
+                    re.search(rf"\b{name}\b", inspect.getsource(base)) for base in bases
+                )
+            if not known:
+                faults.append(f"{path}.{name}")
+    assert faults == []
