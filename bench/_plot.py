@@ -49,9 +49,7 @@ def ratios(document: Mapping[str, Any]) -> str:
                 f"fill='{COLOURS[index]}'/>"
             )
             parts.append(_text(max(right, x(1)) + 4, at + BAR - 2, f"{value:.2f}", "start"))
-        if row.get("goal"):
-            parts.append(_line(x(row["goal"]), top - 2, x(row["goal"]), top + step - 7, "#d1495b", 2))
-    title = "times the better of ZooKeeper and etcd (logarithmic; red: the goal)"
+    title = "times the better of ZooKeeper and etcd (logarithmic)"
     return _svg(height, title, ours, parts)
 
 

@@ -1,4 +1,7 @@
-"""`python -m bench --report A.json B.json ...`: write the figures of docs/internals/benchmarks.md from reports."""
+"""`python -m bench --report A.json B.json ...`: write the figures of docs/internals/benchmarks.md from reports.
+
+docs/reference/performance.md quotes the headline figures. Update them by hand; a test compares the two pages.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ def publish(paths: Sequence[Path], docs: Path = DOCS) -> None:
         whole = merged([document for document in tables if document["machine"]["replicas"] == replicas])
         raw[f"{replicas} replicas"] = whole
         name = "table" if replicas == 3 else f"table of {replicas}"
-        text = replaced(text, name, f"{heading(whole)}\n\n{markdown(whole)}")
+        text = replaced(text, name, f"{heading(whole)}\n\n{markdown(whole, goals=False)}")
         if replicas == 3:
             (docs / "performance.svg").write_text(ratios(whole))
     if over_tls:

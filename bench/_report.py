@@ -54,12 +54,12 @@ def is_over_tls(document: Mapping[str, Any]) -> bool:
     return any(name.endswith(OVER_TLS) for name in document["systems"])
 
 
-def markdown(document: Mapping[str, Any]) -> str:
-    """Format the whole report as a Markdown table."""
+def markdown(document: Mapping[str, Any], *, goals: bool = True) -> str:
+    """Format the whole report as a Markdown table, with or without the column of goals."""
     if is_over_tls(document):
         return _over_tls(document)
     names, ours = list(document["systems"]), document["ours"]
-    head = ["row", *names, *(f"{name}: better peer" for name in ours), "goal"]
+    head = ["row", *names, *(f"{name}: better peer" for name in ours), *["goal"] * goals]
     each = " / ".join(names)
     head += [
         "floor",
@@ -73,7 +73,8 @@ def markdown(document: Mapping[str, Any]) -> str:
         cells = [row["title"]]
         cells += [_figure(row["values"].get(name), row["unit"]) for name in names]
         cells += [f"{row['ratios'][name]:.2f}" if name in row["ratios"] else "-" for name in ours]
-        cells.append(f"{row['goal']:.2g}" if row.get("goal") else goal_of(row["title"]))
+        if goals:
+            cells.append(f"{row['goal']:.2g}" if row.get("goal") else goal_of(row["title"]))
         floor = row.get("floor")
         cells.append(f"{floor['rate']:,.0f} ({floor['servers_cpu_us']:.1f} us)" if floor else "")
         cells.append(_each(row, "p99_ms", names, "1f") or row.get("note", ""))

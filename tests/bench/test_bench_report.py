@@ -98,6 +98,7 @@ def test_publishing_changes_the_marked_parts_only(tmp_path: Path) -> None:
     assert found.startswith("before\n")
     assert found.endswith("between\nafter\n")
     assert "old" not in found
+    assert "goal" not in found
     assert "| write | 30 | 20 | 1.50 |" in found
     assert "| znodes | 1,000 | write | 4 | 9.5 |" in found
     assert "widest gap between acknowledgements 12 ms" in found

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from _docs import ROOT, rows
+from _docs import page, rows
 from synod.balance import POLICY_NAMES
 
 
 def test_every_policy_is_explained() -> None:
     """The guide has the names that a user may write."""
-    text = (ROOT / "docs" / "guide" / "keyed-requests.md").read_text()
+    text = page("guide/load-balancing")
     assert {row[0].strip("`") for row in rows(text, "policies")} == set(POLICY_NAMES)

@@ -16,7 +16,7 @@ def test_every_promise_has_its_evidence() -> None:
     text = (ROOT / "docs" / "internals" / "evidence.md").read_text()
     sections = dict(re.findall(r"^### (.*?)\n(.*?)(?=^##|\Z)", text, flags=re.DOTALL | re.MULTILINE))
     tables = re.findall(
-        r"^\| when \| then \|\n\|---\|---\|\n(.*?)\n\n",
+        r"^\| When \| Then \|\n\|---\|---\|\n(.*?)\n\n",
         (ROOT / "docs" / "reference" / "failure-modes.md").read_text(),
         flags=re.DOTALL | re.MULTILINE,
     )

@@ -1,10 +1,9 @@
-"""A user's own code in the simulator: docs/internals/simulator.md, run as it stands, and what it promises of processes."""
+"""A user's own code in the simulator: the examples of docs/guide/simulation.md, and the behavior of processes."""
 
 from __future__ import annotations
 
 import asyncio
 import os
-import re
 import subprocess
 import sys
 from collections.abc import Callable
@@ -15,19 +14,17 @@ from pathlib import Path
 import pytest
 
 import synod
+from _docs import example, page
 from synod.sim import Found, Plan, Process, Simulation, check, run
 
-ROOT = Path(__file__).parents[3]
 CALM = Plan.calm()
 
 
 def documented() -> dict[str, Callable[..., object]]:
     """Everything that the examples of the document define."""
     names: dict[str, Callable[..., object]] = {}
-    for block in re.findall(
-        r"```python\n(.*?)```", (ROOT / "docs" / "internals" / "simulator.md").read_text(), re.DOTALL
-    ):
-        exec(compile(block, "docs/internals/simulator.md", "exec"), names)
+    for name in ("counter", "buggy-lock", "reproduce"):
+        exec(compile(example(page("guide/simulation"), name), "docs/guide/simulation.md", "exec"), names)
     return names
 
 
@@ -35,23 +32,23 @@ def test_the_example_of_the_document_counts() -> None:
     """The client, the lock recipe and the token guard, unchanged, among all faults; with fewer seeds than it has."""
     names = documented()
     names["check"] = lambda scenario, seeds: check(scenario, seeds=seeds[:2])
-    names["test_the_counter_counts"]()
+    names["test_no_update_is_lost"]()
 
 
 @pytest.mark.thorough
 def test_the_example_of_the_document_counts_with_every_seed() -> None:
     """As it stands."""
-    documented()["test_the_counter_counts"]()
+    documented()["test_no_update_is_lost"]()
 
 
 def test_the_careless_lock_of_the_document_is_found_out() -> None:
     """The seed that it names does the same again, with the same trace."""
-    documented()["test_the_careless_lock_is_found_out"]()
+    documented()["test_the_homemade_lock_loses_updates"]()
 
 
 SCRIPT = """
 import sys
-sys.path.insert(0, {tests!r})
+sys.path[:0] = {tests!r}
 from test_sim_processes import documented
 from synod.sim import run
 print(run(documented()["scenario"], seed=3).trace)
@@ -62,7 +59,7 @@ print(run(documented()["scenario"], seed=3).trace)
 def test_the_same_seed_gives_the_same_run_in_every_process() -> None:
     """Tasks and futures live at other addresses there, and sets of strings have another order than in this process."""
     elsewhere = subprocess.run(
-        [sys.executable, "-c", SCRIPT.format(tests=str(Path(__file__).parent))],
+        [sys.executable, "-c", SCRIPT.format(tests=[str(Path(__file__).parents[up]) for up in (0, 2)])],
         capture_output=True,
         text=True,
         timeout=100,

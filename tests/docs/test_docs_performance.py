@@ -1,0 +1,16 @@
+"""The headline figures agree with the generated tables of the benchmarks."""
+
+from __future__ import annotations
+
+import re
+
+from _docs import page
+
+
+def test_every_headline_figure_is_from_the_current_tables() -> None:
+    """After `python -m bench --report`, docs/reference/performance.md must be updated too."""
+    generated = page("internals/benchmarks").partition("<!-- table: written")[2].partition("<!-- end of table -->")[0]
+    measured = set(re.findall(r"\d[\d,.]*\d", generated))
+    quoted = re.findall(r"\| (\d[\d,.]*\d)(?: s| MiB)? (?=\|)", page("reference/performance"))
+    assert quoted
+    assert set(quoted) <= measured
