@@ -144,13 +144,16 @@ class Bundle:
         name = checked_name(directory.name)
         machines = tuple(sorted((_machine(id_, host) for id_, host in enumerate(hosts, 1)), key=lambda one: one.id))
         if len({machine.id for machine in machines}) != len(hosts):
-            raise UserError("two hosts have the same id; nothing was made: give each as ID=HOST, or none of them")
+            raise UserError(
+                "two hosts have the same id. Nothing was created. Give either all hosts or none of them as ID=HOST"
+            )
         if len({machine.host for machine in machines}) != len(hosts):
-            raise UserError("a host is named twice; nothing was made: each replica needs a machine of its own")
+            raise UserError("a host is listed twice. Nothing was created. Each replica needs a separate machine")
         here = [machine.host for machine in machines if is_loopback(machine.host)]
         if here and len(here) < len(machines):
             raise UserError(
-                f"{here[0]} is a machine's name for itself; nothing was made: give the name that the others use"
+                f"{here[0]} is a loopback address. Nothing was created. Use the name by which other machines reach "
+                "this host"
             )
         return cls(directory, name, secrets.token_hex(CELL_ID_DIGITS // 2), machines, client_port, BY_CLOCK)
 
@@ -180,11 +183,13 @@ class Bundle:
         planned = cls.plan(directory, hosts, client_port)
         name = planned.name
         if os.path.lexists(directory):
-            raise UserError(f"{directory} exists; nothing was changed: choose another name, or see `synod certs renew`")
+            raise UserError(
+                f"{directory} already exists. Nothing was changed. Choose another name, or see `synod certs renew`"
+            )
         if cell_id is not None and not re.fullmatch(f"[0-9a-f]{{{CELL_ID_DIGITS}}}", cell_id):
             raise UserError(
-                f"{cell_id!r} is not a cell_id, which has {CELL_ID_DIGITS} hexadecimal digits; nothing was made: copy it from a "
-                f"replica's config"
+                f"{cell_id!r} is not a cell_id, which has {CELL_ID_DIGITS} hexadecimal digits. Nothing was created. "
+                "Copy the cell_id from a replica's config"
             )
         directory.parent.mkdir(parents=True, exist_ok=True)
         made = Path(tempfile.mkdtemp(dir=directory.parent, prefix=f".{name}."))  # with mode 0700
@@ -234,10 +239,11 @@ class Bundle:
             return cls(directory, document["name"], document["cell_id"], machines, document["client_port"], *began)
         except OSError as failure:
             raise UserError(
-                f"{directory} has no CA of a cell ({path}: {failure.strerror}): name the directory that `synod init` made"
+                f"{directory} does not contain a cell's CA ({path}: {failure.strerror}). Use the directory that "
+                "`synod init` created"
             ) from failure
         except (ValueError, KeyError, TypeError) as broken:
-            raise UserError(f"{path} is damaged ({broken!r}): take it from a copy of {directory}") from broken
+            raise UserError(f"{path} is corrupted ({broken!r}). Restore it from a copy of {directory}") from broken
 
     def save(self, path: Path | None = None) -> None:
         """Write the file that `open` reads, or the same at another path."""
@@ -346,10 +352,10 @@ class Bundle:
             host = known.host  # the name of its file, which may hold the only copy of a config, stays
         if known is not None and known.host != host and not self._is_unused(known):
             raise UserError(
-                f"replica {id_} is at {known.host}; nothing was changed: give that host, and {host} with --name"
+                f"replica {id_} is at {known.host}. Nothing was changed. Give that host, and add {host} with --name"
             )
         if any(machine.host.lower() == host.lower() for machine in self.machines if machine.id != id_):
-            raise UserError(f"another replica is at {host}; nothing was changed: each needs a machine of its own")
+            raise UserError(f"another replica is at {host}. Nothing was changed. Each replica needs a separate machine")
         machine = Machine(
             id_,
             host,
@@ -544,12 +550,14 @@ class Bundle:
         room = self.directory / checked_name(name)
         is_free = not room.exists() or (room.is_dir() and not any(room.iterdir()))
         if name in ("ca", SHARED) or not (is_free or _is_of_user(room)):
-            raise UserError(f"{room} is not a login; nothing was issued: choose another name")
+            raise UserError(
+                f"{room} exists and is not a user's credentials directory. Nothing was issued. Choose another name"
+            )
         pair = self._issue(Request(name, self.name, "user"), days)
         _make_directory(room)
         write_file(room / AUTHORITIES, self.authorities, mode=0o644)
         write_file(room / f"{name}.pem", pair.key + pair.cert)
-        head = f"# The login of {name} at the cell {self.name}. Anyone who can read this file can log in.\n"
+        head = f"# Credentials of {name} for the cell {self.name}. Anyone who can read this file can log in.\n"
         secrets_ = {"ca": self.authorities, "cert": pair.cert, "key": pair.key}
         body = "".join(f'{key} = """\n{text}"""\n' for key, text in secrets_.items())
         write_file(room / LOGIN, f"{head}cell = {_quoted(self.clients)}\n{body}")
@@ -633,7 +641,7 @@ class Bundle:
         try:
             return path.read_text()
         except OSError as failure:
-            raise CertError(f"{path} cannot be read, and nothing was issued: {failure.strerror}") from failure
+            raise CertError(f"{path} cannot be read: {failure.strerror}. Nothing was issued") from failure
 
     def config_of(self, machine: Machine) -> str:
         """Make the config of one of the first members, as TOML."""
@@ -644,7 +652,7 @@ class Bundle:
             "cell_id": self.cell_id,
             "data_dir": DATA_DIR,
             "listen": {name: address(here, port) for name, port in ports.items()},
-            "tls": Commented({"ca": AUTHORITIES, "cert": CERTIFICATE, "key": KEY}, "files beside this one"),
+            "tls": Commented({"ca": AUTHORITIES, "cert": CERTIFICATE, "key": KEY}, "relative to this file"),
             "auth": Commented({"operators": [f"CN={ADMIN},O={self.name}"]}, "these users have all permissions"),
             "began_with": self._began_with(),
             "peers": [
@@ -672,7 +680,7 @@ def _machine(id_: int, host: str) -> Machine:
     if not separator:
         return Machine(id_, checked_host(host))
     if not (given.isascii() and given.isdecimal() and 1 <= int(given) <= REPLICA_ID_MAX):
-        raise UserError(f"{host!r} is not ID=HOST with an id from 1 to {REPLICA_ID_MAX}; nothing was made")
+        raise UserError(f"{host!r} is not ID=HOST with an id from 1 to {REPLICA_ID_MAX}. Nothing was created")
     return Machine(int(given), checked_host(name))
 
 
@@ -696,10 +704,10 @@ def unpacked(path: Path) -> Mapping[str, str]:
     except OSError as failure:
         raise UserError(f"{path} cannot be read: {failure.strerror or failure}") from failure
     except (tarfile.TarError, ValueError, EOFError) as broken:
-        raise UserError(f"{path} is damaged, or was not made by `synod init`: copy it again") from broken
+        raise UserError(f"{path} is corrupted, or was not created by `synod init`. Copy it again") from broken
     missing = [name for name in known if name not in files]
     if missing:
-        raise UserError(f"{path} has no {missing[0]}: it was not made by `synod init`, or is incomplete")
+        raise UserError(f"{path} has no {missing[0]}. It is incomplete, or was not created by `synod init`")
     return files
 
 

@@ -14,25 +14,21 @@ UNKNOWN_CA: Final = frozenset({2, 7, 18, 19, 20, 21})
 """No issuer, a bad signature, a certificate signed by itself, at either end of the chain."""
 
 _REFUSED: Final = {
-    "ALERT_UNKNOWN_CA": "{peer} rejects our certificate, because its ca.pem did not sign it: "
-    "copy the cell's ca.pem to both machines",
-    "ALERT_CERTIFICATE_EXPIRED": "{peer} rejects our certificate because of its dates, but it is valid here: "
-    "compare the two clocks",
+    "ALERT_UNKNOWN_CA": "{peer} rejects our certificate, because its ca.pem did not sign it. Copy the cell's ca.pem to both machines",
+    "ALERT_CERTIFICATE_EXPIRED": "{peer} rejects our certificate because of its dates, but it is valid here. Compare the two machines' clocks",
     # OpenSSL sends this one for a certificate that is not valid yet, and for very little else.
-    "ALERT_BAD_CERTIFICATE": "{peer} rejects our certificate, most likely because its clock is behind: "
-    "compare the two clocks",
-    "ALERT_UNSUPPORTED_CERTIFICATE": "{peer} rejects our certificate, because it is not made for this use: "
-    "replicas use one of `synod certs replica`, clients one of `synod certs user`",
-    "ALERT_CERTIFICATE_REQUIRED": "{peer} demands a certificate, and this side has shown none: "
-    "name `cert` and `key` in its configuration",
-    "ALERT_PROTOCOL_VERSION": "{peer} does not accept our version of TLS: replicas speak TLS 1.3, clients 1.2 or 1.3",
+    "ALERT_BAD_CERTIFICATE": "{peer} rejects our certificate, most likely because its clock is behind. Compare the two machines' clocks",
+    "ALERT_UNSUPPORTED_CERTIFICATE": "{peer} rejects our certificate, because it was issued for another purpose. Issue certificates for replicas with "
+    "`synod certs replica`, and for clients with `synod certs user`",
+    "ALERT_CERTIFICATE_REQUIRED": "{peer} requires a certificate, and we did not present one. Set `cert` and `key` in the configuration on this "
+    "machine",
+    "ALERT_PROTOCOL_VERSION": "{peer} does not accept our version of TLS. Replicas need TLS 1.3, and clients need 1.2 or 1.3",
 }
 """Alerts of the other side, by the end of their name in OpenSSL."""
 
 _SEEN: Final = {
-    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "{peer} shows no certificate, and one is demanded here: "
-    "name `cert` and `key` in its configuration",
-    "UNSUPPORTED_PROTOCOL": "{peer} uses a version of TLS that is too old: replicas speak TLS 1.3, clients 1.2 or 1.3",
+    "PEER_DID_NOT_RETURN_A_CERTIFICATE": "{peer} presented no certificate, but one is required. Set `cert` and `key` in its configuration",
+    "UNSUPPORTED_PROTOCOL": "{peer} uses a version of TLS that is too old. Replicas need TLS 1.3, and clients need 1.2 or 1.3",
 }
 
 _PLAIN: Final = frozenset(
@@ -63,30 +59,33 @@ def explain(error: Exception, *, peer: str) -> str:
         if reason.endswith(end):
             return sentence.format(peer=peer)
     if isinstance(error, ssl.SSLEOFError | ConnectionError | EOFError):
-        return f"{peer} closed the connection during the TLS handshake. If it does not use TLS, {_MEND_PLAIN}; else see its log"
+        return (
+            f"{peer} closed the connection during the TLS handshake. If it does not use TLS, {_MEND_PLAIN}. "
+            "Otherwise, see its log"
+        )
     return f"the TLS handshake with {peer} failed: {error or type(error).__name__}"
 
 
 def _unverified(error: ssl.SSLCertVerificationError, peer: str) -> str:
     code = error.verify_code
     if code in UNKNOWN_CA:
-        return f"{peer} has a certificate that ca.pem did not sign: copy the cell's ca.pem to both machines"
+        return f"{peer} has a certificate that ca.pem did not sign. Copy the cell's ca.pem to both machines"
     if code == EXPIRED:
         return (
-            f"{peer} has a certificate that has expired: run `synod certs renew` where the CA is and copy the file "
-            f"there, or set this machine's clock if that is wrong"
+            f"{peer} has a certificate that has expired. Run `synod certs renew` on the machine with the CA, and "
+            "install the new file. If this machine's clock is wrong, correct the clock instead"
         )
     if code == NOT_YET_VALID:
-        return f"{peer} has a certificate that is not valid yet: compare the two clocks"
+        return f"{peer} has a certificate that is not valid yet. Compare the two machines' clocks"
     if code == WRONG_USAGE:
         return (
-            f"{peer} has a certificate that is not made for this use: "
-            f"replicas use one of `synod certs replica`, clients one of `synod certs user`"
+            f"{peer} has a certificate that was issued for another purpose. Issue certificates for replicas with "
+            "`synod certs replica`, and for clients with `synod certs user`"
         )
     if code in WRONG_NAME:
         return (
-            f"{peer} has a certificate for another name ({error.verify_message.rstrip('.')}): connect to a name "
-            f"that it has, or issue one with `synod certs replica --name`. If it is that of another replica, install each "
-            f"machine's own file"
+            f"{peer} has a certificate for another name ({error.verify_message.rstrip('.')}). Connect to a name in "
+            "the certificate, or add this name with `synod certs replica --name`. If the certificate belongs to "
+            "another replica, install each machine's own file"
         )
     return f"{peer} has a certificate that cannot be used: {error.verify_message}"

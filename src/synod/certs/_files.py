@@ -40,14 +40,14 @@ def read_pem(path: Path, *, is_secret: bool = False) -> Pem:
             data = file.read().removeprefix(codecs.BOM_UTF8)
             text = data.decode("ascii", "replace")  # other characters appear only in comments
     except PermissionError as failure:
-        how = f": run `{_opening(path)}`" if IS_POSIX and os.access(path.parent, os.X_OK) else ""
+        how = f". Run `{_opening(path)}`" if IS_POSIX and os.access(path.parent, os.X_OK) else ""
         raise CertError(f"{path} cannot be read: {failure.strerror}{how}") from failure
     except OSError as failure:
         raise CertError(f"{path} cannot be read: {failure.strerror}") from failure
     if is_secret and is_world_readable(status):
         raise CertError(
-            f"every user can read {path}: run `{closing(path, status)}`; for a Kubernetes Secret, set `defaultMode: 0440` on its "
-            "volume and `fsGroup` on the pod"
+            f"every user can read {path}. Run `{closing(path, status)}`. For a Kubernetes Secret, set `defaultMode: "
+            "0440` on its volume and `fsGroup` on the pod"
         )
     return Pem(text, str(path))
 
@@ -81,11 +81,11 @@ def add_authorities(context: ssl.SSLContext, authorities: Pem) -> None:
     """
     found = certificates_in(authorities.text)
     if not found:
-        raise CertError(f"{authorities.source} has no certificate: copy the cell's ca.pem again")
+        raise CertError(f"{authorities.source} has no certificate. Copy the cell's ca.pem again")
     try:
         context.load_verify_locations(cadata="".join(found))
     except ssl.SSLError as broken:
-        raise CertError(f"{authorities.source} has a damaged certificate: copy the cell's ca.pem again") from broken
+        raise CertError(f"{authorities.source} has a corrupted certificate. Copy the cell's ca.pem again") from broken
 
 
 def add_certificate(context: ssl.SSLContext, cert: Pem, key: Pem) -> None:
@@ -95,18 +95,20 @@ def add_certificate(context: ssl.SSLContext, cert: Pem, key: Pem) -> None:
         CertError: the certificate or the key is missing or damaged, or they do not belong together.
     """
     if not _CERTIFICATE.search(cert.text):
-        raise CertError(f"{cert.source} has no complete certificate: copy the file again")
+        raise CertError(f"{cert.source} has no complete certificate. Copy the file again")
     kind = _PRIVATE_KEY.search(key.text)
     if kind is None:
-        raise CertError(f"{key.source} has no private key: copy the file again")
+        raise CertError(f"{key.source} has no private key. Copy the file again")
     if "ENCRYPTED" in kind[1] or "Proc-Type: 4,ENCRYPTED" in key.text:
         raise CertError(
-            f"{key.source} is encrypted, and synod cannot ask for a password: store it decrypted, with mode 600"
+            f"{key.source} is encrypted, and synod cannot ask for a password. Store the key decrypted, with mode 600"
         )
     try:
         with secret_as_file(f"{key.text}\n{cert.text}") as path:
             context.load_cert_chain(path)
     except ssl.SSLError as broken:
         if broken.reason == "KEY_VALUES_MISMATCH":
-            raise CertError(f"{key.source} does not belong to {cert.source}: copy both from the same place") from broken
-        raise CertError(f"{cert.source} or {key.source} is damaged: copy both files again") from broken
+            raise CertError(
+                f"{key.source} does not belong to {cert.source}. Copy both files from the same place"
+            ) from broken
+        raise CertError(f"{cert.source} or {key.source} is corrupted. Copy both files again") from broken

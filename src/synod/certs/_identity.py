@@ -175,24 +175,29 @@ class _Material:
         code = getattr(refused.error, "verify_code", None)
         ca, cert = self._ca.source, self._cert.source
         if code in UNKNOWN_CA:
-            return CertError(f"{ca} did not sign {cert}: copy the cell's ca.pem to every machine")
+            return CertError(f"{ca} did not sign {cert}. Copy the cell's ca.pem to every machine")
         if code == WRONG_USAGE:
             side = "server" if refused.by_client else "client"
             return CertError(
-                f"{cert} cannot be used as a {side} certificate. Public CAs no longer issue certificates for both uses: "
-                f"use `synod certs replica`"
+                f"{cert} cannot be used as a {side} certificate. A replica needs a certificate for both server and "
+                "client use, which public CAs no longer issue. Use `synod certs replica`"
             )
         if code in WRONG_NAME:
-            return CertError(f"{cert} is not for {host}: issue one with `synod certs replica --name {host}`")
+            return CertError(
+                f"{cert} is not valid for {host}. Issue a new certificate with `synod certs replica --name {host}`"
+            )
         if code in (EXPIRED, NOT_YET_VALID):  # the dates of the certificate itself were checked before
             where = f"{ca} or {cert}" if len(certificates_in(self._cert.text)) > 1 else ca
             return CertError(
-                f"the CA in {where} has expired or is not valid yet: compare `date` with the other machines"
+                f"the CA in {where} has expired or is not valid yet. Compare this machine's clock with the other "
+                "machines"
             )
         return CertError(f"{cert} cannot be used: {getattr(refused.error, 'verify_message', None) or refused}")
 
 
-def refuse_dates(shown: Mapping[str, Any], cert: Path | str, how: str = "copy the new login here") -> None:
+def refuse_dates(
+    shown: Mapping[str, Any], cert: Path | str, how: str = "copy the new credentials to this machine"
+) -> None:
     """Compare a certificate's dates with this machine's clock. `how` says how to install a new one.
 
     Raises:
@@ -202,13 +207,13 @@ def refuse_dates(shown: Mapping[str, Any], cert: Path | str, how: str = "copy th
     begins, ends = _seconds(shown, "notBefore"), _seconds(shown, "notAfter")
     if now >= ends:
         raise CertError(
-            f"{cert} expired on {_utc(ends):%Y-%m-%d}: run `synod certs renew` where the CA is, and {how}; no "
-            f"restart is needed"
+            f"{cert} expired on {_utc(ends):%Y-%m-%d}. Run `synod certs renew` on the machine with the CA, and {how}. "
+            "No restart is needed"
         )
     if now < begins:
         raise CertError(
             f"{cert} is valid from {_utc(begins):%Y-%m-%d %H:%M} UTC, but this machine's clock says "
-            f"{_utc(now):%Y-%m-%d %H:%M}: set the clock"
+            f"{_utc(now):%Y-%m-%d %H:%M}. Correct the clock"
         )
 
 

@@ -106,7 +106,7 @@ def _needs_cryptography() -> Iterator[None]:
     try:
         yield
     except ImportError as failure:
-        raise CertError(f"a certificate cannot be made: {failure}; run `pip install cryptography`") from failure
+        raise CertError(f"cannot create a certificate: {failure}. Run `pip install cryptography`") from failure
 
 
 def checked_name(name: str) -> str:
@@ -117,8 +117,8 @@ def checked_name(name: str) -> str:
     """
     if not _NAME.fullmatch(name) or len(name) > _NAME_LENGTH_MAX:
         raise UserError(
-            f"{name!r} cannot be a name in a certificate: use up to {_NAME_LENGTH_MAX} letters and digits, "
-            f"and between them also spaces and any of . _ @ -"
+            f"{name!r} cannot be a name in a certificate. Use up to {_NAME_LENGTH_MAX} letters and digits. Spaces and "
+            "any of . _ @ - are allowed between them"
         )
     return name
 
@@ -136,12 +136,15 @@ def checked_host(host: str, *, or_pattern: bool = False) -> str:
     with contextlib.suppress(ValueError):
         address = ipaddress.ip_address(host.removeprefix("[").removesuffix("]"))
         if address.is_unspecified or address.is_multicast:
-            raise UserError(f"{host} is not the address of a single machine; nothing was issued: name the machine")
+            raise UserError(
+                f"{host} is not the address of a single machine. Nothing was issued. Use the machine's host name or "
+                "IP address"
+            )
         return str(address)
     name = host.removeprefix("*.") if or_pattern else host
     if not _HOST.fullmatch(name) or name.replace(".", "").isdigit():
-        without = "commas" if "," in name else "its last dot" if name.endswith(".") else "a port"
+        without = "commas" if "," in name else "the trailing dot" if name.endswith(".") else "a port"
         raise UserError(
-            f"{host!r} is neither a host name nor an IP address: give it without {without}; nothing was issued"
+            f"{host!r} is neither a host name nor an IP address. Nothing was issued. Give it without {without}"
         )
     return host.lower()

@@ -76,6 +76,6 @@ def _fields(cert: Pem, key: Pem) -> Mapping[str, Any]:
     except Refused as refused:
         if getattr(refused.error, "verify_code", None) == WRONG_USAGE:
             raise CertError(
-                f"{cert.source} cannot be used as a client certificate: use `synod certs user`"
+                f"{cert.source} cannot be used as a client certificate. Issue one with `synod certs user`"
             ) from refused
         raise CertError(f"{cert.source} cannot be used: {refused}") from refused

@@ -108,9 +108,9 @@ def _load_signer(cert: str, key: str) -> tuple[x509.Name, x509.SubjectKeyIdentif
         private = serialization.load_pem_private_key(key.encode(), password=None)
         is_pair = private.public_key() == certificate.public_key()
     except (ValueError, TypeError, UnsupportedAlgorithm) as failure:  # TypeError: the key is encrypted
-        raise CertError("the CA's certificate or key is corrupted or encrypted; nothing was issued") from failure
+        raise CertError("the CA's certificate or key is corrupted or encrypted. Nothing was issued") from failure
     if not is_pair or not isinstance(private, _SigningKey):
-        raise CertError("the CA's key does not belong to its certificate; nothing was issued")
+        raise CertError("the CA's key does not belong to its certificate. Nothing was issued")
     try:
         key_id = certificate.extensions.get_extension_for_class(x509.SubjectKeyIdentifier).value
     except x509.ExtensionNotFound:

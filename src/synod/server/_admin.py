@@ -127,11 +127,15 @@ def _stoppable(host: Host, request: Request) -> Response:
         if 2 * len(others) > len(voters):
             return PlainTextResponse("stoppable\n")
         return PlainTextResponse(
-            f"without replica {id_} the cell has no quorum: wait for the others\n", status_code=503
+            f"without replica {id_} the cell has no quorum. Wait for the other replicas\n", status_code=503
         )
     leader = next((str(peer["http"]) for peer in peer_status(replica) if peer["id"] == paxos.leader), "")
     if not leader:
-        return PlainTextResponse("no leader is known, and only a leader can tell: wait for one\n", status_code=503)
+        return PlainTextResponse(
+            "no leader is known, and only the leader can tell whether a replica is safe to stop. Wait for an "
+            "election\n",
+            status_code=503,
+        )
     return RedirectResponse(f"{request.url.scheme}://{leader}/stoppable?id={id_}")
 
 
@@ -193,7 +197,7 @@ def admin_server(
 
     def authorize(request: Request) -> AuthorizedView | str:
         if not names_this_replica(host, request):
-            return f"this page is at the replica's own address, not at {request.url.hostname!r}"
+            return f"open the dashboard at the replica's own address, not at {request.url.hostname!r}"
         view = view_of(host, request.scope, time.time_ns() // 1_000_000)
         view.may_act = view.may_act and (is_from_here(request) or not host.config.exposed)
         return view

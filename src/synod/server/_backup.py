@@ -41,7 +41,7 @@ async def backup(host: Host, request: Request) -> Response:
     """
     replica = host.replica
     if not host.begin_backup():
-        raise NotApplied(f"replica {replica.id} is making another backup; try again when that is done")
+        raise NotApplied(f"replica {replica.id} is making another backup. Try again when that backup is done")
     made = replica.backup
     assert made is not None
     try:
@@ -65,7 +65,7 @@ async def _made(host: Host, made: Backup, request: Request) -> tuple[BackupHeade
     try:
         while True:
             if made.error is not None:
-                raise NotApplied(f"no backup was made: {made.error}; try again, or ask another replica")
+                raise NotApplied(f"no backup was made: {made.error}. Try again, or use another replica")
             if made.saved and opened != made.slot:  # the backup may have begun again at a later slot
                 if file is not None:
                     file.close()
@@ -90,7 +90,7 @@ async def _made(host: Host, made: Backup, request: Request) -> tuple[BackupHeade
                 stage, until = waits, loop.time() + now
             if loop.time() >= until:
                 raise OutcomeUnknown(
-                    f"no backup was made: timed out after {now:g} s waiting for {waits}; look at `synod status`"
+                    f"no backup was made: timed out after {now:g} s waiting for {waits}. Check `synod status`"
                 )
             if await request.is_disconnected():
                 raise OutcomeUnknown("no backup was made: the client has disconnected")

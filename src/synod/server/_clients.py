@@ -215,7 +215,7 @@ class ClientConnection:
         self._forget_stall()
         self._host.measures.refusals["slow reader"] += 1
         self._host.warn_limited(
-            "slow reader", f"the client {self.address} does not read its replies; its connection is closed"
+            "slow reader", f"closed the connection of client {self.address}, which does not read its responses"
         )
         if self.transport is not None:
             self.transport.abort()

@@ -48,7 +48,7 @@ _SUPER_USER: Final = re.compile(r"digest:super:[A-Za-z0-9+/]{27}=")
 """The prefix and the value of ZooKeeper's `superDigest`: user, and SHA-1 of `user:password` in base64."""
 PATH_WORDS: Final = frozenset({"dump", "wchc", "wchp"})
 """Four-letter words that show paths, sessions and watches to every caller."""
-_SAFE_WAYS: Final = "create certificates with `synod init`, or set insecure = true"
+_SAFE_WAYS: Final = "Create certificates with `synod init`, or set insecure = true"
 
 
 @dataclass(frozen=True, slots=True)
@@ -202,10 +202,12 @@ def load_config(path: str, overrides: Sequence[str] = ()) -> Config:
     except OSError as failure:
         raise ConfigError(f"the config {path} cannot be read: {failure.strerror}") from failure
     except ValueError as broken:  # includes TOMLDecodeError
-        raise ConfigError(f"the config {path} is not TOML: {broken}") from broken
+        raise ConfigError(f"the config {path} is not valid TOML: {broken}") from broken
     for override in overrides:
         if override.partition("=")[0] == "insecure":
-            raise ConfigError(f"--set cannot make a replica insecure: write `insecure = true` into {path}, to be seen")
+            raise ConfigError(
+                f"insecure cannot be enabled with --set. Write `insecure = true` in {path}, where it stays visible"
+            )
         apply_override(document, override)
     return parse_config(document, path)
 
@@ -218,7 +220,7 @@ def apply_override(document: dict[str, Any], override: str) -> None:
     """
     name, equals, value = override.partition("=")
     if not equals or not name:
-        raise ConfigError(f"--set wants KEY=VALUE, as in session.timeout_ms_min=1000; it got {override!r}")
+        raise ConfigError(f"--set expects KEY=VALUE, such as session.timeout_ms_min=1000, got {override!r}")
     try:
         parsed = tomllib.loads(f"value = {value}")["value"]
     except tomllib.TOMLDecodeError:
@@ -280,13 +282,19 @@ def config_keys() -> dict[str, tuple[Any, str]]:
         "reads": (defaults["reads"], '"linearizable" or "sequential"'),
         "io_uring": (defaults["io_uring"], "true or false"),
         "log": (defaults["log"], '"text" or "json"'),
-        "insecure": (defaults["insecure"], "true or false; true is plain text beyond loopback"),
-        "accept_plain": ([], 'with tls: of "peers" and "clients"'),
-        "words": ([], 'of "dump", "wchc" and "wchp"'),
+        "insecure": (defaults["insecure"], "true or false; true allows unencrypted connections from other machines"),
+        "accept_plain": ([], 'with tls: a list of "peers" and "clients"'),
+        "words": ([], 'a list of "dump", "wchc" and "wchp"'),
         "reconfig": (defaults["reconfig"], "true or false"),
-        "auth.required": (defaults["login_required"], "true or false; whether clients must log in; true if tls is set"),
-        "auth.operators": ([], 'subjects of certificates, as in "CN=admin,O=prod", or "digest:super:HASH"'),
-        "auth.open_metrics": (defaults["open_metrics"], "true or false; whether /metrics wants no login"),
+        "auth.required": (
+            defaults["login_required"],
+            "true or false; whether clients must log in; defaults to true if tls is set",
+        ),
+        "auth.operators": ([], 'certificate subjects such as "CN=admin,O=prod", or "digest:super:HASH"'),
+        "auth.open_metrics": (
+            defaults["open_metrics"],
+            "true or false; whether /metrics can be read without logging in",
+        ),
         **{
             f"{section}.{key}": (defaults[key], f"{low} to {high}")
             for section, known in numbers.items()
@@ -306,29 +314,34 @@ def parse_config(document: Mapping[str, Any], path: str) -> Config:
     tls = _tls(document, path)
     insecure = _flag(document, "insecure", path, default=False)
     if insecure and tls is not None:
-        raise ConfigError(f"{path}: insecure = true means plain text, and `tls` is set: remove one of the two")
+        raise ConfigError(f"{path}: insecure = true and `tls` cannot be combined. Remove one of them")
     accept_plain = document.get("accept_plain", [])
     if not isinstance(accept_plain, list) or any(kind not in get_args(PlainKind) for kind in accept_plain):
-        raise ConfigError(f'{path}: accept_plain is a list of "peers" and "clients", not {accept_plain!r}')
+        raise ConfigError(f'{path}: accept_plain must be a list of "peers" and "clients", got {accept_plain!r}')
     if accept_plain and tls is None:
-        raise ConfigError(f"{path}: accept_plain needs `tls`; without it every connection is in plain text")
+        raise ConfigError(f"{path}: accept_plain needs `tls`. Without `tls`, every connection is already unencrypted")
     auth = _table({"auth": {}, **document}, "auth", path)
     _require_known(auth, frozenset({"required", "operators", "open_metrics"}), path, "auth.")
     login_required = _flag(auth, "required", path, "auth.", default=tls is not None)
     if login_required and insecure:
-        raise ConfigError(f"{path}: auth.required needs `tls`: with insecure = true, others could read the tokens")
+        raise ConfigError(
+            f"{path}: auth.required needs `tls`. With insecure = true, anyone on the network could read the tokens"
+        )
     operators = auth.get("operators", [])
     if not isinstance(operators, list) or not all(isinstance(name, str) and "=" in name for name in operators):
-        raise ConfigError(f'{path}: auth.operators is a list of subjects, as in "CN=admin,O=prod", not {operators!r}')
+        raise ConfigError(
+            f'{path}: auth.operators must be a list of certificate subjects such as "CN=admin,O=prod", got '
+            f"{operators!r}"
+        )
     for name in operators:
         if name.startswith(DIGEST) and _SUPER_USER.fullmatch(name) is None:
             raise ConfigError(
-                f"{path}: auth.operators has a super user that is not digest:super:HASH, with ZooKeeper's hash of "
-                f"28 characters"
+                f"{path}: a super user in auth.operators must have the form digest:super:HASH, with ZooKeeper's hash "
+                "of 28 characters"
             )
     words = document.get("words", [])
     if not isinstance(words, list) or not all(isinstance(word, str) and word in PATH_WORDS for word in words):
-        raise ConfigError(f'{path}: words is a list of "dump", "wchc" and "wchp", not {words!r}')
+        raise ConfigError(f'{path}: words must be a list of "dump", "wchc" and "wchp", got {words!r}')
     is_safe = insecure or tls is not None
     for peer in document["peers"] if isinstance(document.get("peers"), list) else ():
         if isinstance(peer, dict):  # before the addresses: a line `tls = ...` at the end of the file stands in there
@@ -343,16 +356,16 @@ def parse_config(document: Mapping[str, Any], path: str) -> Config:
     own = next((member.address for member in members if member.id == id_), "")
     if "incarnation" not in document and id_ not in [member.id for member in members]:
         raise ConfigError(
-            f"{path}: [[peers]] does not list this replica's own id {id_}; one that joins later states its "
-            f"incarnation, as in the config that `synod member add` prints"
+            f"{path}: [[peers]] does not list this replica's own id {id_}. A replica that joins an existing cell must "
+            "set incarnation. Use the config that `synod member add` prints"
         )
     reads = document.get("reads", "linearizable")
     if reads not in ("linearizable", "sequential"):
-        raise ConfigError(f'{path}: reads is "linearizable" or "sequential", not {reads!r}')
+        raise ConfigError(f'{path}: reads must be "linearizable" or "sequential", got {reads!r}')
     io_uring = _flag(document, "io_uring", path, default=True)
     log = document.get("log", "text")
     if log not in get_args(LogFormat):
-        raise ConfigError(f'{path}: log is "text" or "json", not {log!r}')
+        raise ConfigError(f'{path}: log must be "text" or "json", got {log!r}')
     began = document.get("began_with")
     if began is not None:
         _require_known(
@@ -360,7 +373,7 @@ def parse_config(document: Mapping[str, Any], path: str) -> Config:
         )
     by_clock = began is not None and _flag(began, "clock", path, "began_with.", default=False)
     if by_clock and len(began or ()) > 1:
-        raise ConfigError(f"{path}: began_with.clock is for a cell that began without a backup: remove one of the two")
+        raise ConfigError(f"{path}: began_with.clock cannot be combined with began_with.backup. Remove one of them")
     session = _numbers(document, "session", _SESSION, path)
     timing = _numbers(document, "timing", _TIMING, path)
     limits = _numbers(document, "limits", _LIMITS, path)
@@ -395,9 +408,9 @@ def parse_config(document: Mapping[str, Any], path: str) -> Config:
         **timing,
     )
     if config.timeout_ms_min > config.timeout_ms_max:
-        raise ConfigError(f"{path}: session.timeout_ms_min is larger than session.timeout_ms_max")
+        raise ConfigError(f"{path}: session.timeout_ms_min must not be larger than session.timeout_ms_max")
     if config.election_timeout_ms < 3 * config.heartbeat_ms:
-        raise ConfigError(f"{path}: timing.election_timeout_ms is less than three times timing.heartbeat_ms")
+        raise ConfigError(f"{path}: timing.election_timeout_ms must be at least three times timing.heartbeat_ms")
     try:
         config.configuration  # noqa: B018 -- making it checks it
     except ConfigError as wrong:
@@ -413,7 +426,8 @@ def _id(document: Mapping[str, Any], path: str) -> int:
     numbers = re.findall(r"\d+", name)
     if not numbers or int(numbers[-1]) >= REPLICA_ID_MAX:
         raise ConfigError(
-            f'{path}: id = "hostname" is the last number of the host name plus 1, as for synod-0; this host is {name!r}'
+            f'{path}: id = "hostname" needs a number in the host name, such as synod-0 for id 1, but this host is '
+            f"{name!r}"
         )
     return int(numbers[-1]) + 1
 
@@ -431,17 +445,20 @@ def _tls(document: Mapping[str, Any], path: str) -> Files | None:
 def _flag(table: Mapping[str, Any], key: str, path: str, prefix: str = "", *, default: bool) -> bool:
     value = table.get(key, default)
     if not isinstance(value, bool):
-        raise ConfigError(f"{path}: {prefix}{key} is true or false, not {value!r}")
+        raise ConfigError(f"{path}: {prefix}{key} must be true or false, got {value!r}")
     return value
 
 
 def _listening(listen: Mapping[str, Any], key: str, path: str, *, is_safe: bool) -> Address:
     address = _address(listen, key, path, "listen.")
     if not is_safe and not is_loopback(address.host):
-        raise ConfigError(f"{path}: listen.{key} = {address} is reachable from other machines: {_SAFE_WAYS}")
+        raise ConfigError(
+            f"{path}: listen.{key} = {address} is reachable from other machines, which requires TLS. {_SAFE_WAYS}"
+        )
     if address.host != "localhost" and not is_ip_address(address.host):
         raise ConfigError(
-            f"{path}: listen.{key} = {address} is a name; listen on an IP address of this machine, or on 0.0.0.0 for all"
+            f"{path}: listen.{key} = {address} is a host name. Use an IP address of this machine, or 0.0.0.0 for all "
+            "of them"
         )
     return address
 
@@ -450,7 +467,9 @@ def _require_distinct_ports(listening: Mapping[str, Address], path: str) -> None
     """Refuse two listeners on one port."""
     for (one, first), (other, second) in itertools.combinations(listening.items(), 2):
         if first.port == second.port and (first.host == second.host or ALL_ADDRESSES & {first.host, second.host}):
-            raise ConfigError(f"{path}: listen.{one} and listen.{other} are both port {first.port}: each needs its own")
+            raise ConfigError(
+                f"{path}: listen.{one} and listen.{other} are both port {first.port}. Use a different port for each"
+            )
 
 
 def _advertised(document: Mapping[str, Any], key: str, listening: Address, own: str, path: str) -> Address | None:
@@ -463,8 +482,8 @@ def _advertised(document: Mapping[str, Any], key: str, listening: Address, own: 
         return None
     if not own:
         raise ConfigError(
-            f"{path}: listen.{key} = {listening} does not say where other machines reach it: "
-            f'set advertise = {{ {key} = "HOST:{listening.port}" }}'
+            f"{path}: listen.{key} = {listening} is not an address that other machines can connect to. Set advertise "
+            f'= {{ {key} = "HOST:{listening.port}" }}'
         )
     return Address(host_of(own), listening.port)
 
@@ -472,11 +491,13 @@ def _advertised(document: Mapping[str, Any], key: str, listening: Address, own: 
 def _members(document: Mapping[str, Any], path: str, key: str, *, is_safe: bool) -> tuple[Member, ...]:
     peers = document.get(key)
     if not isinstance(peers, list) or not peers:
-        raise ConfigError(f"{path}: [[{key}]] is missing; it lists the id and address of every replica of the cell")
+        raise ConfigError(
+            f"{path}: [[{key}]] is missing. Add one such table, with id and address, for every replica of the cell"
+        )
     members = []
     for peer in peers:
         if not isinstance(peer, dict):
-            raise ConfigError(f"{path}: [[{key}]] holds tables with id and address")
+            raise ConfigError(f"{path}: each [[{key}]] entry must be a table with id and address")
         _require_known(peer, frozenset({"id", "address"}), path, f"{key}.")
         address = _calling(peer, "address", path, f"{key}.", is_safe=is_safe)
         members.append(Member(_integer(peer, "id", path, 1, 255, f"{key}."), str(address)))
@@ -486,8 +507,8 @@ def _members(document: Mapping[str, Any], path: str, key: str, *, is_safe: bool)
 def _require_known(table: Mapping[str, Any], known: frozenset[str], path: str, prefix: str) -> None:
     for key in table:
         if key not in known:
-            above = f"; {key} stands above the first section" if prefix and key in _TOP else ""
-            raise ConfigError(f"{path}: unknown key {prefix}{key}; known are {', '.join(sorted(known))}{above}")
+            above = f". Move {key} above the first section" if prefix and key in _TOP else ""
+            raise ConfigError(f"{path}: unknown key {prefix}{key}. Valid keys are {', '.join(sorted(known))}{above}")
 
 
 def _table(document: Mapping[str, Any], key: str, path: str) -> Mapping[str, Any]:
@@ -495,7 +516,7 @@ def _table(document: Mapping[str, Any], key: str, path: str) -> Mapping[str, Any
     if table is None:
         raise ConfigError(f"{path}: the section [{key}] is missing")
     if not isinstance(table, dict):
-        raise ConfigError(f"{path}: {key} is a section, not {table!r}")
+        raise ConfigError(f"{path}: {key} must be a section, got {table!r}")
     return table
 
 
@@ -504,7 +525,7 @@ def _string(document: Mapping[str, Any], key: str, path: str, prefix: str = "") 
     if value is None:
         raise ConfigError(f"{path}: the key {prefix}{key} is missing")
     if not isinstance(value, str) or not value:
-        raise ConfigError(f"{path}: {prefix}{key} is a string, not {value!r}")
+        raise ConfigError(f"{path}: {prefix}{key} must be a string, got {value!r}")
     return value
 
 
@@ -513,7 +534,7 @@ def _integer(document: Mapping[str, Any], key: str, path: str, low: int, high: i
     if value is None:
         raise ConfigError(f"{path}: the key {prefix}{key} is missing")
     if not isinstance(value, int) or isinstance(value, bool) or not low <= value <= high:
-        raise ConfigError(f"{path}: {prefix}{key} is a whole number from {low} to {high}, not {value!r}")
+        raise ConfigError(f"{path}: {prefix}{key} must be an integer from {low} to {high}, got {value!r}")
     return value
 
 
@@ -522,7 +543,7 @@ def _numbers(
 ) -> dict[str, int]:
     table = document.get(section, {})
     if not isinstance(table, dict):
-        raise ConfigError(f"{path}: {section} is a section, not {table!r}")
+        raise ConfigError(f"{path}: {section} must be a section, got {table!r}")
     _require_known(table, frozenset(known), path, f"{section}.")
     return {key: _integer(table, key, path, *known[key], f"{section}.") for key in table}
 
@@ -556,7 +577,7 @@ def joining_config(
     def listen_on(key: str, address: str | None) -> object:
         if address is None:
             placeholder = member.address.removesuffix(split_address(member.address)[1]) + "PORT"
-            return Commented(placeholder, f"fill in: the cell does not know it, and --{key} did not say it")
+            return Commented(placeholder, f"fill in the port: --{key} was not given")
         host, port = split_address(address)
         if host == "localhost" or is_ip_address(host):
             return address
@@ -569,11 +590,13 @@ def joining_config(
 
     listen = {key: listen_on(key, at) for key, at in (("client", client), ("peer", member.address), ("http", http))}
     limits = {key: value for key in _LIMITS if (value := getattr(config.limits, key)) != getattr(Limits(), key)}
-    which = "any that does not exist yet will do" if is_new else "name the directory that has its data"
+    which = (
+        "use any directory that does not exist yet" if is_new else "set this to the directory with the replica's data"
+    )
     if is_loopback(host_of(member.address)):
-        data_dir = Commented(f"replica-{member.id}", f"beside this file; {which}")
+        data_dir = Commented(f"replica-{member.id}", f"relative to this file; {which}")
     else:
-        data_dir = Commented(config.data_dir, f"as the leader has it on its machine; {which}")
+        data_dir = Commented(config.data_dir, f"copied from the leader's config; {which}")
     has_tls = config.tls is not None
     auth = {
         "required": config.login_required,
@@ -618,9 +641,12 @@ def _calling(table: Mapping[str, Any], key: str, path: str, prefix: str, *, is_s
     """An address that this replica or others connect to."""
     address = _address(table, key, path, prefix)
     if address.host in ALL_ADDRESSES:
-        raise ConfigError(f"{path}: {prefix}{key} = {address} cannot be called: name the machine")
+        raise ConfigError(
+            f"{path}: other machines cannot connect to {prefix}{key} = {address}. Use the machine's host name or IP "
+            "address"
+        )
     if not is_safe and not is_loopback(address.host):
-        raise ConfigError(f"{path}: {prefix}{key} = {address} is another machine: {_SAFE_WAYS}")
+        raise ConfigError(f"{path}: {prefix}{key} = {address} is on another machine, which requires TLS. {_SAFE_WAYS}")
     return address
 
 
@@ -629,4 +655,4 @@ def _address(table: Mapping[str, Any], key: str, path: str, prefix: str) -> Addr
     try:
         return parse_address(text)
     except ValueError:
-        raise ConfigError(f"{path}: {prefix}{key} is HOST:PORT, not {text!r}") from None
+        raise ConfigError(f"{path}: {prefix}{key} must be HOST:PORT, got {text!r}") from None

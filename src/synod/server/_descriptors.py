@@ -22,8 +22,8 @@ def connections_max(wanted: int) -> int:
     available = max(limit // 2, limit - RESERVED)
     if available < wanted:
         logger.info(
-            "at most %d clients can be connected here, not %d: this process may open %d files (ulimit -n, or LimitNOFILE "
-            "of its systemd unit)",
+            "the open file limit allows only %d client connections instead of %d. Raise the limit of %d files with "
+            "ulimit -n, or with LimitNOFILE in the systemd unit",
             available,
             wanted,
             limit,

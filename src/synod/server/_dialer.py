@@ -55,7 +55,7 @@ async def restart_on_error(call: Callable[[], Awaitable[None]], peer: int) -> No
         try:
             return await call()
         except Exception:  # to stop the replica instead could stop all of them, for one cause
-            logger.exception("a bug in synod: calling replica %d has failed, and is tried again", peer)
+            logger.exception("a bug in synod: connecting to replica %d failed; retrying", peer)
         await asyncio.sleep(AFTER_BUG_S)
 
 
@@ -177,7 +177,7 @@ async def _call_over(
         if speaks_tls:
             return connection
         if "peers" not in security.plain:
-            host.peer_refused(connection, f"replica {peer} uses plain text: {USE_TLS}")
+            host.peer_refused(connection, f"replica {peer} does not use TLS. {USE_TLS}")
             return connection
         _, line = await _reach([at], port)
     connection = PeerConnection(host, dialled=peer, bulk=bulk, look=look)
@@ -210,7 +210,7 @@ async def _reach(addresses: Sequence[str], port: int) -> tuple[str, socket.socke
     """
     silent = deque(addresses)
     attempts: dict[asyncio.Task[socket.socket], str] = {}
-    failure: BaseException = TimeoutError(f"no answer from {', '.join(addresses)}")
+    failure: BaseException = TimeoutError(f"no response from {', '.join(addresses)}")
     ends_at = time.monotonic() + DIALS_MAX * DIAL_S
     try:
         while silent and time.monotonic() < ends_at:

@@ -221,7 +221,7 @@ class Disk:
         if result < 0:
             failure = f"writing {written.path}: {os.strerror(-result)}; writes since the last sync may be lost"
         elif result != written.bytes:
-            failure = f"writing {written.path}: only {result} of {written.bytes} bytes were taken"
+            failure = f"writing {written.path}: only {result} of {written.bytes} bytes were written"
         try:
             self._store.composed(failure)
         except StorageError as failed:

@@ -310,7 +310,9 @@ class Host:
     def _stop_after_bug(self, bug: Exception) -> None:
         """Stop the replica after a bug: the current turn is incomplete, so only the durable state can be trusted."""
         logger.critical("a bug in synod", exc_info=bug)
-        self.failed(f"a bug in synod: {bug!r}; nothing durable is lost: start it again, and report the lines above")
+        self.failed(
+            f"a bug in synod: {bug!r}. No durable data was lost. Restart the replica, and report the traceback above"
+        )
 
     def _turn(self) -> None:
         """Collect and perform the core's output until there is no more, or `FLUSH_S` has passed. Then set the timer."""
@@ -357,7 +359,7 @@ class Host:
         if lag > LOOP_STALL:
             self.measures.stalls["loop"] += 1
             self.warn_limited(
-                "loop", f"the event loop stood still for {lag / 1000:.0f} ms: the machine is busy, or was asleep"
+                "loop", f"the event loop stalled for {lag / 1000:.0f} ms: the machine is overloaded or was suspended"
             )
         # Read the sockets first: after a stall they hold the clients' pings, and the core needs these before it decides
         # which sessions have expired.
@@ -443,7 +445,8 @@ class Host:
                 return
             self.measures.refusals["connections"] += 1
             self.warn_limited(
-                "connections", f"too many connections ({len(self.clients.open)}); {client.address} is turned away"
+                "connections",
+                f"too many connections ({len(self.clients.open)}); rejected the client at {client.address}",
             )
         if client.transport is not None:
             client.transport.abort()
@@ -466,7 +469,7 @@ class Host:
     def client_refused(self, reason: str, address: str) -> None:
         """Count and log a client that was refused because of TLS: plain text, or a certificate that is not accepted."""
         self.measures.refusals["tls"] += 1
-        self.warn_limited(f"tls {address}", f"a client is refused: {reason}")
+        self.warn_limited(f"tls {address}", f"rejected a client: {reason}")
 
     def plain_peers(self) -> list[PeerConnection]:
         """The peer connections that do not use TLS."""
@@ -590,7 +593,7 @@ class Host:
     def peer_refused(self, connection: PeerConnection, reason: str) -> None:
         """Count and log a peer that broke the protocol or does not belong to this cell."""
         self.measures.refusals["peer"] += 1
-        self.warn_limited(f"peer {connection.peer}: {reason}", f"a peer connection is refused: {reason}")
+        self.warn_limited(f"peer {connection.peer}: {reason}", f"rejected a peer connection: {reason}")
 
     def disk_rolled_back(self, peer: int, reason: str) -> bool:
         """Tell the core that a peer reports this disk as rolled back. Returns False if the peer only saw a delayed hello."""
@@ -648,7 +651,7 @@ class Host:
         self.measures.sync_writes.observe(writes)
         if seconds > DISK_STALL_S:
             self.measures.stalls["disk"] += 1
-            self.warn_limited("sync", f"a sync of the log took {seconds:.1f} s: the disk is slow, or hangs")
+            self.warn_limited("sync", f"a sync of the log took {seconds:.1f} s: the disk is slow or hanging")
         if not self._stopped:
             self.inputs.persisted(write_id, monotonic())
             self.poke()
@@ -697,7 +700,7 @@ class Host:
             # The recorder writes every input down, so it needs the chunks as a list.
             given = chunks if self._recorder is None else list(chunks)
         except Corruption as damage:
-            logger.warning("a peer's snapshot is refused: %s", damage)
+            logger.warning("rejected a peer's snapshot: %s", damage)
             given = []  # no valid state: the core deletes the file, and fetches another one
         except StorageError as failure:
             self.failed(f"it cannot read the snapshot that it has fetched: {failure}")
@@ -713,7 +716,7 @@ class Host:
 
     def snapshot_refused(self, slot: Slot, upto: int, no_room: bool, reason: str) -> None:
         """See `DiskEvents`."""
-        logger.warning("a peer's snapshot is refused: %s", reason)
+        logger.warning("rejected a peer's snapshot: %s", reason)
         if not self._stopped:
             self.inputs.snapshot_refused(slot, upto, no_room, monotonic())
             self.poke()
@@ -722,9 +725,9 @@ class Host:
         """See `DiskEvents`."""
         self.has_room = has_room
         if has_room:
-            logger.warning("there is room on the disk again: this replica takes part again")
+            logger.warning("disk space is available again; this replica resumes voting")
         else:
-            logger.error("this replica abstains until there is room: %s", reason)
+            logger.error("out of disk space; this replica stops voting until space is freed: %s", reason)
         if not self._stopped:
             self.inputs.abstain(not has_room, monotonic())
             self.poke()

@@ -40,8 +40,8 @@ CONNECTIONS_MAX: Final = 256
 """Maximum number of simultaneous connections. Opening one needs no login, and the replica must not run out of descriptors."""
 
 NO_LOGIN: Final = (
-    "the cell requires a login, and this request has none that is valid: use a certificate of `synod certs user`, or a "
-    "name and token of `synod user add`"
+    "the cell requires a login, and this request has no valid credentials. Use a certificate from `synod certs "
+    "user`, or a name and token from `synod user add`"
 )
 
 
@@ -124,7 +124,7 @@ class _TlsDetector(asyncio.Protocol):
         self._transport = transport
         if len(self._https.callers) >= CONNECTIONS_MAX:
             self._https.host.warn_limited(
-                "http", f"there are {CONNECTIONS_MAX} HTTP connections; another one is turned away"
+                "http", f"reached the limit of {CONNECTIONS_MAX} HTTP connections; rejected a new connection"
             )
             self._transport.abort()
             return
@@ -143,9 +143,9 @@ class _TlsDetector(asyncio.Protocol):
             http.caller.start_timeout(transport)
             above = http
         else:
-            reason = f"the client at {address} uses plain text, but this port accepts only TLS"
+            reason = f"the client at {address} uses plaintext, but this port accepts only TLS"
             host.client_refused(reason, address)
-            text = f"{reason}: use https://\n".encode()
+            text = f"{reason}. Use https://\n".encode()
             head = f"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: {len(text)}\r\n"
             transport.write(f"{head}Connection: close\r\n\r\n".encode() + text)
             transport.close()
@@ -218,17 +218,17 @@ def refusal(host: Host, caller: Caller, path: str, authorization: bytes) -> tupl
             return None
         if caller.subject:
             return 403, (
-                f"{caller.subject} is no operator of this cell; nothing was changed: the configs of its replicas name the "
-                f"operators, at auth.operators"
+                f"{caller.subject} is not an operator of this cell. Nothing was changed. Operators are listed under "
+                "auth.operators in the replicas' configs"
             )
         if _is_user(host, authorization):
             return 403, (
-                "a name and a token are not enough for this; nothing was changed: use a certificate that auth.operators names in "
-                "the configs of the replicas"
+                "a name and a token are not enough for this operation. Nothing was changed. Use a certificate that "
+                "is listed under auth.operators in the replicas' configs"
             )
         return 401, (
-            "only operators may ask for this, and this request shows no certificate; nothing was changed: use one that "
-            "auth.operators names in the configs of the replicas"
+            "only operators may do this, and the request has no client certificate. Nothing was changed. Use a "
+            "certificate that is listed under auth.operators in the replicas' configs"
         )
     is_let_in = caller.is_plain and security is not None and "clients" in security.plain
     if not config.login_required or caller.subject or is_let_in or _is_user(host, authorization):

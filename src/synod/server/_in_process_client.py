@@ -105,23 +105,25 @@ async def send_as_operator(host: Host, *requests: Request) -> None:
             host.grant_operator_rights(client)
             client.data_received(framed(encode_connect_request(ConnectRequest(0, SESSION_MS, 0, bytes(16)))))
             if not await transport.frames.get():
-                raise NotApplied("this replica serves no clients now; nothing was changed")
+                raise NotApplied("this replica is not serving clients right now. Nothing was changed")
             error: SynodError | None = None
             for xid, request in enumerate(requests, 1):
                 path = request.path
                 client.data_received(frame(xid, request.op, request.encode()))
                 answer = await transport.frames.get()
                 if not answer:
-                    raise OutcomeUnknown(f"the connection ended: look whether {path} was changed")
+                    raise OutcomeUnknown(f"the connection was lost. Check whether {path} was changed")
                 if code := decode_reply(answer)[0].err:
                     error = error_for_code(
-                        code, f"the cell did not change {path}: another client was faster; look at it again"
+                        code,
+                        f"another client modified {path} first, so your change was not applied. Reload it and try "
+                        "again",
                     )
                     break
             client.data_received(frame(len(requests) + 1, OP_CLOSE_SESSION))
             await transport.frames.get()  # else the session would last until it times out
     except TimeoutError:
-        raise OutcomeUnknown(f"no answer came within {ANSWER_S:g} s: look whether {path} was changed") from None
+        raise OutcomeUnknown(f"no response within {ANSWER_S:g} s. Check whether {path} was changed") from None
     finally:
         client.connection_lost(None)
     if error is not None:

@@ -123,7 +123,7 @@ def _restore(chunks: Iterable[bytes], slot: Slot, directory: str) -> Tree:
         if collecting:
             gc.enable()
     if not tree.configuration:
-        raise Corruption("this snapshot names no members")
+        raise Corruption("this snapshot has no member list")
     if tree.slot != slot:
         # The replica would skip chosen slots, or tell its peers that slots are chosen which no replica has.
         raise Corruption(f"this snapshot holds the state of slot {tree.slot}, not of slot {slot}")

@@ -100,17 +100,20 @@ class Operator:
         paxos = replica.paxos
         to = _id({"id": asked["to"]}) if "to" in asked else 0
         if paxos.role != "leader":
-            raise Refused(f"replica {replica.id} does not lead; ask replica {paxos.leader}")
+            raise Refused(f"replica {replica.id} is not the leader. Send the request to replica {paxos.leader}")
         if len(paxos.voters) == 1:
-            raise Refused("there is no other voter that could lead")
+            raise Refused("there is no other voter that could become the leader")
         if to == replica.id:
             return {"from": to, "leader": to}
         if to and (to not in paxos.voters or not paxos.is_accepting(to)):
-            raise Refused(f"replica {to} {'does not answer' if to in paxos.voters else 'is no voter'}: it cannot lead")
+            raise Refused(
+                f"replica {to} {'is not responding' if to in paxos.voters else 'is not a voter'}, so it cannot become "
+                "the leader"
+            )
         self._host.hand_over(to)
         await self.wait(lambda: paxos.role != "leader" and paxos.leader is not None, "another leader")
         if asked.get("why"):
-            logger.info("election: an operator has asked for another leader%s", because(str(asked["why"])))
+            logger.info("election: an operator requested a leadership transfer%s", because(str(asked["why"])))
         return {"from": replica.id, "leader": paxos.leader}
 
     # -- members -------------------------------------------------------------------------------------------
@@ -129,7 +132,7 @@ class Operator:
         client, http = (self._address(asked.get(key, ""), key) for key in ("client", "http"))
         role = asked.get("role", "learner")
         if role not in ("learner", "observer"):
-            raise UserError(f"a replica is added as a learner or as an observer, not as {role!r}")
+            raise UserError(f"a new replica must be a learner or an observer, got {role!r}")
         after = await self._change(lambda now: now.added(id_, address, role))
         return self._joins(after, id_, client, http) if isinstance(after, Configuration) else after
 
@@ -247,8 +250,10 @@ class Operator:
             await self.wait(lambda: replica.paxos.leader is not None, "the new leader")
             return {"from": replica.id, "leader": replica.paxos.leader}
         if status == "rejected":
-            raise Refused("another change of the members came first: look at `synod member list`, and try again")
-        raise OutcomeUnknown("this replica fell behind: `synod member list` shows whether the change was applied")
+            raise Refused("another membership change was applied first. Check `synod member list`, and try again")
+        raise OutcomeUnknown(
+            "this replica fell behind. Check `synod member list` to see whether the change was applied"
+        )
 
     def _members(self) -> Document:
         replica = self._host.replica
@@ -297,14 +302,14 @@ class Operator:
         until = loop.time() + wait_s
         while not condition():
             if loop.time() >= until:
-                raise OutcomeUnknown(f"timed out after {wait_s:g} s waiting for {what}; look at `synod status`")
+                raise OutcomeUnknown(f"timed out after {wait_s:g} s waiting for {what}. Check `synod status`")
             await asyncio.sleep(POLL_S)
 
 
 def _id(asked: Document) -> int:
     id_ = asked.get("id")
     if not isinstance(id_, int) or isinstance(id_, bool) or not 1 <= id_ <= REPLICA_ID_MAX:
-        raise UserError(f"an id is a whole number from 1 to {REPLICA_ID_MAX}, not {id_!r}")
+        raise UserError(f"a replica id must be an integer from 1 to {REPLICA_ID_MAX}, got {id_!r}")
     return id_
 
 
@@ -355,22 +360,24 @@ async def _document(host: Host, request: Request) -> Document:
         UserError: the body is not a JSON object, or a browser may have been tricked into sending the request.
     """
     if request.headers.get("content-type", "").partition(";")[0].strip() != "application/json":
-        raise UserError("an operator's request has the content type application/json")
+        raise UserError("an operator request must have the content type application/json")
     if host.config.exposed and not is_from_here(request):
-        raise Refused("insecure = true: an operator's request is answered on the replica's own machine only")
+        raise Refused("with insecure = true, operator requests are accepted only from the replica's own machine")
     if not names_this_replica(host, request):
-        raise UserError(f"an operator's request names the replica by its address, not as {request.url.hostname!r}")
+        raise UserError(
+            f"an operator request must be sent to the replica's own address, not to {request.url.hostname!r}"
+        )
     body = b""
     async for part in request.stream():
         body += part
         if len(body) > BODY_BYTES_MAX:
-            raise UserError(f"an operator's request has at most {BODY_BYTES_MAX:,} bytes")
+            raise UserError(f"an operator request must not exceed {BODY_BYTES_MAX:,} bytes")
     try:
         document = json.loads(body or b"{}")
     except ValueError as broken:
-        raise UserError(f"an operator's request is a JSON object: {broken}") from None
+        raise UserError(f"an operator request must be a JSON object: {broken}") from None
     if not isinstance(document, dict):
-        raise UserError("an operator's request is a JSON object")
+        raise UserError("an operator request must be a JSON object")
     return document
 
 

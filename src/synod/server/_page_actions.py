@@ -62,10 +62,10 @@ class PageActions:
         """
         path, node, why = (str(asked.get(key, "")) for key in ("path", "node", "why"))
         if not path.startswith("/") or not node or "/" in node:
-            raise UserError("name the `path` of the lock, and the holder's `node` in it")
+            raise UserError("the request needs the lock's `path` and the holder's `node`")
         holder = holder_named(self._host.replica.tree, path, node)
         if not holder:
-            raise Refused(f"{node} does not hold {path} any more; nothing was changed")
+            raise Refused(f"{node} no longer holds {path}. Nothing was changed")
         await send_as_operator(self._host, Delete(f"{path}/{node}"))
         self._shared.losses.taken(f"{path}/{node}", asked["by"], why)
         self._shared.results.forget()
@@ -86,7 +86,7 @@ class PageActions:
         service, instance = (str(asked.get(key, "")) for key in ("service", "instance"))
         instance = instance.rpartition("//")[2]  # of a URL, the address
         if not service.strip(".") or "/" in service or not instance or "/" in instance:
-            raise UserError("name the `service` and the `instance`")
+            raise UserError("the request needs `service` and `instance`")
         chroot = str(asked.get("chroot", ""))
         view = self._sight(chroot)
         entries = entries_of(view, service, instance)
@@ -94,7 +94,7 @@ class PageActions:
         if asked.get("undo"):
             return await self._take_back(chroot, service, instance, names, asked)
         if not entries:
-            raise Refused(f"no instance {instance} of {service} runs; nothing was changed")
+            raise Refused(f"{service} has no running instance {instance}. Nothing was changed")
         wish = {"by": str(asked["by"]), "why": str(asked.get("why", "")), "at_ms": time.time_ns() // 1_000_000}
         new = sorted(names - drain_requests(view, service.encode()).keys())
         data = json.dumps(wish, ensure_ascii=False).encode()
@@ -106,8 +106,8 @@ class PageActions:
             with contextlib.suppress(NotApplied):  # the instance has started again, and has done it
                 await send_as_operator(self._host, *map(Delete, paths))
             raise Refused(
-                f"{instance} has not followed within {FOLLOW_S:g} s; it takes requests as before: its program uses an older synod, "
-                f"or has lost the cell"
+                f"{instance} did not start draining within {FOLLOW_S:g} s and still accepts requests. It runs an "
+                "older version of synod, or has lost its connection to the cell"
             )
         self._shared.results.forget()
         await self._forget_old(chroot, service)
@@ -123,13 +123,13 @@ class PageActions:
     async def _take_back(self, chroot: str, service: str, instance: str, names: set[str], asked: Document) -> Document:
         known = drain_requests(self._sight(chroot), service.encode()).keys() & {instance, *names}
         if not known:
-            raise Refused(f"{instance} of {service} is not drained by an operator; nothing was changed")
+            raise Refused(f"{instance} of {service} was not drained by an operator. Nothing was changed")
         await send_as_operator(
             self._host, *(Delete(f"{chroot}{DRAINS.decode()}/{service}/{name}") for name in sorted(known))
         )
         self._shared.results.forget()
         logger.warning(
-            "service: %s of %s takes requests again, asked by %s%s",
+            "service: %s of %s was resumed by %s%s",
             printable(instance),
             printable(service),
             _operator(asked),
@@ -187,12 +187,14 @@ class PageActions:
             UserError: the instance refuses the values.
         """
         if self._edit is None:
-            raise Refused("this replica runs inside another program, and cannot change settings; nothing was changed")
+            raise Refused(
+                "this replica is embedded in another application and cannot change settings. Nothing was changed"
+            )
         done = await self._edit(partial(connect_in_process, self._host), {**asked, "by": _operator(asked)})
         self._shared.results.forget()
         if done["is_published"]:
             logger.info(
-                "setting: %s is version %d, by %s%s",
+                "setting: %s was changed to version %d by %s%s",
                 printable(str(asked["path"])),
                 done["version"],
                 _operator(asked),

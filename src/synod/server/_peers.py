@@ -31,9 +31,9 @@ FORGOTTEN: Final = b"\xff"
 """First byte of a message that tells a peer that its disk was rolled back: it lacks writes that it once reported. The reason
 follows. No other message begins with this byte."""
 
-USE_TLS: Final = "add `tls` to its config, or set `accept_plain` during a change"
+USE_TLS: Final = "Add `tls` to its config, or set `accept_plain` while you migrate the cell to TLS"
 
-MAY_BE_LATE: Final = ". If that replica stays ready, only its hello was late: do nothing"
+MAY_BE_LATE: Final = ". If that replica stays ready, its handshake was only delayed, and no action is needed"
 
 REASON_BYTES_MAX: Final = 900
 
@@ -166,7 +166,9 @@ class PeerConnection:
                     limit = FRAME_BYTES_MAX
                 elif self.bulk and message and message[0] < KIND_FIRST:
                     # Checks for a rolled-back disk rely on the order of messages on the main connection.
-                    raise RemoteProtocolError(f"a message of consensus, kind {message[0]}, came on the bulk connection")
+                    raise RemoteProtocolError(
+                        f"a consensus message of kind {message[0]} arrived on the bulk connection"
+                    )
                 else:
                     self._host.peer_message(self.peer, message)
         except CallAgain:
@@ -195,14 +197,14 @@ class PeerConnection:
         if peer is None:
             raise RemoteProtocolError("a peer did not begin with a hello")
         if not self._host.disk_rolled_back(peer, printable(message[1:])):
-            raise RemoteProtocolError(f"replica {peer} refuses a hello that arrived late")
-        raise RemoteProtocolError(f"replica {peer} refuses this one because its disk was rolled back")
+            raise RemoteProtocolError(f"replica {peer} rejected a handshake that arrived late")
+        raise RemoteProtocolError(f"replica {peer} rejected this replica because this replica's disk was rolled back")
 
     def _receive_hello(self, message: bytes) -> None:
         if self._dialled is not None and message[:1] == REFUSED:
             self._host.refused(self._dialled, departed=message[1:2] == LEFT)
             reason = printable(message[1:].removeprefix(LEFT))
-            raise RemoteProtocolError(f"replica {self._dialled} refuses this one: {reason}")
+            raise RemoteProtocolError(f"replica {self._dialled} rejected this replica: {reason}")
         if self._dialled is None:
             self.bulk = message[:1] == BULK
             self._look = message[:1] == LOOK
@@ -213,7 +215,7 @@ class PeerConnection:
         hello: Hello = self._host.inputs.check_hello(message[1:], is_main)
         self.hello = hello
         if self._dialled is not None and hello.id != self._dialled:
-            raise RemoteProtocolError(f"replica {hello.id} answered at the address of replica {self._dialled}")
+            raise RemoteProtocolError(f"replica {hello.id} responded at the address of replica {self._dialled}")
         if self._dialled is None:
             self._send_hello(hello.id)
         if self._look:
@@ -231,7 +233,7 @@ class PeerConnection:
         if isinstance(hello, Hello) and self.certified is not None and hello.id not in self.certified:
             known = ", ".join(map(str, sorted(self.certified)))
             raise RemoteProtocolError(
-                f"replica {hello.id} shows the certificate of replica {known}: install each machine's own file"
+                f"replica {hello.id} presented the certificate of replica {known}. Install each machine's own file"
             )
 
     def _cancel_timeout(self) -> None:

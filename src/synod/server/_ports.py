@@ -31,7 +31,7 @@ def free_ports(count: int, *, but: range = range(0), of: range = PORTS) -> range
         found = of[begin : begin + count]
         if not set(found) & set(but) and all(map(_is_free, found)):
             return found
-    raise UserError(f"there are no {count} free ports in a row on 127.0.0.1 from {of.start} to {of.stop - 1}")
+    raise UserError(f"there are no {count} consecutive free ports on 127.0.0.1 from {of.start} to {of.stop - 1}")
 
 
 def _is_free(port: int) -> bool:

@@ -128,7 +128,7 @@ def take(data: bytes, at: int) -> tuple[Any, int]:
     if kind in (b"N", b"T", b"F"):
         return {b"N": None, b"T": True, b"F": False}[kind], at + 1
     if kind not in (b"b", b"s", b"l"):
-        raise RemoteProtocolError(f"byte {at} of a record begins no value")
+        raise RemoteProtocolError(f"byte {at} of a record does not start a value")
     length = _LENGTH.unpack_from(data, at)[1]
     at += _LENGTH.size
     if kind == b"l":

@@ -109,7 +109,7 @@ class Renewal:
         if found == security.contents:
             self._failed_at, security.unusable = None, ""
             if asked:
-                logger.info("the files of the certificate are the same as before: it stays in use")
+                logger.info("the certificate files are unchanged")
             return
         try:
             identity = await in_thread(lambda: security.load(files))
@@ -118,7 +118,7 @@ class Renewal:
             self._failed_at = now if self._failed_at is None else self._failed_at
             if asked or (now - self._failed_at >= HALF_COPIED_S and str(wrong) != security.unusable):
                 security.unusable = str(wrong)
-                logger.error("the previous certificate stays in use: %s", wrong)  # noqa: TRY400 -- the sentence says it all
+                logger.error("could not load the new certificate; the previous certificate stays in use: %s", wrong)  # noqa: TRY400 -- the sentence says it all
             return
         self._failed_at, security.unusable = None, ""
         security.identity, security.contents = identity, found
@@ -129,7 +129,7 @@ class Renewal:
         try:
             config = await in_thread(again)
         except Exception as wrong:  # noqa: BLE001 -- as above
-            logger.error("the previous config stays in use: %s", wrong)  # noqa: TRY400 -- as above
+            logger.error("could not reload the config; the previous config stays in use: %s", wrong)  # noqa: TRY400 -- as above
             return
         security, known = self._security, self._host.config
         starts_or_ends_tls = (security is None) != (config.tls is None)  # possible only with a restart
@@ -138,18 +138,18 @@ class Renewal:
             taken = replace(known, operators=config.operators, open_metrics=config.open_metrics)
         if taken != known:
             self._host.take_config(taken)
-            logger.info("operators from now on: %s", ", ".join(map(_without_hash, config.operators)) or "none")
+            logger.info("operators are now: %s", ", ".join(map(_without_hash, config.operators)) or "none")
         elif config == known and security is None:
-            logger.info("the config is the same as before")
+            logger.info("the config is unchanged")
         if starts_or_ends_tls or config != replace(taken, tls=config.tls, accept_plain=config.accept_plain):
-            logger.warning("the other changes of the config need a restart")
+            logger.warning("the other config changes need a restart to take effect")
         if security is None or config.tls is None:
             return
         if config.tls != security.files:
             security.files, security.contents = config.tls, ()
         if security.plain != frozenset(config.accept_plain):
             security.plain = frozenset(config.accept_plain)
-            logger.info("accepted in plain text from now on: %s", " and ".join(config.accept_plain) or "nothing")
+            logger.info("plaintext is now accepted from: %s", " and ".join(config.accept_plain) or "nothing")
             self._host.close_plain()
 
 

@@ -84,12 +84,14 @@ def frames(path: str) -> Iterator[bytes | int]:
         raise UserError(f"the recording {path} cannot be read: {failure.strerror}") from failure
     head = len(MAGIC) + 2
     if data[: len(MAGIC)] != MAGIC or len(data) < head:
-        raise UserError(f"{path} is no recording of a replica; `[recorder] bytes` in a replica's config makes them")
+        raise UserError(
+            f"{path} is not a replica recording. To create one, set `[recorder] bytes` in the replica's config"
+        )
     number = int.from_bytes(data[len(MAGIC) : head], "big")
     if number != FORMAT:
         raise UserError(
-            f"{path} is a recording of format {number}, and this version of synod reads format {FORMAT}: "
-            f"replay it with the version that made it"
+            f"{path} is a recording of format {number}, but this version of synod reads format {FORMAT}. Replay it "
+            "with the version that recorded it"
         )
     at = head
     while at < len(data):
@@ -105,7 +107,7 @@ def frames(path: str) -> Iterator[bytes | int]:
             if at + FRAME.size + length == len(data):
                 yield len(data) - at
                 return
-            raise UserError(f"the recording {path} is damaged at byte {at}: nothing after it can be trusted")
+            raise UserError(f"the recording {path} is corrupted at byte {at}. Nothing after that point can be trusted")
         yield payload
         at += FRAME.size + length
 
@@ -123,12 +125,12 @@ def replay(path: str, observer: Observer | None = None) -> Replayed:
     records = frames(path)
     first = next(records, None)
     if not isinstance(first, bytes):
-        raise UserError(f"the recording {path} is incomplete: it does not even hold the initial state")
+        raise UserError(f"the recording {path} is incomplete: the initial state is missing")
     start = _start(first)
     if start["version"] != __version__:
         raise UserError(
-            f"{path} was recorded by synod {start['version']}, and this is {__version__}: a recording can only be "
-            f"replayed by the version that made it"
+            f"{path} was recorded by synod {start['version']}, but this is {__version__}. Replay it with the version "
+            "that recorded it"
         )
     return _Replay(start, observer).run(records)
 
@@ -230,10 +232,10 @@ class _Replay:
         try:
             getattr(self._replica, name)(*arguments)
         except RemoteProtocolError as refusal:
-            self._tell(f"a peer is refused: {refusal}")
+            self._tell(f"rejected a peer: {refusal}")
         except ConfigError as refusal:
             # The call was recorded before it was refused. The replica continued.
-            self._tell(f"a change of the members is refused: {refusal}")
+            self._tell(f"rejected a membership change: {refusal}")
 
     def _ready(self, recorded: bytes) -> bool:
         ready = self._replica.ready()
@@ -246,7 +248,7 @@ class _Replay:
         if ready.stop is not None:
             self._tell(f"it stops: {ready.stop}")
         if self._outputs.add(ready) != recorded:
-            self._differ("another output")
+            self._differ("different output")
             return False
         return True
 
@@ -273,8 +275,9 @@ class _Replay:
 
     def _differ(self, how: str) -> None:
         self._done.differs = (
-            f"at {(self._now - self._began) / SECOND:.6f} s, call {self._done.calls}, the replica did not do what is "
-            f"recorded ({how}): other code made this recording, or the replica is not deterministic"
+            f"the replay diverged from the recording at {(self._now - self._began) / SECOND:.6f} s, call "
+            f"{self._done.calls} ({how}). Either different code made this recording, or the replica is not "
+            "deterministic"
         )
 
 
@@ -311,7 +314,7 @@ def replay_command(path: str, *, json_output: bool) -> int:
         sys.stdout.write(f"{seconds:14.6f}  {text}\n")
     if done.torn_bytes:
         sys.stdout.write(
-            f"the last record is torn: the process ended while it wrote it; {done.torn_bytes} bytes are left out\n"
+            f"the last record is torn because the process exited while writing it; skipped {done.torn_bytes} bytes\n"
         )
     if done.differs:
         sys.stdout.write(f"{done.differs}\n")

@@ -67,9 +67,9 @@ class Resolver:
         if name in self._known:
             return self._known[name]
         if not asking.done():
-            self.unknown[name] = "the name service does not answer"
-            raise TimeoutError(f"the name service does not answer for {name}")
-        raise OSError(f"{name} has no address: {asking.result()}")
+            self.unknown[name] = "the DNS lookup timed out"
+            raise TimeoutError(f"the DNS lookup of {name} timed out")
+        raise OSError(f"cannot resolve {name}: {asking.result()}")
 
     async def _ask(self, name: str) -> Exception | None:
         """Look a name up and remember its addresses. Returns the failure if there is one, instead of raising it."""

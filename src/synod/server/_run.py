@@ -238,7 +238,8 @@ def listening_socket(address: Address) -> socket.socket:
         sock.close()
         if failure.errno == errno.EADDRINUSE:
             raise UserError(
-                f"the address {address} is in use by another process; stop it, or choose another port in the config"
+                f"the address {address} is in use by another process. Stop that process, or choose another port in "
+                "the config"
             ) from failure
         raise UserError(f"cannot listen on {address}: {failure.strerror}") from failure
     sock.setblocking(False)
@@ -344,8 +345,8 @@ def serve(config: Config, again: Callable[[], Config] | None = None, edit: Edit 
     except UserError as mistake:
         if _is_supervised() and isinstance(mistake, DataDirError) and _has_no_data(config):
             mistake = DataDirError(
-                f"{config.data_dir} holds no replica's data: mount its disk if it is not mounted; if the data is lost, `synod "
-                f"member replace {config.id}` admits this replica again"
+                f"{config.data_dir} contains no replica data. If its disk is not mounted, mount it. If the data is "
+                f"lost, add the replica back with `synod member replace {config.id}`"
             )
         sys.stderr.write(f"synod: {mistake}\n")
         return EXIT_UNAVAILABLE if _may_pass(mistake, config) else EXIT_USER
@@ -354,7 +355,7 @@ def serve(config: Config, again: Callable[[], Config] | None = None, edit: Edit 
         return EXIT_UNAVAILABLE
     except Exception:
         # An uncaught exception would end the process with 1, which means that the cell has removed this replica.
-        logger.exception("a bug ends this replica")
+        logger.exception("a bug in synod stopped this replica")
         return EXIT_UNAVAILABLE
     if reason:
         sys.stderr.write(f"synod: this replica stops: {reason}\n")

@@ -64,8 +64,8 @@ class Security:
         identity = load(files)
         if self._own not in identity.names:
             raise CertError(
-                f"{files.cert} is {self._whose(identity.names)}, and not that of this replica, {self._own}: "
-                f"install each machine's own file"
+                f"{files.cert} is {self._whose(identity.names)}, but this replica is {self._own}. Install each "
+                "machine's own file"
             )
         for context in (identity.server, identity.peers, identity.client):
             context.options |= ssl.OP_NO_RENEGOTIATION
@@ -113,11 +113,13 @@ class Security:
             names = names_of(tls.object)
             connection.certified = self.replicas(names)
             if not connection.certified:
-                raise RemoteProtocolError(f"the caller at {address} shows {self._whose(names)}, and not of this cell")
+                raise RemoteProtocolError(
+                    f"the peer at {address} presented {self._whose(names)}, which does not belong to this cell"
+                )
             connection.connection_made(tls)  # type: ignore[arg-type]  # it acts as a transport
 
         def failed(reason: Exception) -> None:
-            host.peer_refused(connection, _sentence(reason, f"the caller at {address}"))
+            host.peer_refused(connection, _sentence(reason, f"the peer at {address}"))
 
         return self._peer_tls(connection, self.identity.peers, is_server=True, opened=opened, failed=failed)
 
@@ -129,8 +131,8 @@ class Security:
             connection.certified = self.replicas(names)
             if peer not in connection.certified:
                 raise RemoteProtocolError(
-                    f"at {address} is {self._whose(names)}, and not that of replica {peer}: "
-                    f"install each machine's own file"
+                    f"expected replica {peer} at {address}, but it presented {self._whose(names)}. Install each "
+                    "machine's own file"
                 )
             connection.connection_made(tls)  # type: ignore[arg-type]  # it acts as a transport
 
@@ -214,12 +216,12 @@ class TlsDetector:
     def _refuse(self, data: bytes) -> None:
         address = self._address()
         if self._is_client:
-            reason = f"the client at {address} uses plain text, but this port accepts only TLS"
+            reason = f"the client at {address} uses plaintext, but this port accepts only TLS"
             self._host.client_refused(reason, address)
             if data[:1].isalpha():  # a four-letter word: its answer is text for people
                 self._transport.write(f"{reason}\n".encode())
         else:
-            self._host.peer_refused(self._connection, f"the replica at {address} uses plain text: {USE_TLS}")
+            self._host.peer_refused(self._connection, f"the replica at {address} does not use TLS. {USE_TLS}")
             told = REFUSED + b"it accepts only TLS: add `tls` to this replica's config"
             self._transport.write(_LENGTH.pack(len(told)) + told)
         self._transport.close()

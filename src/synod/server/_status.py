@@ -188,7 +188,7 @@ def why_not_ready(replica: Replica) -> str:
     if not replica.admitted:
         return replica.voting.why_not()
     if not replica.voting.has_space:
-        return "there is no room on the disk"
+        return "this replica is out of disk space"
     if replica.is_damaged:
-        return "data on this disk is damaged, and the peers have not supplied it yet"
-    return "no leader with a quorum is heard"
+        return "data on this disk is corrupted and has not been repaired from the peers yet"
+    return "this replica is not in contact with a leader that has a quorum"

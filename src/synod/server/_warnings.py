@@ -46,7 +46,7 @@ class UnreachablePeers:
         """Remember that a call got no connection."""
         reason = os.strerror(failure.errno) if failure.errno else str(failure)
         if isinstance(failure, TimeoutError):
-            reason = "no answer"
+            reason = "no response"
         since, _ = self._known.get(peer, (time.monotonic(), ""))
         self._known[peer] = (since, reason)
 
@@ -85,33 +85,33 @@ def current_warnings(
         unreachable: addresses of other peers that cannot be reached, with the reason.
     """
     for name, why in (unresolved or {}).items():
-        yield (
-            f"{name} has no address on this machine ({why}), so the replica there cannot be reached: add it to the name "
-            f"service or /etc/hosts"
-        )
+        yield (f"cannot resolve the peer's host name {name} ({why}). Add it to DNS or to /etc/hosts")
     for address, why in (unreachable or {}).items():
         yield (
-            f"the replica at {address} cannot be reached from here ({why}): start it if it is down, else open this port of "
-            f"its machine"
+            f"the replica at {address} cannot be reached from here ({why}). If it is down, start it. Otherwise, open "
+            "this port on its machine"
         )
     if had_directory and not has_directory(config):
         yield (
-            f"{config.data_dir} was deleted while this replica runs, and its data is lost when it stops: run `synod "
-            f"member replace {config.id}` while the others have theirs"
+            f"{config.data_dir} was deleted while this replica was running, so its data will be lost when it stops. "
+            f"Run `synod member replace {config.id}` while the other replicas still have their data"
         )
     if config.exposed:
-        yield f"insecure = true: anyone who reaches {config.exposed} can read and change this cell"
+        yield f"insecure = true: anyone who can reach {config.exposed} can read and change this cell"
     if security is None:
         return
     if security.plain:
         kinds = " and ".join(sorted(security.plain))
-        yield f"accept_plain: {kinds} may use plain text, which others on the network can read and change"
+        yield f"accept_plain: {kinds} may use plaintext, which anyone on the network can read and change"
     if security.unusable:
-        yield f"this replica could not start again, because its certificate was replaced by another: {security.unusable}"
+        yield (
+            "this replica would fail to restart, because its certificate files were replaced with unusable ones: "
+            f"{security.unusable}"
+        )
     begins, expires = security.identity.begins, security.identity.expires
     if expires_soon(now, begins=begins, expires=expires):
-        verb = "expires" if expires > now else "has expired, and other machines refuse it:"
+        verb = "expires on" if expires > now else "is rejected by other machines because it expired on"
         yield (
-            f"{security.files.cert} {verb} {expires:%Y-%m-%d}: run `synod certs renew` where the CA is, and install this "
-            f"machine's new file with `sudo synod install FILE`; no restart is needed"
+            f"{security.files.cert} {verb} {expires:%Y-%m-%d}. Run `synod certs renew` on the machine with the CA, "
+            "then install this machine's new file with `sudo synod install FILE`. No restart is needed"
         )

@@ -115,7 +115,7 @@ def decode(data: bytes) -> PaxosMessage:
     try:
         return _decode(data)
     except (struct.error, IndexError, LocalProtocolError) as broken:
-        raise RemoteProtocolError(f"a peer sent a Paxos message that cannot be read: {broken}") from broken
+        raise RemoteProtocolError(f"a peer sent a malformed Paxos message: {broken}") from broken
 
 
 def _decode(data: bytes) -> PaxosMessage:
@@ -169,7 +169,7 @@ def _decode(data: bytes) -> PaxosMessage:
             _, r, i = _BALLOT.unpack(data)
             return TakeOver(_ballot(r, i))
         case kind:
-            raise RemoteProtocolError(f"a peer sent a Paxos message of the unknown kind {kind}")
+            raise RemoteProtocolError(f"a peer sent a Paxos message of unknown kind {kind}")
 
 
 def _ballot(round_: int, replica: int) -> Ballot:
@@ -200,4 +200,4 @@ def _unpack_entries(data: bytes, at: int, count: int) -> tuple[tuple[Entry, ...]
 
 def _end(data: bytes, at: int) -> None:
     if at != len(data):
-        raise RemoteProtocolError("a Paxos message has another length than its counts say")
+        raise RemoteProtocolError("the length of a Paxos message does not match its counts")

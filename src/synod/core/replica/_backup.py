@@ -87,7 +87,7 @@ class Backup:
         if self.slot and not self.saved:
             self.saved = slot == self.slot
             if not self.saved:
-                self.fail("there is no room on the disk for another snapshot")
+                self.fail("there is not enough disk space for another snapshot")
 
     def digest_computed(self, digest: bytes) -> None:
         """Record this replica's digest of the backup's slot."""

@@ -137,7 +137,7 @@ class ConnectionTable:
     def reject_session(self, c: Connection) -> None:
         c.out.append(framed(encode_connect_response(0, 0, NO_PASSWORD, read_only_field(c))))
         self.mark(c)
-        self.close(c, "the session is over, or its password is wrong")
+        self.close(c, "the session has expired, or its password is wrong")
 
     def remove(self, c: Connection) -> None:
         """Drop a connection whose socket is gone from all indexes."""

@@ -73,13 +73,13 @@ class DigestBoard:
         for other, count in tally.items():
             if count >= quorum:
                 return (
-                    f"the state of this replica at slot {slot} has the digest {mine.hex()}, a quorum of the cell has "
-                    f"{other.hex()}: its data must be replaced from its peers"
+                    f"its state has diverged: at slot {slot} it has the digest {mine.hex()}, but a quorum of the cell "
+                    f"has {other.hex()}. Replace the replica with `synod member replace`"
                 )
         if len(tally) > 1 and sum(tally.values()) == len(self.voters):
             return (
-                f"the replicas disagree about the state at slot {slot} and no quorum agrees on one digest "
-                f"(this one has {mine.hex()}): restore the cell from a backup"
+                f"the replicas disagree about the state at slot {slot}, and no quorum agrees on one digest (this "
+                f"replica has {mine.hex()}). Restore the cell from a backup"
             )
         return None
 

@@ -28,8 +28,8 @@ def level_refusal(hello: Hello, cell_level: int, supported_level: int) -> str | 
     """Why a peer that says so cannot be talked to, or None."""
     if hello.feature_level < cell_level:
         return (
-            f"the cell runs at feature level {cell_level}, and the version of synod on replica {hello.id} knows "
-            f"the levels up to {hello.feature_level}: start that replica with the version that its peers run"
+            f"the cell runs at feature level {cell_level}, but the version of synod on replica {hello.id} only "
+            f"supports levels up to {hello.feature_level}. Upgrade that replica to the version that its peers run"
         )
     if hello.cell_level > supported_level:
         return (

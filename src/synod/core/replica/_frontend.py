@@ -98,9 +98,9 @@ CONFIG: Final = "/zookeeper/config"
 
 ELSEWHERE: Final = "the session was attached elsewhere"
 
-REMOVED: Final = "this replica was removed from the cell; others serve its clients"
+REMOVED: Final = "this replica was removed from the cell; connect to another replica"
 
-READ_ONLY: Final = "a majority of the cell's replicas has no room to write, so that it can only read"
+READ_ONLY: Final = "the cell is read-only because a majority of its replicas are out of disk space"
 
 MOVED_STAYS: Final = SECOND
 """Time for which a connection stays whose session was attached elsewhere. It is longer than it takes to attach to a
@@ -336,7 +336,7 @@ class Frontend:
                 if c.slices:
                     return  # its credentials are answered first
                 self.table.reply(c, xid, ERR_SESSION_CLOSED_REQUIRES_SASL_AUTH, 0)
-                self.table.close(c, "the cell requires a login, and the client has none")
+                self.table.close(c, "the cell requires a login, and the client has not logged in")
                 return
             if len(c.buffer) < 4 + length or (self.overloaded and op != OP_PING):
                 return

@@ -256,7 +256,7 @@ def decode_message(data: bytes) -> ReplicaMessage:
     try:
         return _decode(data)
     except (struct.error, IndexError) as broken:
-        raise RemoteProtocolError(f"a peer sent a message that cannot be read: {broken}") from broken
+        raise RemoteProtocolError(f"a peer sent a malformed message: {broken}") from broken
 
 
 def _decode(data: bytes) -> ReplicaMessage:
@@ -266,7 +266,7 @@ def _decode(data: bytes) -> ReplicaMessage:
     if kind in (_KIND_HEARTBEAT, _KIND_HEARTBEAT_ACK):
         _, round_, count = _ROUND_COUNT.unpack_from(data)
         if len(data) != _ROUND_COUNT.size + 8 * count:
-            raise RemoteProtocolError("a touch is not as long as its count says")
+            raise RemoteProtocolError("the length of a session keepalive does not match its count")
         sessions = struct.unpack_from(f">{count}q", data, _ROUND_COUNT.size)
         return SessionHeartbeat(round_, sessions) if kind == _KIND_HEARTBEAT else SessionHeartbeatAck(round_, sessions)
     if kind == _KIND_DIGEST:
@@ -274,15 +274,15 @@ def _decode(data: bytes) -> ReplicaMessage:
         return DigestReport(slot, digest)
     if kind == _KIND_DIGEST_ASK:
         if len(data) != 1:
-            raise RemoteProtocolError("an ask for a digest has bytes after its kind")
+            raise RemoteProtocolError("a digest request has trailing bytes")
         return DigestAsk()
     if kind == _KIND_CHANGE_ASK:
         if len(data) != _FORWARD.size + _FORWARD.unpack_from(data)[1]:
-            raise RemoteProtocolError("an ask for a change is not as long as it says")
+            raise RemoteProtocolError("a membership change request has the wrong length")
         return ChangeAsk(data[_FORWARD.size :])
     if kind == _KIND_MET:
         if len(data) != 2:
-            raise RemoteProtocolError("what a peer says of its founding is one byte")
+            raise RemoteProtocolError("a peer's bootstrap status must be one byte")
         return Met(data[1])
     if kind == _KIND_ASK:
         _, slot, offset = _ASK.unpack(data)
@@ -292,7 +292,7 @@ def _decode(data: bytes) -> ReplicaMessage:
         return SnapshotChunk(slot, offset, total, data[_CHUNK.size :])
     if kind == _KIND_HELLO:
         return _decode_hello(data)
-    raise RemoteProtocolError(f"a peer sent a message of the unknown kind {kind}")
+    raise RemoteProtocolError(f"a peer sent a message of unknown kind {kind}")
 
 
 def _decode_hello(data: bytes) -> Hello:
@@ -302,8 +302,8 @@ def _decode_hello(data: bytes) -> Hello:
     )
     if oldest > PEER_PROTOCOL_VERSION or newest < PEER_PROTOCOL_OLDEST:
         raise RemoteProtocolError(
-            f"replica {id_} speaks the versions {oldest} to {newest} of the peer protocol, and this replica "
-            f"{PEER_PROTOCOL_OLDEST} to {PEER_PROTOCOL_VERSION}: upgrade the cell by way of a version between the two"
+            f"replica {id_} supports versions {oldest} to {newest} of the peer protocol, but this replica supports "
+            f"{PEER_PROTOCOL_OLDEST} to {PEER_PROTOCOL_VERSION}. Upgrade the cell through an intermediate version"
         )
     hello = Hello(
         oldest, newest, cell, configuration, id_, incarnation, boot, known, level, Ballot(round_, replica), last, *rest

@@ -88,11 +88,15 @@ class Peers:
         if not isinstance(hello, Hello):
             raise RemoteProtocolError("a peer did not begin with a hello")
         if hello.cell_id != bytes.fromhex(first.cell_id):
-            raise RemoteProtocolError(f"a replica of the cell {hello.cell_id.hex()} called; this cell is another")
+            raise RemoteProtocolError(
+                f"the peer belongs to another cell, {hello.cell_id.hex()}. Check cell_id and the addresses in both "
+                "configs"
+            )
         if hello.configuration != first.digest():
             raise RemoteProtocolError(
-                f"replica {hello.id} was formatted with another configuration: its [[peers]] differ from this replica's in "
-                f"ids or addresses, or it did not begin with the same backup ({first.backup or 'none here'})"
+                f"replica {hello.id} was formatted with another configuration: its [[peers]] have different ids or "
+                "addresses, or it was not restored from the same backup as this replica "
+                f"({first.backup or 'none here'})"
             )
         reason = (
             self._why_no_member(hello, mark)
@@ -112,7 +116,7 @@ class Peers:
         """Why the sender of a hello must be refused, as far as the members known here tell."""
         id_, known = hello.id, self.configuration
         if id_ == self.me:
-            return f"replica {id_} was called by itself: check the addresses and ids of the configs"
+            return f"replica {id_} connected to itself. Check the addresses and ids in the configs"
         member = known.member(id_)
         if known.has_left(id_, hello.incarnation):
             if mark < self._changed_at:
@@ -142,8 +146,8 @@ class Peers:
         if hello.to in (0, self.me):
             return None
         return (
-            f"replica {hello.id} has reached replica {self.me} at the address of replica {hello.to}: check the addresses "
-            f"in `synod member list`"
+            f"replica {hello.id} tried to connect to replica {hello.to} but reached replica {self.me}. Check the "
+            "addresses in `synod member list`"
         )
 
     def _why_rolled_back(self, hello: Hello, tree: Tree, *, main: bool, has_data: bool) -> str | None:

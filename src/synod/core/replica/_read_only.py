@@ -232,7 +232,7 @@ class ReadOnlySessions:
             self._authenticate(c, frame)
         elif not c.may_ask:
             self._table.reply(c, xid, ERR_SESSION_CLOSED_REQUIRES_SASL_AUTH, 0)
-            self._table.close(c, "the cell requires a login, and the client has none")
+            self._table.close(c, "the cell requires a login, and the client has not logged in")
         elif op in _WRITES or (op == OP_SYNC and self.is_alone):
             c.add_read(frame, REFUSED)
             self._reads.serve(c)

@@ -60,7 +60,7 @@ def wanted(request: Reconfig, known: Configuration, disk_of: Callable[[ReplicaId
     """
     joining, leaving = _listed(request.joining), _listed(request.leaving)
     if request.new_members or len(joining) + len(leaving) != 1:
-        raise ConfigError("the members change one at a time: use `synod member` for each")
+        raise ConfigError("only one member can change at a time. Use `synod member` for each change")
     if leaving:
         return known.removed(_id(leaving[0]))
     name, _, server = joining[0].partition("=")
@@ -75,12 +75,13 @@ def wanted(request: Reconfig, known: Configuration, disk_of: Callable[[ReplicaId
         return known.added(id_, address, "observer")
     if member is None:
         raise ConfigError(
-            f"a new voter has to catch up first: use `synod member add {id_} {address}` and `synod member promote {id_}`"
+            f"a new voter has to catch up first. Use `synod member add {id_} {address}` and `synod member promote "
+            f"{id_}`"
         )
     if role == "participant" and member.role == "learner":
         return known.promoted(id_, disk_of(id_) or 0)
     raise ConfigError(
-        f"replica {id_} is a member already: `synod member move {id_} {address}` gives it another address"
+        f"replica {id_} is already a member. To change its address, use `synod member move {id_} {address}`"
     )
 
 
@@ -91,7 +92,7 @@ def _demand_address(address: str, known: Configuration) -> None:
     if not has_host or re.fullmatch(r"[0-9]{1,5}", port) is None or not 0 < int(port) < 65_536:
         raise ConfigError(f"{address!r} is not HOST:PORT")
     if host.strip("[]") in ("0.0.0.0", "::"):  # noqa: S104 -- refused, not bound
-        raise ConfigError(f"{address} cannot be called: name the machine")
+        raise ConfigError(f"other replicas cannot connect to {address}. Use the machine's host name or IP address")
     others = [member.address.rpartition(":")[0].strip("[]") for member in known.members]
     if all(is_loopback(other) for other in others) and not is_loopback(host.strip("[]")):
         raise ConfigError(f"{address} is another machine, and all members are on this one: use `synod member add`")
@@ -103,7 +104,7 @@ def _listed(text: str | None) -> list[str]:
 
 def _id(text: str) -> int:
     if re.fullmatch(r"[0-9]{1,19}", text) is None:
-        raise ConfigError(f"{text!r} is no id of a replica")
+        raise ConfigError(f"{text!r} is not a replica id")
     return int(text)
 
 
@@ -188,7 +189,10 @@ class Reconfigs:
         try:
             after = wanted(request, before, self._disk_of)
             if leader is not None and after.member(leader) is None:
-                raise ConfigError(f"replica {leader} leads: `synod member remove {leader}` has another one lead first")
+                raise ConfigError(
+                    f"replica {leader} is the leader. Use `synod member remove {leader}`, which transfers leadership "
+                    "first"
+                )
         except ConfigError as wrong:
             self._note(f"a client's reconfig is refused: {wrong}")
             answer(c, ERR_BAD_ARGUMENTS)

@@ -562,8 +562,8 @@ class Replica:
     def _stop_for_earlier_life(self) -> None:
         """Stop because the log has requests that an earlier disk of this replica has sent."""
         self.stopped = (
-            f"the log has requests of an earlier life of replica {self.id}, with another disk: this disk was emptied or "
-            f"replaced; `synod member replace {self.id}` re-admits it"
+            f"the log contains requests that replica {self.id} made with another disk, so this disk was wiped or "
+            f"replaced. Add the replica back with `synod member replace {self.id}`"
         )
         self._out.disk_rolled_back = True
 
@@ -665,7 +665,7 @@ class Replica:
             self._out.peer_closes += (hello.id,)
         if main and hello.id in self.peers.history.replaced:
             voting.replaced(hello.id, self._now, was_founder=was_founder)
-            raise CallAgain(f"the new disk of replica {hello.id} is not written down yet")
+            raise CallAgain(f"the new disk of replica {hello.id} has not been recorded yet")
         voting.met(hello, self._out, main=main)
         if self.peers.history.has_news and (has_data or voting.admission.fresh):
             self.paxos.write_soon()  # which disk a peer has must be known here after a restart as well
@@ -705,7 +705,7 @@ class Replica:
         """
         self._now = now
         if self.peers.released(peer, departed) and self.stopped is None:
-            self.stopped = "it was removed from the cell, or another disk has taken its place; its data can be deleted"
+            self.stopped = "it was removed from the cell or replaced. You can delete its data directory"
 
     def disk_accepted(self, peer: ReplicaId, changes: int, now: Micros) -> None:
         """Record that a peer accepted this disk on a disk-check connection. `changes` counts the peer's membership changes."""
@@ -917,7 +917,7 @@ class Replica:
         they reconnect.
         """
         slot = tree.slot
-        self.frontend.table.close_all("this replica takes over a snapshot")
+        self.frontend.table.close_all("this replica is installing a snapshot")
         old, self.tree = self.tree, tree
         self.transfer.state_replaced(old)
         self.snapshots.state_replaced(slot)

@@ -149,7 +149,7 @@ class Snapshots:
         tree.abandon_snapshot()
         self._writing = None
         self._is_unsaved = False
-        self.fail_backup("this replica takes over a snapshot of another one")
+        self.fail_backup("this replica is installing a peer's snapshot")
 
     def state_replaced(self, slot: Slot) -> None:
         """A peer's snapshot has taken the place of this replica's state, and is durable."""

@@ -92,23 +92,25 @@ class BackupReader:
         if data[:8] != _MAGIC[: len(data)] or not data:
             raise UserError(f"{path} is not a backup of a cell: it has another file format")
         if len(data) < HEADER_BYTES:
-            raise Corruption(f"{path} is cut short: its header has {HEADER_BYTES} bytes, and {len(data)} are there")
+            raise Corruption(
+                f"{path} is truncated: it has {len(data)} bytes, but the header alone takes {HEADER_BYTES}"
+            )
         _, version, level, cell_id, slot, zxid, znodes, sessions, taken_ms, digest, length, crc = _HEADER.unpack(data)
         if crc != zlib.crc32(data[:-4]):
-            raise Corruption(f"{path}: the header of this backup is damaged")
+            raise Corruption(f"{path}: the header of this backup is corrupted")
         if version > FORMAT_VERSION:
             raise UserError(
-                f"{path} was written by a newer synod (backup format {version}, this one knows {FORMAT_VERSION}); "
-                f"use that version"
+                f"{path} was written by a newer synod (backup format {version}; this version supports "
+                f"{FORMAT_VERSION}). Use the newer version"
             )
         self.header = BackupHeader(level, cell_id, slot, zxid, znodes, sessions, taken_ms, digest, length)
         written = HEADER_BYTES + length
         if size != written:
-            fault = "cut short" if size < written else "too long"
+            fault = "truncated" if size < written else "too long"
             raise Corruption(f"{path} is {fault}: it has {size:,} bytes, and {written:,} were written")
         self._snapshot = SnapshotReader(read, size, path, HEADER_BYTES)
         if (self._snapshot.cell_id, self._snapshot.slot) != (cell_id, self.header.slot):
-            raise Corruption(f"{path}: its header and its snapshot are not of one cell and slot")
+            raise Corruption(f"{path}: its header and its snapshot disagree about the cell or the slot")
 
     def chunks(self) -> Iterator[bytes]:
         """Yield the chunks of the state, in order. Do not use them before the last one: it ends with a checksum of all.

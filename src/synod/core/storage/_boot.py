@@ -64,7 +64,10 @@ def read_boot(fs: FileSystem, directory: str) -> Boot:
     path = join(directory, BOOT)
     if not fs.exists(path):
         if any(name.endswith(".seg") for name in fs.list_dir(directory)):
-            raise DamagedIdentity(f"{path} is missing, and the log needs it; replace the replica from its peers")
+            raise DamagedIdentity(
+                f"{path} is missing, and the log cannot be used without it. Replace the replica with `synod member "
+                "replace`"
+            )
         return Boot()
     document = decode_checksummed(read_all(fs, path), path)
     floor = document.get("floor")

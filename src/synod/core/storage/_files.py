@@ -131,13 +131,13 @@ def write_atomically(fs: FileSystem, directory: str, name: str, data: bytes) -> 
 
 def _translate(failure: OSError, what: str) -> StorageError:
     if failure.errno in (errno.ENOSPC, errno.EDQUOT):
-        return NoSpace(f"{what}: no space left on the device; free some, acknowledged writes are safe")
+        return NoSpace(f"{what}: no space left on the device. Acknowledged writes are safe. Free some disk space")
     return StorageError(f"{what}: {failure.strerror or failure}")
 
 
 def _advice(failure: OSError) -> str:
     denied = failure.errno in (errno.EACCES, errno.EPERM)
-    return "; run the replica as the owner of the directory" if denied else ""
+    return ". Run the replica as the owner of the directory" if denied else ""
 
 
 class RealFile:
@@ -426,8 +426,8 @@ class RealFileSystem:
             holder = os.pread(fd, 32, 0).decode("ascii", "replace").strip()
             os.close(fd)
             raise DataDirError(
-                f"the data directory {Path(path).parent} is in use by a running process (pid {holder or 'unknown'}); "
-                f"stop it first"
+                f"the data directory {Path(path).parent} is in use by a running process (pid {holder or 'unknown'}). "
+                "Stop that process first"
             ) from failure
         if self._read_only:
             return RealFile(fd, path)

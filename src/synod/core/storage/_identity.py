@@ -85,10 +85,12 @@ def require_empty(fs: FileSystem, directory: str, leftover: str = "") -> None:
     fs.make_dir(directory)
     names = [name for name in fs.list_dir(directory) if name not in ("synod.toml", "lost+found")]
     if IDENTITY in names:
-        raise DataDirError(f"{directory} is formatted already; delete it first if its data is not needed")
+        raise DataDirError(f"{directory} is already formatted. If you do not need its data, delete the directory first")
     others = [name for name in names if not name.endswith(".tmp") and name != leftover]
     if others:
-        raise DataDirError(f"{directory} is not empty ({others[0]} is in it); format an empty directory")
+        raise DataDirError(
+            f"{directory} is not empty (it contains {others[0]}). Only an empty directory can be formatted"
+        )
 
 
 def write_identity(fs: FileSystem, directory: str, identity: Identity) -> None:
@@ -113,13 +115,13 @@ def load_identity(fs: FileSystem, directory: str) -> Identity:
     """
     path = join(directory, IDENTITY)
     if not fs.exists(path):
-        raise DataDirError(f"{directory} is not formatted; `synod format CONFIG` does this, once per directory")
+        raise DataDirError(f"{directory} is not formatted. For a new replica, run `synod format CONFIG` once")
     document = decode_checksummed(read_all(fs, path), path)
     version = document.get("format")
     if not isinstance(version, int) or version > FORMAT_VERSION:
         raise DataDirError(
-            f"{directory} was written by a newer synod (format {version}, this one knows {FORMAT_VERSION}); "
-            f"start the newer version"
+            f"{directory} was written by a newer synod (format {version}; this version supports {FORMAT_VERSION}). "
+            "Start the newer version"
         )
     try:
         configuration = Configuration.decode(str(document["configuration"]).encode())
@@ -127,7 +129,7 @@ def load_identity(fs: FileSystem, directory: str) -> Identity:
         replica_id, incarnation, disk = numbers
         return Identity(replica_id, incarnation, configuration, disk, document.get("has_log") is True)
     except (KeyError, ValueError, ConfigError) as broken:
-        raise DamagedIdentity(f"{path} is damaged: {broken}") from broken
+        raise DamagedIdentity(f"{path} is corrupted: {broken}") from broken
 
 
 def mark_rolled_back(fs: FileSystem, directory: str, why: str) -> None:
@@ -165,8 +167,10 @@ def decode_checksummed(data: bytes, path: str) -> dict[str, object]:
     """
     text, _, rest = data.partition(b"\n")
     if rest.strip() != f"{zlib.crc32(text):08x}".encode():
-        raise DamagedIdentity(f"{path} is damaged: its checksum does not fit; replace the replica from its peers")
+        raise DamagedIdentity(
+            f"{path} is corrupted: its checksum does not match. Replace the replica with `synod member replace`"
+        )
     document = json.loads(text)
     if not isinstance(document, dict):
-        raise DamagedIdentity(f"{path} is damaged: it has no JSON object")
+        raise DamagedIdentity(f"{path} is corrupted: it does not contain a JSON object")
     return document

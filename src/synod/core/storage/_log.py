@@ -177,7 +177,10 @@ class Log:
             path = join(self._directory, name)
             if not _SEGMENT_NAME.fullmatch(name):
                 self._report_damage(
-                    Corruption(f"{path} is no name of a log segment: move a copy elsewhere, or rename it back")
+                    Corruption(
+                        f"{path} is not a valid name for a log segment. If the file is a copy, move it elsewhere. "
+                        "Otherwise restore its name"
+                    )
                 )
                 continue
             file = self._fs.open(path)
@@ -219,11 +222,13 @@ class Log:
 
     def _require_ours(self, header: SegmentHeader, size: int, path: str) -> None:
         if size != header.size:
-            raise Corruption(f"{path} has {size} bytes instead of {header.size}; replace the replica from its peers")
+            raise Corruption(
+                f"{path} has {size} bytes instead of {header.size}. Replace the replica with `synod member replace`"
+            )
         if header.cell_id != self._cell_id or header.replica != self._replica:
             raise Corruption(
-                f"{path} belongs to replica {header.replica} of the cell {header.cell_id.hex()}: "
-                f"data directories were mixed up; put each back where it was"
+                f"{path} belongs to replica {header.replica} of the cell {header.cell_id.hex()}, so data directories "
+                "were mixed up. Move the files back to where they came from"
             )
 
     def _recover_segment(self, segment: _Segment, until: int | None) -> tuple[int, bytes]:
@@ -258,8 +263,8 @@ class Log:
             except CorruptGroup:
                 # The unreadable head may have held a promise, and this replica must keep every promise.
                 raise Corruption(
-                    f"{segment.path}: the record at offset {offset} is damaged and cannot be read; "
-                    f"replace the replica from its peers"
+                    f"{segment.path}: the record at offset {offset} is corrupted and cannot be read. Replace the "
+                    "replica with `synod member replace`"
                 ) from None
             self._index_group(segment, offset, group)
             proven = max(proven, group.durable_before)
@@ -288,8 +293,8 @@ class Log:
             proof = durable_before(segment.header, data, later) >= missing
         if proof:
             raise Corruption(
-                f"{segment.path}: record {missing} at offset {offset} was durable and is gone; "
-                f"replace the replica from its peers"
+                f"{segment.path}: record {missing} at offset {offset} was durable and is gone. Replace the replica "
+                "with `synod member replace`"
             )
 
     def _index_group(self, segment: _Segment, offset: int, group: Group) -> None:
@@ -306,8 +311,8 @@ class Log:
             if row in group.bad:
                 self._locations.pop(row.slot, None)
                 self.unknown[row.slot] = (
-                    f"{segment.path}: the value of slot {row.slot} at offset {row.offset} is damaged; "
-                    f"it is asked for at the peers"
+                    f"{segment.path}: the value of slot {row.slot} at offset {row.offset} is corrupted; it will be "
+                    "fetched from a peer"
                 )
             else:
                 self.unknown.pop(row.slot, None)
@@ -333,7 +338,7 @@ class Log:
             segment.file.pwrite(at, data)
         except NoSpace as full:
             # Part of the group may be on disk. Retrying with other bytes could leave a mix that looks corrupted.
-            raise StorageError(f"{full}; this happened in a segment whose space was allocated before") from full
+            raise StorageError(f"{full}. The failed write was to a preallocated log segment") from full
 
     def compose(
         self, *, promised: Ballot, chosen_mark: Slot, entries: Sequence[Entry], peers: bytes, bytes_max: int
@@ -429,7 +434,7 @@ class Log:
         except NoSpace as full:
             # After NoSpace, callers would continue in the old segment, which the new header declares complete.
             file.close()
-            raise StorageError(f"{full}; the log cannot go on in {path}") from full
+            raise StorageError(f"{full}. The log cannot continue in {path}") from full
         self._next_index += 1
         segment = _Segment(header, file, path)
         _add_segment(self._segments, segment)
@@ -539,7 +544,7 @@ class Log:
                 values = GroupValues(segment.header, segment.read(self._fs, offset, upto - offset), offset)
             value = values.value(row)
             if value is None:
-                raise Corruption(f"{segment.path}: the value of slot {slot} at offset {row.offset} is damaged")
+                raise Corruption(f"{segment.path}: the value of slot {slot} at offset {row.offset} is corrupted")
             yield Entry(slot, row.ballot, value)
 
     def first_slot(self, upto: Slot) -> Slot:
@@ -666,7 +671,7 @@ def _sync(file: File) -> None:
     try:
         file.sync()
     except NoSpace as full:
-        raise StorageError(f"{full}; writes since the last sync may be lost") from full
+        raise StorageError(f"{full}. Unacknowledged writes since the last sync may be lost") from full
 
 
 def group_bytes_max(entries: Sequence[Entry], peers: bytes) -> int:

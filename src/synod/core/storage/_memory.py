@@ -196,7 +196,7 @@ class MemoryFileSystem:
     def lock(self, path: str) -> MemoryFile:
         """See `FileSystem`."""
         if path in self._locked:
-            raise DataDirError(f"the data directory of {path} is in use by a running process; stop it first")
+            raise DataDirError(f"the data directory of {path} is in use by a running process. Stop that process first")
         if path not in self._names:
             self._names[path] = _Inode(0, path)
             self._durable_names[path] = self._names[path]
@@ -225,7 +225,7 @@ class MemoryFileSystem:
     def grow(self, more: int, path: str) -> None:
         """Raise NoSpace if the device has no space for `more` bytes."""
         if self.bytes_max is not None and self.used_bytes() + more > self.bytes_max:
-            raise NoSpace(f"{path}: no space left on the device; free some, acknowledged writes are safe")
+            raise NoSpace(f"{path}: no space left on the device. Acknowledged writes are safe. Free some disk space")
 
     def used_bytes(self) -> int:
         """Total size of all files."""

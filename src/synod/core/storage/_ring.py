@@ -91,7 +91,7 @@ class Ring:
         sq = _OFFSETS.unpack_from(parameters, 40)
         cq = _OFFSETS.unpack_from(parameters, 80)
         if not features & _FEATURE_SINGLE_MMAP:
-            raise OSError(errno.ENOSYS, "this kernel's io_uring is of the first kind")
+            raise OSError(errno.ENOSYS, "this kernel's io_uring is too old")
         flags = mmap.MAP_SHARED | _MAP_POPULATE
         size = max(sq[6] + 4 * entries, cq[5] + _COMPLETION.size * completions)
         self._rings = mmap.mmap(self._fd, size, flags)
@@ -161,7 +161,7 @@ class Ring:
             if self._errno() not in _BUSY:
                 break
         self._words[self._sq_tail] = tail  # take the entry back, or the kernel would write it with the next one
-        raise StorageError(f"the kernel refuses a write to the log: {os.strerror(self._errno())}")
+        raise StorageError(f"the kernel rejected a write to the log: {os.strerror(self._errno())}")
 
     def result(self) -> int | None:
         """Result of the write: the number of bytes, or a negative error number; None while it is in flight."""

@@ -140,9 +140,11 @@ class SegmentHeader:
         data = data[: _SEGMENT.size].ljust(_SEGMENT.size, b"\0")
         magic, version, index, cell, replica, inc, nonce, r, i, size, before, digest, crc = _SEGMENT.unpack(data)
         if magic != _MAGIC or crc != crc32(data[:-4]):
-            raise Corruption(f"{path}: the header of this log segment is damaged; replace the replica from its peers")
+            raise Corruption(
+                f"{path}: the header of this log segment is corrupted. Replace the replica with `synod member replace`"
+            )
         if version > FORMAT_VERSION:
-            raise Corruption(f"{path} was written by a newer synod (log format {version}); start the newer version")
+            raise Corruption(f"{path} was written by a newer synod (log format {version}). Start the newer version")
         return cls(index, cell, replica, inc, nonce, Ballot(r, i), size, before, digest)
 
 

@@ -141,25 +141,25 @@ class SnapshotCheck:
         stage, path = self._stage, self._path
         if stage == "chunk":
             if len(part) < self.needs or zlib.crc32(part) != self._crc:
-                raise Corruption(f"{path}: chunk {self._number} of this snapshot, at offset {self.at}, is damaged")
+                raise Corruption(f"{path}: chunk {self._number} of this snapshot, at offset {self.at}, is corrupted")
         elif stage == "end":
             if part != self._digest.digest():
-                raise Corruption(f"{path}: the digest of this snapshot does not fit")
+                raise Corruption(f"{path}: the digest of this snapshot does not match")
         elif len(part) < self.needs:
-            raise Corruption(f"{path}: this snapshot is cut short")
+            raise Corruption(f"{path}: this snapshot is truncated")
         self._digest.update(part)
         self.at += len(part)
         if stage == "header":
             magic, version, self.cell_id, self.slot, crc = _HEADER.unpack(part)
             if magic != _MAGIC or crc != zlib.crc32(part[:-4]):
-                raise Corruption(f"{path}: the header of this snapshot is damaged")
+                raise Corruption(f"{path}: the header of this snapshot is corrupted")
             if version > FORMAT_VERSION:
                 raise ForeignSnapshot(f"{path} was written by a newer synod (snapshot format {version})")
             self._next("head", _CHUNK.size)
         elif stage == "head":
             length, self._crc = _CHUNK.unpack(part)
             if length > CHUNK_BYTES_MAX:
-                raise Corruption(f"{path}: chunk {self._number} of this snapshot, at offset {self.at}, is damaged")
+                raise Corruption(f"{path}: chunk {self._number} of this snapshot, at offset {self.at}, is corrupted")
             self._next("chunk" if length else "end", length or _DIGEST_BYTES)
         elif stage == "chunk":
             self._number += 1
@@ -198,7 +198,7 @@ class StreamCheck:
             at += size
         del rest[:at]
         if check.whole and rest:
-            raise Corruption(f"{self.path}: the digest of this snapshot does not fit")
+            raise Corruption(f"{self.path}: the digest of this snapshot does not match")
 
     def require_complete(self) -> None:
         """Check that the file is complete.
@@ -207,7 +207,7 @@ class StreamCheck:
             Corruption: it is not.
         """
         if not self.check.whole:
-            raise Corruption(f"{self.path}: this snapshot is cut short")
+            raise Corruption(f"{self.path}: this snapshot is truncated")
 
 
 class SnapshotReader:
@@ -233,7 +233,7 @@ class SnapshotReader:
         self._path = path
         self._start = start
         if size - start < _HEADER.size + _CHUNK.size + _DIGEST_BYTES:
-            raise Corruption(f"{path}: this snapshot is cut short")
+            raise Corruption(f"{path}: this snapshot is truncated")
         header = self._check()
         self.cell_id, self.slot = header.cell_id, header.slot
 
@@ -254,7 +254,7 @@ class SnapshotReader:
             if chunk:
                 yield chunk
         if self._read(check.at, 1):
-            raise Corruption(f"{self._path}: the digest of this snapshot does not fit")
+            raise Corruption(f"{self._path}: the digest of this snapshot does not match")
 
 
 def parse_snapshot(data: bytes | bytearray, cell_id: bytes, path: str) -> tuple[Slot, list[bytes]]:

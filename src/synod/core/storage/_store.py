@@ -108,9 +108,11 @@ class Store:
             )
             if self.identity.has_log and self._log.empty:
                 advice = (
-                    "restore the cell from a backup" if identity.began_alone else "replace the replica from its peers"
+                    "Restore the cell from a backup"
+                    if identity.began_alone
+                    else "Replace the replica with `synod member replace`"
                 )
-                raise Corruption(f"{directory}: the log with this replica's promises is gone; {advice}")
+                raise Corruption(f"{directory}: the log with this replica's promises is gone. {advice}")
             self._unusable: dict[Slot, str] = {}
             self._determine_floor()
             self._recover()
@@ -176,22 +178,25 @@ class Store:
             StorageError: the disk failed.
         """
         if not fs.exists(directory):
-            raise DataDirError(f"{directory} does not exist; `synod format CONFIG` makes and formats it, once")
+            raise DataDirError(
+                f"{directory} does not exist. For a new replica, run `synod format CONFIG` once to create it"
+            )
         identity = load_identity(fs, directory)
         if identity.cell_id != cell_id:
             raise DataDirError(
-                f"{directory} belongs to the cell {identity.cell_id}, the config names the cell {cell_id}; "
-                f"check data_dir and cell_id"
+                f"{directory} belongs to the cell {identity.cell_id}, but the config is for the cell {cell_id}. Check "
+                "data_dir and cell_id"
             )
         if identity.replica_id != replica_id:
             raise DataDirError(
-                f"{directory} belongs to replica {identity.replica_id}, the config is that of replica {replica_id}; "
-                f"check data_dir and id"
+                f"{directory} belongs to replica {identity.replica_id}, but the config is for replica {replica_id}. "
+                "Check data_dir and id"
             )
         if incarnation is not None and identity.incarnation != incarnation:
             raise DataDirError(
-                f"{directory} belongs to incarnation {identity.incarnation} of replica {replica_id}, the config says "
-                f"{incarnation}; a new incarnation needs an empty directory: move the old one away, and format again"
+                f"{directory} belongs to incarnation {identity.incarnation} of replica {replica_id}, but the config "
+                f"is for incarnation {incarnation}. A new incarnation needs an empty directory. Move the old "
+                "directory away, and format again"
             )
         require_not_rolled_back(fs, directory)
         return cls(fs, directory, identity, options or StoreOptions())
@@ -239,8 +244,8 @@ class Store:
             slot, chunks = 0, []
         if slots and not foreign and self._log.empty and slots[-1] > self.identity.configuration.begins_at:
             raise Corruption(
-                f"{self._directory}: there is a snapshot of slot {slots[-1]}, and the log with this replica's promises "
-                f"is gone; replace the replica from its peers"
+                f"{self._directory}: there is a snapshot of slot {slots[-1]}, but the log with this replica's "
+                "promises is gone. Replace the replica with `synod member replace`"
             )
         if slots:
             lost = self._log.missing_upto(slot)
@@ -251,19 +256,23 @@ class Store:
             if not lost:
                 return chunks, slot, 0, warnings
             if foreign:
-                raise Corruption(f"{warnings[0]}, and no older one is complete; replace the replica from its peers")
+                raise Corruption(
+                    f"{warnings[0]}, and no older snapshot is complete. Replace the replica with `synod member replace`"
+                )
             if self.identity.began_alone:
                 # Peers in the log joined later, and the list of members that includes them was in the lost state.
-                advice = "restore the cell from a backup"
+                advice = "Restore the cell from a backup"
                 if self._log.peers:
-                    advice = f"replace the replica from its peers; if none of them votes, {advice}"
-                raise Corruption(f"{warnings[0]}, and no older one is complete; {advice}")
-            warnings.append(f"{warnings[0]}, and no older one is complete; the peers are asked for the state")
+                    advice = (
+                        f"Replace the replica with `synod member replace`. If none of its peers votes, {advice.lower()}"
+                    )
+                raise Corruption(f"{warnings[0]}, and no older snapshot is complete. {advice}")
+            warnings.append(f"{warnings[0]}, and no older snapshot is complete; the state will be fetched from a peer")
             return chunks, slot, lost, warnings
         if self._log.trimmed or self._log.floor or self.identity.needs_snapshot:
             raise Corruption(
-                f"{self._directory}: the log continues a snapshot, and there is none; "
-                f"replace the replica from its peers"
+                f"{self._directory}: the log continues from a snapshot that is missing. Replace the replica with "
+                "`synod member replace`"
             )
         return [], 0, 0, warnings
 
@@ -386,7 +395,7 @@ class Store:
 
     def _require_alive(self) -> None:
         if self._dead is not None:
-            raise StorageError(f"the disk failed before ({self._dead}); the replica must stop")
+            raise StorageError(f"the disk failed earlier ({self._dead}), so the replica must stop")
 
     # -- snapshots -----------------------------------------------------------------------------------------
 
@@ -556,7 +565,7 @@ class Store:
             if but is not None and isinstance(failure, but):
                 raise
             self._dead = str(failure)
-            raise StorageError(f"{failure}; the replica must start again from what is there") from failure
+            raise StorageError(f"{failure}. Restart the replica to recover from the data on its disk") from failure
 
     def transfer_abort(self) -> None:
         """Delete the received part of a peer's snapshot, and free its disk space before returning."""

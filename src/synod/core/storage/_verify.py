@@ -53,7 +53,7 @@ def verify_directory(fs: FileSystem, directory: str, look: Callable[[Iterator[by
     if not fs.exists(directory):
         raise DataDirError(f"{directory} does not exist")
     if not fs.exists(join(directory, IDENTITY)):
-        raise DataDirError(f"{directory} is no data directory of a replica: it has no {IDENTITY}")
+        raise DataDirError(f"{directory} is not a replica's data directory: it has no {IDENTITY}")
     lock = fs.lock(join(directory, LOCK))
     try:
         return _verify(fs, directory, look)
@@ -114,5 +114,5 @@ def _verify(fs: FileSystem, directory: str, look: Callable[[Iterator[bytes]], ob
             f"{directory}: the log does not reach back to the snapshot of slot {max(report.snapshots)}"
         )
     if not stored and (log.trimmed or log.floor or identity.needs_snapshot):
-        report.damage.append(f"{directory}: the log continues a snapshot, and there is none")
+        report.damage.append(f"{directory}: the log continues from a snapshot that is missing")
     return report

@@ -108,7 +108,9 @@ def page_routes(authorize: Authorize, shared: DashboardState) -> list[Route]:
             return PlainTextResponse(f"{view}\n", 403)
         encoded = await _answer(request.path_params["name"], request, view, shared)
         if encoded is None:
-            return JSONResponse({"error": "there is no such znode, or your login may not read it"}, 404, HEADERS)
+            return JSONResponse(
+                {"error": "the znode does not exist, or you do not have permission to read it"}, 404, HEADERS
+            )
         headers = {**HEADERS, "ETag": encoded.tag, "X-Time": str(view.wall_ms)}
         headers["X-Chroot"] = "understood"  # an older replica ignores the parameter, and would show another environment
         headers["X-Readable"] = json.dumps(view.status["readable"])
