@@ -49,7 +49,7 @@ take_priority()
 
 def _is_about_the_test(record: logging.LogRecord) -> bool:
     """Embedded cells outlive tests, and report a busy machine from their threads into the log of whichever test is running."""
-    return record.threadName == "MainThread" or not record.getMessage().startswith("the event loop stood still")
+    return record.threadName == "MainThread" or not record.getMessage().startswith("the event loop stalled")
 
 
 logging.getLogger("synod.server").addFilter(_is_about_the_test)

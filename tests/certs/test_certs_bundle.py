@@ -67,7 +67,7 @@ def test_every_machine_gets_what_it_needs(bundle: Bundle, tmp_path: Path) -> Non
         assert identities[-1].names == {replica_uri(bundle.cell_id, machine.id)}
         for host in (machine.host, "localhost", "127.0.0.1"):
             demand_host(files, host)
-        with pytest.raises(CertError, match=r"replica.pem is not for db9.example.com: .*--name db9.example.com"):
+        with pytest.raises(CertError, match=r"replica.pem is not valid for db9.example.com. .*--name db9.example.com"):
             demand_host(files, "db9.example.com")
     greet(identities[0].client, identities[1].peers)
     greet(login(bundle, "admin"), identities[2].server, host="fd00::3")

@@ -40,7 +40,7 @@ def test_a_client_needs_no_certificate_and_a_replica_does(tmp_path: Path) -> Non
     stranger.check_hostname = False
     _, accepted = greet(stranger, identity.server)
     assert names_of(accepted) == frozenset()
-    assert "shows no certificate" in meet(stranger, identity.peers)
+    assert "presented no certificate" in meet(stranger, identity.peers)
 
 
 def test_a_client_of_tls_1_2_is_served(tmp_path: Path) -> None:
@@ -56,15 +56,15 @@ def test_a_client_of_tls_1_2_is_served(tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     ("made", "sentence"),
     [
-        ({"signer": "other"}, "ca.pem did not sign .*replica.pem: copy the cell's ca.pem to every machine"),
+        ({"signer": "other"}, "ca.pem did not sign .*replica.pem. Copy the cell's ca.pem to every machine"),
         ({"usage": "user"}, "replica.pem cannot be used as a server certificate"),
         (
             {"days": -2, "begins": NOW - timedelta(days=9)},
-            f"replica.pem expired on {NOW - timedelta(days=2):%Y-%m-%d}: run `synod certs renew` where the CA is",
+            f"replica.pem expired on {NOW - timedelta(days=2):%Y-%m-%d}. Run `synod certs renew` on the machine with the CA",
         ),
         (
             {"begins": NOW + timedelta(days=2)},
-            f"is valid from {NOW + timedelta(days=2):%Y-%m-%d %H:%M} UTC, but this machine's clock says .*: set the clock",
+            f"is valid from {NOW + timedelta(days=2):%Y-%m-%d %H:%M} UTC, but this machine's clock says .*. Correct the clock",
         ),
     ],
     ids=["wrong CA", "usage", "expired", "not yet valid"],
@@ -135,7 +135,7 @@ def test_each_side_says_what_the_other_did_wrong(tmp_path: Path) -> None:
     """The log of either machine leads to the mistake."""
     ours, theirs = load(replica_files(tmp_path / "1")), load(replica_files(tmp_path / "2", signer="new", trusted="new"))
     assert meet(ours.client, theirs.peers) == (
-        "replica 2 has a certificate that ca.pem did not sign: copy the cell's ca.pem to both machines"
+        "replica 2 has a certificate that ca.pem did not sign. Copy the cell's ca.pem to both machines"
     )
 
 
@@ -173,16 +173,22 @@ def rejected(files: Files, peer: Identity, *, dials: bool) -> tuple[str, str]:
     [
         (
             {"days": -2, "begins": NOW - timedelta(days=9)},
-            "replica 3 rejects our certificate because of its dates, but it is valid here: compare the two clocks",
             (
-                "replica 1 has a certificate that has expired: run `synod certs renew` where the CA is and copy the file "
-                "there, or set this machine's clock if that is wrong"
+                "replica 3 rejects our certificate because of its dates, but it is valid here. Compare the two "
+                "machines' clocks"
+            ),
+            (
+                "replica 1 has a certificate that has expired. Run `synod certs renew` on the machine with the CA, "
+                "and install the new file. If this machine's clock is wrong, correct the clock instead"
             ),
         ),
         (
             {"begins": NOW + timedelta(days=2)},
-            "replica 3 rejects our certificate, most likely because its clock is behind: compare the two clocks",
-            "replica 1 has a certificate that is not valid yet: compare the two clocks",
+            (
+                "replica 3 rejects our certificate, most likely because its clock is behind. Compare the two "
+                "machines' clocks"
+            ),
+            "replica 1 has a certificate that is not valid yet. Compare the two machines' clocks",
         ),
     ],
     ids=["ahead", "behind"],
@@ -201,11 +207,11 @@ def test_a_replica_needs_a_certificate_with_the_client_usage(tmp_path: Path) -> 
     with pytest.raises(CertError) as refused:
         load(files)
     assert str(refused.value) == (
-        f"{files.cert} cannot be used as a client certificate. Public CAs no longer issue certificates for both uses: "
-        "use `synod certs replica`"
+        f"{files.cert} cannot be used as a client certificate. A replica needs a certificate for both server and "
+        "client use, which public CAs no longer issue. Use `synod certs replica`"
     )
-    advice = "replicas use one of `synod certs replica`, clients one of `synod certs user`"
+    advice = "Issue certificates for replicas with `synod certs replica`, and for clients with `synod certs user`"
     assert rejected(files, load(replica_files(tmp_path / "3", 3)), dials=True) == (
-        f"replica 3 rejects our certificate, because it is not made for this use: {advice}",
-        f"replica 1 has a certificate that is not made for this use: {advice}",
+        f"replica 3 rejects our certificate, because it was issued for another purpose. {advice}",
+        f"replica 1 has a certificate that was issued for another purpose. {advice}",
     )

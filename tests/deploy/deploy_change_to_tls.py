@@ -163,7 +163,7 @@ def change_to_tls(replicas: list[Replica], cell_id: str) -> None:
         for changing in replicas:
             changing.replace_setting("accept_plain")
             changing.process.send_signal(signal.SIGHUP)
-            wait_for(lambda log=changing.log: "in plain text from now on: nothing" in log.read_text(), "a reload")
+            wait_for(lambda log=changing.log: "plaintext is now accepted from: nothing" in log.read_text(), "a reload")
             writer.goes_on()
     insecure.append([replica.metric("synod_insecure", tls) for replica in replicas])
     report(insecure=insecure, acknowledged=writer.acknowledged())

@@ -289,7 +289,7 @@ def test_a_service_recovers_by_itself_or_with_the_printed_commands(machines: Mac
     machines.on(ALONE, "find", "/var/lib/synod", "-mindepth", "1", "-delete")
     assert machines.on(ALONE, "systemctl", "start", "synod", check=False).returncode != 0
     log = machines.on(ALONE, "journalctl", "--unit=synod", "--output=cat").stdout
-    assert "/var/lib/synod holds no replica's data" in log
+    assert "/var/lib/synod contains no replica data" in log
     machines.here(*SYNOD, "restore", "monday.synod", "--bundle", "solo", cwd=tmp_path)
     assert "replica 1 runs" in install(bundle / f"{ALONE}.tar")
     assert machines.here(*SYNOD, "get", "/a", environment=login).stdout == "1\n"

@@ -55,7 +55,7 @@ async def test_a_bug_stops_the_replica_at_once(host, stopped, monkeypatch, where
         case "persisted":
             host._from_disk(host.persisted, 1, 0.001, 1)
     reason = await asyncio.wait_for(stopped, 30)
-    assert "a bug in synod: InvariantViolation('two and two are five'); nothing durable is lost" in reason
+    assert "a bug in synod: InvariantViolation('two and two are five'). No durable data was lost" in reason
 
 
 def test_a_bug_does_not_end_the_process_like_a_removal(tmp_path, monkeypatch) -> None:
@@ -135,7 +135,7 @@ async def test_an_incomplete_snapshot_is_skipped_for_the_one_before_it(tmp_path)
 
 
 @pytest.mark.parametrize(
-    ("field", "value"), [("slot", 2), ("slot", 7), ("configuration", b"")], ids=["earlier", "later", "no members"]
+    ("field", "value"), [("slot", 2), ("slot", 7), ("configuration", b"")], ids=["earlier", "later", "no member list"]
 )
 async def test_a_snapshot_with_a_wrong_head_is_skipped_for_the_one_before_it(tmp_path, capsys, field, value) -> None:
     """A bit has flipped before the checksums were made. With a later slot, chosen slots would never be applied."""

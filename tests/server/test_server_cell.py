@@ -434,8 +434,8 @@ def test_a_replica_without_room_abstains_and_says_so(tmp_path):
                     lambda: _fills(other, next(number)) and cell.status(full)["abstaining"], "the replica to abstain"
                 )
             said = cell.whole_output(full)
-            assert "this replica abstains until there is room: " in said
-            assert "no space left on the device; free some, acknowledged writes are safe" in said
+            assert "this replica stops voting until space is freed: " in said
+            assert "no space left on the device. Acknowledged writes are safe" in said
             assert http(cell.http_ports[full], "/readyz")[0] == 503
             assert http(cell.http_ports[full], "/healthz")[0] == 200
             # The replica disconnects its client, which moves to another one with its session.
@@ -454,7 +454,7 @@ def test_a_replica_without_room_abstains_and_says_so(tmp_path):
         assert cell.processes.running[full].poll() is None
         subprocess.run(["mount", "-o", "remount,size=96m", str(disk)], check=True)
         wait_for(lambda: not cell.status(full)["abstaining"], "a replica that takes part again")
-        assert "there is room on the disk again: this replica takes part again" in cell.whole_output(full)
+        assert "disk space is available again; this replica resumes voting" in cell.whole_output(full)
         with BlockingCell(host(cell, full)) as other:
             assert {"before", "after"} <= set(other.children("/"))
         # It counts for the quorum again: the cell works without the other follower.

@@ -46,7 +46,7 @@ class HandRing:
     def start(self, fd: int, offset: int) -> None:
         if self.refuses:
             self.refuses = False
-            raise StorageError("the kernel refuses a write to the log: Cannot allocate memory")
+            raise StorageError("the kernel rejected a write to the log: Cannot allocate memory")
         self.started.append((fd, offset, self.added))
         self.added = b""
 
@@ -231,7 +231,7 @@ def test_the_thread_owns_the_store_while_it_writes_a_snapshot(disk, loop, ring):
     ("result", "said"),
     [
         (-errno.EIO, "Input/output error; writes since the last sync may be lost"),
-        (512, "only 512 of 4096 bytes were taken"),
+        (512, "only 512 of 4096 bytes were written"),
     ],
 )
 def test_a_failed_write_stops_the_disk(disk, loop, ring, result, said):
@@ -245,7 +245,7 @@ def test_a_failed_write_stops_the_disk(disk, loop, ring, result, said):
     assert len(ring.started) == 1
     disk.submit(write(4))
     assert len(ring.started) == 1
-    assert "the disk failed before" in loop.failures[-1]
+    assert "the disk failed earlier" in loop.failures[-1]
 
 
 def test_a_write_that_the_kernel_refuses_stops_the_disk(disk, loop, ring, directory):

@@ -65,10 +65,10 @@ def test_an_unformatted_directory_is_not_formatted_by_serving(tmp_path, document
     """A replica that lost its directory must not start with an empty one, because it may have made promises."""
     config = write_config(tmp_path / "replica.toml", document)
     said = refused(config)
-    assert "does not exist; `synod format CONFIG` makes and formats it, once" in said
+    assert "does not exist. For a new replica, run `synod format CONFIG` once" in said
     (tmp_path / "data").mkdir()
     said = refused(config)
-    assert "is not formatted; `synod format CONFIG` does this, once per directory" in said
+    assert "is not formatted. For a new replica, run `synod format CONFIG` once" in said
     assert list((tmp_path / "data").iterdir()) == []
 
 
@@ -77,12 +77,12 @@ def test_a_directory_is_formatted_once(formatted):
     before = contents(formatted.parent)
     done = synod("format", str(formatted))
     assert done.returncode == 2
-    assert "is formatted already; delete it first" in sentence(done.stderr)
+    assert "is already formatted. If you do not need its data, delete" in sentence(done.stderr)
     assert contents(formatted.parent) == before
     (formatted.parent / "data" / "identity.json").rename(formatted.parent / "data" / "thesis.txt")
     done = synod("format", str(formatted))
     assert done.returncode == 2
-    assert "is not empty (thesis.txt is in it)" in sentence(done.stderr)
+    assert "is not empty (it contains thesis.txt)" in sentence(done.stderr)
 
 
 def test_a_directory_of_another_replica_is_refused(formatted, document):
@@ -91,15 +91,15 @@ def test_a_directory_of_another_replica_is_refused(formatted, document):
     peers[0]["address"] = f"127.0.0.1:{free_ports(1)[0]}"
     write_config(formatted, {**document, "id": 2, "peers": peers})
     said = refused(formatted)
-    assert "belongs to replica 1, the config is that of replica 2; check data_dir and id" in said
+    assert "belongs to replica 1, but the config is for replica 2. Check data_dir and id" in said
 
 
 def test_a_directory_of_another_cell_is_refused(formatted, document):
     """The log of another cell must not be used."""
     write_config(formatted, {**document, "cell_id": OTHER_CELL})
     said = refused(formatted)
-    assert f"belongs to the cell {document['cell_id']}, the config names the cell {OTHER_CELL}" in said
-    assert "check data_dir and cell_id" in said
+    assert f"belongs to the cell {document['cell_id']}, but the config is for the cell {OTHER_CELL}" in said
+    assert "Check data_dir and cell_id" in said
 
 
 def _identity(config: Path, **changes: object) -> None:
@@ -113,14 +113,14 @@ def test_a_directory_of_a_newer_version_is_refused(formatted):
     """An older version cannot know what a newer one wrote."""
     _identity(formatted, format=2)
     said = refused(formatted)
-    assert "was written by a newer synod (format 2, this one knows 1); start the newer version" in said
+    assert "was written by a newer synod (format 2; this version supports 1). Start the newer version" in said
 
 
 def test_a_damaged_identity_is_refused(formatted):
     """The checksum detects a changed digit."""
     path = formatted.parent / "data" / "identity.json"
     path.write_text(path.read_text().replace('"replica_id": 1', '"replica_id": 3'))
-    assert "its checksum does not fit" in refused(formatted)
+    assert "its checksum does not match" in refused(formatted)
 
 
 @pytest.fixture
@@ -156,7 +156,7 @@ def test_a_directory_that_is_not_writable_is_refused(shared_directory):
         said = refused(config, **without_privileges())
     finally:
         (shared_directory / "data").chmod(0o755)
-    assert "is not writable: Permission denied; run the replica as the owner of the directory" in said
+    assert "is not writable: Permission denied. Run the replica as the owner of the directory" in said
 
 
 @pytest.mark.requires("root")
@@ -185,7 +185,7 @@ def test_a_directory_of_a_running_replica_is_refused(tmp_path):
         boot = (tmp_path / "data" / "boot.json").read_bytes()
         said = refused(config)
         assert running.process is not None
-        assert f"is in use by a running process (pid {running.process.pid}); stop it first" in said
+        assert f"is in use by a running process (pid {running.process.pid}). Stop that process first" in said
         assert (tmp_path / "data" / "identity.json").read_bytes() == identity
         assert (tmp_path / "data" / "boot.json").read_bytes() == boot
         assert says_ok(running.client_port)
@@ -230,37 +230,37 @@ WRONG = [
     ("peers", None, "[[peers]] is missing"),
     ("peers.address", None, "the key peers.address is missing"),
     ("peers.id", None, "the key peers.id is missing"),
-    ("id", "1", "id is a whole number from 1 to 255, not '1'"),
-    ("id", True, "id is a whole number from 1 to 255, not True"),
-    ("id", 0, "id is a whole number from 1 to 255, not 0"),
+    ("id", "1", "id must be an integer from 1 to 255, got '1'"),
+    ("id", True, "id must be an integer from 1 to 255, got True"),
+    ("id", 0, "id must be an integer from 1 to 255, got 0"),
     ("id", 7, "[[peers]] does not list this replica's own id 7"),
     ("cell_id", 5, "cell_id is a string, not 5"),
     ("cell_id", "mine", "cell_id"),
     ("data_dir", 5, "data_dir is a string, not 5"),
-    ("listen", 5, "listen is a section"),
+    ("listen", 5, "listen must be a section"),
     ("listen.client", 2181, "listen.client is a string, not 2181"),
     ("listen.client", "2181", "listen.client is HOST:PORT, not '2181'"),
     ("listen.client", "127.0.0.1:65536", "listen.client is HOST:PORT"),
     ("peers", "127.0.0.1:1", "[[peers]]"),
-    ("peers", [5], "[[peers]] holds tables with id and address"),
-    ("reads", "dirty", 'reads is "linearizable" or "sequential", not \'dirty\''),
-    ("session", 5, "session is a section"),
-    ("session.timeout_ms_min", 4.5, "session.timeout_ms_min is a whole number"),
-    ("session.timeout_ms_min", 90_000, "session.timeout_ms_min is larger than session.timeout_ms_max"),
+    ("peers", [5], "[[peers]] entry must be a table with id and address"),
+    ("reads", "dirty", 'reads must be "linearizable" or "sequential", got \'dirty\''),
+    ("session", 5, "session must be a section"),
+    ("session.timeout_ms_min", 4.5, "session.timeout_ms_min must be an integer"),
+    ("session.timeout_ms_min", 90_000, "session.timeout_ms_min must not be larger than session.timeout_ms_max"),
     ("limits.outstanding", "many", "limits.outstanding is a whole number"),
-    ("timing.election_timeout_ms", 200, "timing.election_timeout_ms is less than three times timing.heartbeat_ms"),
+    ("timing.election_timeout_ms", 200, "timing.election_timeout_ms must be at least three times timing.heartbeat_ms"),
     ("tls", {"certificate": "x"}, "unknown key tls.certificate; known are ca, cert, key"),
     ("tls", {"ca": "x", "cert": "y"}, "the key tls.key is missing"),
-    ("listen.client", "0.0.0.0:2181", "listen.client = 0.0.0.0:2181 is reachable from other machines: create"),
+    ("listen.client", "0.0.0.0:2181", "listen.client = 0.0.0.0:2181 is reachable from other machines, which requires TLS. Create"),
     ("listen.client", "[::]:2181", "listen.client = [::]:2181 is reachable from other machines"),
     ("listen.http", "192.0.2.7:80", "listen.http = 192.0.2.7:80 is reachable from other machines"),
     ("listen.peer", "replica.example:80", "listen.peer = replica.example:80 is reachable from other machines"),
-    ("peers.address", "192.0.2.7:80", "peers.address = 192.0.2.7:80 is another machine"),
-    ("insecure", 1, "insecure is true or false, not 1"),
+    ("peers.address", "192.0.2.7:80", "peers.address = 192.0.2.7:80 is on another machine"),
+    ("insecure", 1, "insecure must be true or false, got 1"),
     ("accept_plain", ["peers"], "accept_plain needs `tls`"),
-    ("accept_plain", "peers", 'accept_plain is a list of "peers" and "clients", not \'peers\''),
+    ("accept_plain", "peers", 'accept_plain must be a list of "peers" and "clients", got \'peers\''),
     ("advertise", {"peer": "x:1"}, "unknown key advertise.peer; known are client, http"),
-    ("advertise", {"http": "0.0.0.0:80"}, "advertise.http = 0.0.0.0:80 cannot be called: name the machine"),
+    ("advertise", {"http": "0.0.0.0:80"}, "cannot connect to advertise.http = 0.0.0.0:80. Use"),
 ]
 
 
@@ -298,7 +298,7 @@ def test_a_config_that_cannot_be_read_is_refused(tmp_path):
 
 def test_a_setting_that_cannot_be_used_is_refused(formatted):
     """`--set` follows the same rules as the file."""
-    assert "--set wants KEY=VALUE" in refused(formatted, "session.timeout_ms_min")
+    assert "--set expects KEY=VALUE" in refused(formatted, "session.timeout_ms_min")
     assert "unknown key sesion; known are" in refused(formatted, "sesion.timeout_ms_min=1000")
     assert "--set id.x: id is not a section" in refused(formatted, "id.x=5")
 
@@ -332,4 +332,4 @@ def test_a_data_directory_that_was_deleted_is_a_danger(tmp_path):
     assert list(current_warnings(config, None, datetime.now(UTC), had_directory=has_directory(config))) == []
     (tmp_path / "identity.json").unlink()
     [said] = current_warnings(config, None, datetime.now(UTC), had_directory=True)
-    assert "run `synod member replace 1`" in said
+    assert "Run `synod member replace 1`" in said

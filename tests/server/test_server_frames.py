@@ -252,11 +252,11 @@ def test_repeated_abuse_is_logged_once(tmp_path):
                 with dial(port) as client:
                     client.sendall(b"GET / HTTP/1.1\r\n\r\n")
                     assert ends(client)
-        for said in ("malformed or oversize frames", "a peer connection is refused"):
+        for said in ("malformed or oversize frames", "rejected a peer connection"):
             wait_for(lambda said=said: lines_with(running, said), said)
         if time.monotonic() - began < host_module.WARNING_INTERVAL_S:
             assert len(lines_with(running, "malformed or oversize frames")) == 1
-            assert len(lines_with(running, "a peer connection is refused")) == 1
+            assert len(lines_with(running, "rejected a peer connection")) == 1
         assert says_ok(running.client_port)
 
 
@@ -268,7 +268,7 @@ def test_too_many_connections_are_turned_away(tmp_path):
         for _ in range(20):
             with dial(running.client_port) as client:
                 assert turned_away(client)
-        told = lines_with(running, "too many connections (5); 127.0.0.1 is turned away")
+        told = lines_with(running, "too many connections (5); rejected the client at 127.0.0.1")
         assert len(told) == 1 or (told and time.monotonic() - began > host_module.WARNING_INTERVAL_S)
         for client in inside:
             client.sendall(frame(struct.pack(">ii", -2, PING)))
@@ -308,7 +308,7 @@ def test_a_client_that_does_not_read_is_closed(tmp_path):
             with contextlib.suppress(ConnectionError):
                 for _ in range(100):
                     client.sendall(get)
-            wait_for(lambda: lines_with(running, "does not read its replies; its connection is closed"), "a word of it")
+            wait_for(lambda: lines_with(running, "does not read its responses"), "a word of it")
             came = 0
             with contextlib.suppress(ConnectionError):
                 while more := client.recv(1 << 20):
@@ -517,7 +517,7 @@ async def test_clients_are_limited_by_the_number_of_descriptors(server, monkeypa
         assert descriptors.connections_max(20_000) == 512
         raise_open_files_limit()
         assert descriptors.connections_max(20_000) == 3_072
-    assert "at most 3072 clients can be connected here, not 20000" in caplog.text
+    assert "allows only 3072 client connections instead of 20000" in caplog.text
     assert descriptors.connections_max(5) == 5
     monkeypatch.setattr(server.host.clients, "_connections_max", 1)
     loop, port = asyncio.get_running_loop(), server.config.client.port
@@ -539,7 +539,7 @@ async def test_a_malformed_frame_is_logged(server, caplog):
         writer.close()
         until = time.monotonic() + PATIENCE_S
         # A busy machine also logs that the event loop stood still.
-        while not (told := [said for said in warned(caplog) if "stood still" not in said]):
+        while not (told := [said for said in warned(caplog) if "event loop stalled" not in said]):
             assert time.monotonic() < until, "there is no warning in the log"
             await asyncio.sleep(0.005)
     assert told == ["1 connections were closed for malformed or oversize frames"]

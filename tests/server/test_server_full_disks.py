@@ -52,7 +52,7 @@ def test_with_a_majority_full_the_cell_reads_and_says_why_it_does_not_write(tmp_
         written = fill(cell)
         for number in (1, 2):
             assert cell.status(number)["abstaining"]
-            assert "this replica abstains until there is room: " in cell.whole_output(number)
+            assert "this replica stops voting until space is freed: " in cell.whole_output(number)
         assert not cell.status(0)["abstaining"]
         # A replica whose disk was full first may have missed the last writes, and cannot store them now.
         reading = wait_for(lambda: reading_replicas(cell), "reads at the leader and at the replica with room")
@@ -128,7 +128,7 @@ def test_a_start_without_room_fails_with_a_reason_and_loses_nothing(tmp_path):
                 pass
         done = synod("serve", str(running.config))
         assert done.returncode == 3
-        assert "no space left on the device; free some, acknowledged writes are safe" in sentence(done.stderr)
+        assert "no space left on the device. Acknowledged writes are safe" in sentence(done.stderr)
         ballast.unlink()
         running.start()
         with BlockingCell(running.hosts) as cell:

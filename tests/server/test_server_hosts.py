@@ -147,17 +147,17 @@ def test_an_id_may_be_that_of_the_host(tmp_path, monkeypatch) -> None:
 @pytest.mark.parametrize(
     ("head", "listen", "peer", "said"),
     [
-        (f"{TLS}\ninsecure = true", EVERYWHERE, "db1:7101", "insecure = true means plain text, and `tls` is set"),
+        (f"{TLS}\ninsecure = true", EVERYWHERE, "db1:7101", "insecure = true and `tls` cannot be combined"),
         (
             "",
             'client = "127.0.0.1:1", peer = "127.0.0.1:2", http = "0.0.0.0:3"',
             "127.0.0.1:2",
             "is reachable from other",
         ),
-        (TLS, 'client = "db1:2181", peer = "0.0.0.0:7101"', "db1:7101", "listen.client = db1:2181 is a name"),
-        (TLS, EVERYWHERE, "0.0.0.0:7101", "peers.address = 0.0.0.0:7101 cannot be called: name the machine"),
+        (TLS, 'client = "db1:2181", peer = "0.0.0.0:7101"', "db1:7101", "listen.client = db1:2181 is a host name"),
+        (TLS, EVERYWHERE, "0.0.0.0:7101", "cannot connect to peers.address = 0.0.0.0:7101. Use"),
         (TLS, EVERYWHERE, "10.0.0:7101", "peers.address is HOST:PORT, not '10.0.0:7101'"),
-        ("", 'client = "127.0.0.1:1", peer = "127.0.0.1:2"', "db1:7101", "peers.address = db1:7101 is another machine"),
+        ("", 'client = "127.0.0.1:1", peer = "127.0.0.1:2"', "db1:7101", "peers.address = db1:7101 is on another machine"),
     ],
 )
 def test_a_config_that_cannot_work_is_refused(tmp_path, head, listen, peer, said) -> None:
@@ -196,7 +196,7 @@ def test_a_key_below_a_section_is_explained(tmp_path) -> None:
     with path.open("a") as end:
         end.write('accept_plain = ["peers"]\n')
     with pytest.raises(
-        ConfigError, match=r"unknown key peers\.accept_plain.*accept_plain stands above the first section"
+        ConfigError, match=r"unknown key peers\.accept_plain.*Move accept_plain above the first section"
     ):
         load_config(str(path))
 
@@ -204,7 +204,7 @@ def test_a_key_below_a_section_is_explained(tmp_path) -> None:
 def test_an_option_cannot_make_a_replica_insecure(tmp_path) -> None:
     """`--set` cannot allow plain text, because the config would not show it."""
     config(tmp_path, f"id = 1\n{TLS}", EVERYWHERE)
-    with pytest.raises(ConfigError, match="--set cannot make a replica insecure"):
+    with pytest.raises(ConfigError, match="insecure cannot be enabled with --set"):
         load_config(str(tmp_path / "synod.toml"), ["insecure=true"])
 
 

@@ -86,11 +86,11 @@ async def test_each_route_demands_its_login(web) -> None:
         for path in ("/metrics", "/status"):
             status, text = await web.ask(login, path)
             assert status == (200 if is_known else 401), (login, path)
-            assert is_known or text.startswith("the cell requires a login, and this request has none that is valid: ")
+            assert is_known or text.startswith("the cell requires a login, and this request has no valid credentials. ")
         status, said = await web.operate(login)
         assert status == {"admin": 200, "app": 403, "token": 403}.get(login, 401), login
         assert login == "admin" or "auth.operators" in said["error"]
-    assert "CN=app,O=prod is no operator of this cell" in (await web.operate("app"))[1]["error"]
+    assert "CN=app,O=prod is not an operator of this cell" in (await web.operate("app"))[1]["error"]
 
 
 async def test_an_invalid_authorization_is_no_login(web) -> None:
@@ -114,8 +114,8 @@ async def test_plain_text_is_answered_with_what_to_do(web, caplog) -> None:
     """A request in plain text is refused with the hint to use https, also one of a probe."""
     status, text = await web.ask(None, "/healthz")
     assert status == 400
-    assert text == "the client at 127.0.0.1 uses plain text, but this port accepts only TLS: use https://\n"
-    assert "a client is refused: the client at 127.0.0.1 uses plain text" in caplog.text
+    assert text == "the client at 127.0.0.1 uses plaintext, but this port accepts only TLS. Use https://\n"
+    assert "rejected a client: the client at 127.0.0.1 uses plaintext" in caplog.text
 
 
 async def test_a_cell_that_changes_to_tls_can_be_watched_in_plain_text(tmp_path) -> None:
@@ -174,6 +174,6 @@ async def test_idle_connections_are_closed_and_limited(tmp_path, monkeypatch, ca
         monkeypatch.setattr("synod.server._https.GREETING_S", 60)
         kept = [await call(web.port, None) for _ in range(2)]
         assert await answer_to(web.port, web.context("nobody"), b"GET /healthz HTTP/1.0\r\n\r\n") == b""
-        assert "another one is turned away" in caplog.text
+        assert "rejected a new connection" in caplog.text
         for _, writer in kept:
             await close(writer)

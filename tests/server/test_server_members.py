@@ -27,6 +27,7 @@ NO_LEADER = (
     "or there is none;",
     "is available. Nothing was changed",
     "does not lead; ask replica",
+    "is not the leader. Send the request to replica",
     "does not serve yet",
     "would have no quorum that is connected",  # it has just been elected, and not heard the others yet
 )
@@ -221,7 +222,7 @@ def test_unknown_addresses_are_left_to_be_filled_in(
     text = joining_config(member, first, known, load_config(str(template)), client=client, http=http)
     left = [line for line in text.splitlines() if "PORT" in line]
     assert left == [
-        f'{key} = "127.0.0.1:PORT"  # fill in: the cell does not know it, and --{key} did not say it' for key in missing
+        f'{key} = "127.0.0.1:PORT"  # fill in the port: --{key} was not given' for key in missing
     ]
     made = tmp_path / "replica-2.toml"
     made.write_text(text)
@@ -293,7 +294,7 @@ def test_a_replica_that_was_removed_while_it_was_away_ends_for_good(cell: Cell) 
     process = cell.processes.running[gone - 1]
     assert process is not None
     assert process.wait(PATIENCE_S) == 1
-    assert f"refuses this one: replica {gone} was removed from this cell" in cell.whole_output(gone - 1)
+    assert f"rejected this replica: replica {gone} was removed from this cell" in cell.whole_output(gone - 1)
     cell.processes.running[gone - 1] = None
 
 
@@ -400,8 +401,8 @@ def test_a_refused_change_changes_nothing(cell: Cell) -> None:
     for arguments, code, said in (
         (("add", "2", "127.0.0.1:7999"), 1, "replica 2 is already a member"),
         (("add", "9", taken), 1, f"replica 2 is at {taken}; two replicas cannot share an address"),
-        (("add", "9", "10.0.0.1:7999"), 2, "is another machine"),
-        (("add", "300", "127.0.0.1:7999"), 2, "an id is a whole number from 1 to 255, not 300"),
+        (("add", "9", "10.0.0.1:7999"), 2, "is on another machine"),
+        (("add", "300", "127.0.0.1:7999"), 2, "id must be an integer from 1 to 255, got 300"),
         (("add", "9", "nowhere"), 2, "HOST:PORT"),
         (("promote", "9"), 1, "there is no replica 9 in this cell; its members are 1, 2, 3"),
         (("promote", "2"), 1, "replica 2 is already a voter"),

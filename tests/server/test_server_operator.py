@@ -71,7 +71,7 @@ def test_a_follower_cannot_transfer_leadership(cell):
     now = leader(cell)
     other = (now + 1) % 3
     status, answer = post(cell, other, **{"Content-Type": "application/json"})
-    assert (status, answer["error"]) == (409, f"replica {other + 1} does not lead; ask replica {now + 1}")
+    assert (status, answer["error"]) == (409, f"replica {other + 1} is not the leader. Send the request to replica {now + 1}")
     assert leader(cell) == now
 
 
@@ -79,10 +79,10 @@ def test_a_follower_cannot_transfer_leadership(cell):
     ("headers", "body", "said"),
     [
         ({"Content-Type": "text/plain"}, b"{}", "application/json"),
-        ({"Content-Type": "application/json", "Host": "evil.example"}, b"{}", "by its address"),
+        ({"Content-Type": "application/json", "Host": "evil.example"}, b"{}", "the replica's own address"),
         ({"Content-Type": "application/json"}, b"[", "a JSON object"),
         ({"Content-Type": "application/json"}, b"[]", "a JSON object"),
-        ({"Content-Type": "application/json"}, b" " * 70_000, "at most"),
+        ({"Content-Type": "application/json"}, b" " * 70_000, "must not exceed"),
     ],
 )
 def test_what_a_web_page_could_send_is_refused(cell, headers, body, said):

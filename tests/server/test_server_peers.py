@@ -263,4 +263,4 @@ async def test_consensus_on_the_bulk_connection_is_refused() -> None:
     connection.data_received(struct.pack(">I", 6) + b"\x45chunk")
     assert not refused
     connection.data_received(struct.pack(">I", 5) + b"\x04vote")
-    assert refused == ["a message of consensus, kind 4, came on the bulk connection"]
+    assert refused == ["a consensus message of kind 4 arrived on the bulk connection"]

@@ -22,7 +22,7 @@ def test_ports_are_free_consecutive_and_not_excluded() -> None:
                 range(begin + 7, begin + 15),
                 range(begin + 16, begin + 24),
             )
-        with pytest.raises(UserError, match=f"no 10 free ports in a row on 127.0.0.1 from {begin} to {begin + 23}"):
+        with pytest.raises(UserError, match=f"no 10 consecutive free ports on 127.0.0.1 from {begin} to {begin + 23}"):
             free_ports(10, but=spoken_for, of=places)
     with pytest.raises(UserError, match="no 25 free ports"):
         free_ports(25, of=places)

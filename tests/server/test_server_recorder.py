@@ -145,7 +145,7 @@ def test_another_output_than_the_recorded_one_is_noticed(copy: Path) -> None:
     copy.write_bytes(data)
     done = replay(str(copy))
     assert done.differs is not None
-    assert "did not do what is recorded" in done.differs
+    assert "diverged from the recording" in done.differs
     assert synod("replay", str(copy)).returncode == 1
 
 
@@ -154,10 +154,10 @@ def test_another_output_than_the_recorded_one_is_noticed(copy: Path) -> None:
     ("what", "words"),
     [
         ("nothing", "cannot be read: No such file"),
-        ("another file", "is no recording of a replica"),
-        ("another format", "is a recording of format 6, and this version of synod reads format 5"),
-        ("another version", "was recorded by synod 0.0.9, and this is"),
-        ("a damaged one", "is damaged at byte"),
+        ("another file", "is not a replica recording"),
+        ("another format", "is a recording of format 6, but this version of synod reads format 5"),
+        ("another version", "was recorded by synod 0.0.9, but this is"),
+        ("a damaged one", "is corrupted at byte"),
         ("only a beginning", "is incomplete"),
     ],
 )

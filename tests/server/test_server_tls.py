@@ -103,7 +103,7 @@ async def test_a_peer_must_be_the_replica_that_its_certificate_names(tmp_path, m
 @pytest.mark.parametrize(
     ("how", "said"),
     [
-        ({"cell_id": OTHER_CELL}, f"shows a certificate of synod://{OTHER_CELL}/replica/2, and not of this cell"),
+        ({"cell_id": OTHER_CELL}, f"shows a certificate of synod://{OTHER_CELL}/replica/2, which does not belong to this cell"),
         ({"signer": "another"}, "has a certificate that ca.pem did not sign"),
     ],
     ids=["another cell", "another authority"],
@@ -123,7 +123,7 @@ async def test_a_users_certificate_is_not_accepted_from_a_peer(tmp_path, caplog)
     async with serving(tmp_path) as server:
         context = client_context(user_files(tmp_path / "user"))
         assert await answer_to(server.config.peer.port, context, framed(_peers.MAIN + hello(server, 2))) == b""
-        assert "shows a certificate of no replica, and not of this cell" in caplog.text
+        assert "presented a certificate of no replica, which does not belong to this cell" in caplog.text
 
 
 @pytest.mark.requires("pure")
@@ -133,7 +133,7 @@ async def test_a_replica_in_plain_text_is_refused_and_told_why(tmp_path, monkeyp
         judged = listening_for_hellos(server, monkeypatch)
         told = await answer_to(server.config.peer.port, None, framed(_peers.MAIN + hello(server, 2)))
         assert told[4:] == b"Rit accepts only TLS: add `tls` to this replica's config"
-        assert "the replica at 127.0.0.1 uses plain text: add `tls` to its config, or set `accept_plain`" in caplog.text
+        assert "the replica at 127.0.0.1 does not use TLS. Add `tls` to its config, or set `accept_plain`" in caplog.text
         assert judged == []
 
 
@@ -160,7 +160,7 @@ async def impostor(context: ssl.SSLContext | None, answer: bytes) -> AsyncIterat
 async def test_an_impostor_at_a_peers_address_cannot_stop_a_replica(tmp_path, caplog, id_) -> None:
     """An impostor at a peer's address cannot tell a replica that its disk was rolled back, which would stop it for good."""
     context = None if id_ is None else load(replica_files(tmp_path / "impostor", id_)).peers
-    said = "replica 1 uses plain text" if id_ is None else "is the certificate of replica 3, and not that of"
+    said = "replica 1 uses plain text" if id_ is None else "is the certificate of replica 3, but this replica is"
     async with (
         impostor(context, framed(_peers.FORGOTTEN + b"you have forgotten")) as (port, heard),
         serving(tmp_path, 2, peers={1: port}) as server,
@@ -207,7 +207,7 @@ async def test_a_client_without_a_login_gets_only_the_words_for_probes(tmp_path)
 async def test_a_client_in_plain_text_is_refused(tmp_path, caplog) -> None:
     """A four-letter word in plain text is answered with the reason of the refusal."""
     async with serving(tmp_path) as server:
-        said = "the client at 127.0.0.1 uses plain text, but this port accepts only TLS"
+        said = "the client at 127.0.0.1 uses plaintext, but this port accepts only TLS"
         assert await answer_to(server.config.client.port, None, b"ruok") == f"{said}\n".encode()
         assert await answer_to(server.config.client.port, None, framed(bytes(44))) == b""
         assert said in caplog.text
@@ -237,7 +237,7 @@ async def test_tls_to_a_replica_without_it_is_reported(tmp_path, caplog) -> None
                 await call(port, context)
             assert "does not use TLS" in explain(failure.value, peer="it")
         assert "the client at 127.0.0.1 uses TLS, and this replica has no `tls` in its config" in caplog.text
-        assert "a peer connection is refused: the other side uses TLS" in caplog.text
+        assert "rejected a peer connection: the other side uses TLS" in caplog.text
 
 
 async def test_tls_1_2_is_enough_for_clients_and_not_for_replicas(tmp_path) -> None:
@@ -329,7 +329,7 @@ async def test_a_start_with_a_slow_clock_fails_with_a_reason(tmp_path, monkeypat
     behind_s = time.time() - 3 * 86_400
     monkeypatch.setattr(time, "time", lambda: behind_s)
     async with asyncio.timeout(PATIENCE_S):
-        with pytest.raises(CertError, match=r"this machine's clock says .*: set the clock"):
+        with pytest.raises(CertError, match=r"this machine's clock says .*. Correct the clock"):
             await _renewal.first_certificate(config)
 
 
@@ -348,8 +348,8 @@ async def test_files_that_are_being_copied_are_no_error(tmp_path, caplog, monkey
         await renewal.look()
         assert caplog.text.count("stays in use") == 1
         [warning] = host_warnings(server.host)
-        assert "could not start again" in warning
-        assert "copy the file again" in warning
+        assert "would fail to restart" in warning
+        assert "Copy the file again" in warning
         files.cert.write_text(whole)
         await renewal.look()
         assert "a new certificate is in use" in caplog.text
@@ -371,7 +371,7 @@ async def test_an_operator_is_warned_before_a_certificate_ends(tmp_path) -> None
         security, config = server.host.security, server.config
         end = security.identity.expires
         said = [" ".join(current_warnings(config, security, end - timedelta(days=days))) for days in (9, 7, -1)]
-        assert all("accept_plain: peers may use plain text" in one for one in said)
+        assert all("accept_plain: peers may use plaintext" in one for one in said)
         assert "expire" not in said[0]
-        assert f"replica.pem expires {end:%Y-%m-%d}: run `synod certs renew`" in said[1]
-        assert "has expired" in said[2]
+        assert f"replica.pem expires {end:%Y-%m-%d}. Run `synod certs renew`" in said[1]
+        assert "it expired on" in said[2]

@@ -219,7 +219,7 @@ def test_a_cell_changes_to_tls_and_back_without_stopping(tmp_path, user) -> None
                 cell.use_tls(number + 1, *lines)
                 cell.processes.running[number].send_signal(signal.SIGHUP)
                 wait_for(
-                    lambda n=number: f"in plain text from now on: {accepted}" in cell.whole_output(n),
+                    lambda n=number: f"plaintext is now accepted from: {accepted}" in cell.whole_output(n),
                     "a config read anew",
                 )
 

@@ -27,8 +27,7 @@ FAMILIES: Final[dict[str, tuple[Kind, str]]] = {
     "synod_chosen_slot": ("gauge", "Last log slot that this replica knows to be committed"),
     "synod_state_age_seconds": (
         "gauge",
-        "Upper bound on the staleness of this replica's data. Reported, when known, by observers and by voters with "
-        "read-only sessions",
+        "Maximum staleness of the local data, if known. Reported by observers and by voters with read-only sessions",
     ),
     "synod_digest_slot": ("gauge", "Log slot at which this replica last compared its state digest with its peers"),
     "synod_snapshot_slot": ("gauge", "Log slot of the latest snapshot on disk"),

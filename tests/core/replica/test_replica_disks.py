@@ -277,7 +277,7 @@ def test_a_hello_for_another_member_is_no_sign_of_an_older_disk() -> None:
     reached.meet(reached.replica.check_hello(caller.replica.hello(1)))
     reached.take(2, Accepted(FIRST, 5, 2, 0))
     for _ in range(LATE_HELLOS_MAX + 1):
-        with pytest.raises(RemoteProtocolError, match="reached replica 1 at the address of replica 4") as refusal:
+        with pytest.raises(RemoteProtocolError, match="to replica 4 but reached replica 1") as refusal:
             reached.replica.check_hello(caller.replica.hello(4))
         assert not isinstance(refusal.value, RolledBackDisk)
 
@@ -285,7 +285,7 @@ def test_a_hello_for_another_member_is_no_sign_of_an_older_disk() -> None:
 @pytest.mark.parametrize("main", [True, False])
 def test_a_hello_for_another_member_opens_no_connection(main: bool) -> None:
     """It would take the place of the connection that stands, with each call."""
-    with pytest.raises(RemoteProtocolError, match="at the address of replica 3"):
+    with pytest.raises(RemoteProtocolError, match="to replica 3 but reached"):
         Driven().replica.check_hello(Driven(id_=2).replica.hello(3), main)
 
 

@@ -129,7 +129,7 @@ def test_another_disk_than_the_promoted_one_is_refused() -> None:
 
 def test_a_replica_does_not_call_itself() -> None:
     """Two configs may have the same id, or one may have the replica's own address."""
-    assert "was called by itself" in Host().refuses(hello(1))
+    assert "connected to itself" in Host().refuses(hello(1))
 
 
 def test_replicas_that_were_made_from_different_backups_refuse_each_other() -> None:
@@ -137,7 +137,7 @@ def test_replicas_that_were_made_from_different_backups_refuse_each_other() -> N
     _, it = new_replica(replace(FIRST, backup="a0" * 16), SECOND)
     for backup in ("b1" * 16, ""):
         other = replace(hello(2), configuration=replace(FIRST, backup=backup).digest())
-        with pytest.raises(RemoteProtocolError, match="did not begin with the same backup"):
+        with pytest.raises(RemoteProtocolError, match="was not restored from the same backup"):
             it.check_hello(encode_message(other))
     it.check_hello(encode_message(replace(hello(2), configuration=replace(FIRST, backup="a0" * 16).digest())))
 

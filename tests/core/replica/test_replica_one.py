@@ -152,7 +152,7 @@ def test_an_emptied_disk_begins_no_cell_beside_the_one_that_has_grown_from_it() 
     one.run(60 * SECOND)
     assert not one.replica.paxos.serving
     assert one.replica.paxos.ballot == Ballot(0, 0)
-    assert "must be replaced" in why_not_ready(one.replica)
+    assert "Replace the replica" in why_not_ready(one.replica)
     assert one.replica.next_deadline() > one.now, "it waits, and does not spin"
 
 
@@ -172,7 +172,7 @@ def test_an_emptied_disk_begins_no_cell_after_a_restart_either(told: str) -> Non
         one = One(one.fs, first_wait=2 * SECOND)
         one.run(60 * SECOND)
         assert not one.replica.paxos.serving
-        assert "must be replaced" in why_not_ready(one.replica)
+        assert "Replace the replica" in why_not_ready(one.replica)
 
 
 def test_an_only_voter_waits_as_long_beside_a_learner() -> None:

@@ -45,7 +45,7 @@ def test_a_removed_replica_ends_when_a_majority_of_the_members_refuses_it() -> N
     removed.replica.refused(1, True, removed.now)
     assert removed.replica.stopped is None
     removed.replica.refused(2, True, removed.now)
-    assert "its data can be deleted" in str(removed.replica.stopped)
+    assert "You can delete its data directory" in str(removed.replica.stopped)
 
 
 @pytest.mark.parametrize(("founding", "ends"), [(0, False), (-1, True)])
@@ -67,7 +67,7 @@ def test_a_replica_that_was_away_when_it_was_removed_ends_as_well() -> None:
         removed.replica.refused(2, False, removed.now)
     assert removed.replica.stopped is None, "they refuse it for another reason"
     removed.replica.refused(1, True, removed.now)
-    assert "its data can be deleted" in str(removed.replica.stopped)
+    assert "You can delete its data directory" in str(removed.replica.stopped)
 
 
 def test_a_member_tells_a_removed_replica_that_it_is_none() -> None:

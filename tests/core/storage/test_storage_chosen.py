@@ -244,7 +244,7 @@ def test_an_install_without_room_is_undone_or_ends_the_store() -> None:
             assert check(fs_after_stop(fs)).recovered.entries == (*VOTES[3:], entry(13, 4))
         except StorageError:
             outcomes.append("dead")
-            with pytest.raises(StorageError, match="the disk failed before"):
+            with pytest.raises(StorageError, match="the disk failed earlier"):
                 store.append(promised=Ballot(4, 1), chosen_mark=0, entries=())
             for names in (0, fs.unsynced_names()):
                 left = fs_after_stop(fs)

@@ -297,7 +297,7 @@ def test_a_segment_that_is_missing_is_missed() -> None:
     for which in (0, 1):
         found = fs.copy()
         found.unlink(path_of(found, "log-", which))
-        with pytest.raises(Corruption, match=r"was durable and is gone|continues a snapshot"):
+        with pytest.raises(Corruption, match=r"was durable and is gone|continues from a snapshot"):
             open_store(found)
 
 
@@ -393,7 +393,7 @@ def test_every_damaged_byte_of_the_newest_snapshot_leads_to_the_older_one() -> N
         assert len(store.recovered.warnings) == 1
         assert path in store.recovered.warnings[0]
         if 46 <= offset < 146:
-            assert "chunk 0 of this snapshot, at offset 46, is damaged" in store.recovered.warnings[0]
+            assert "chunk 0 of this snapshot, at offset 46, is corrupted" in store.recovered.warnings[0]
 
 
 SHAPES: dict[str, Callable[[bytes], bytes]] = {
@@ -446,7 +446,7 @@ def test_two_damaged_snapshots_are_named_and_their_state_must_be_learned_again()
     fs = without_state()
     held = open_store(fs).recovered
     assert (held.snapshot_slot, held.lost_upto) == (0, 20)
-    assert re.search(r"snapshot-0000000000000014\.snap.*no older one is complete", held.warnings[-1])
+    assert re.search(r"snapshot-0000000000000014\.snap.*no older snapshot is complete", held.warnings[-1])
 
 
 @pytest.mark.parametrize("is_alone", [True, False])
@@ -463,8 +463,8 @@ def test_a_directory_whose_log_was_deleted_is_refused(left: tuple[str, ...], is_
     store.close()
     for name in set(fs.list_dir(DIRECTORY)) - {*left}:
         fs.unlink(f"{DIRECTORY}/{name}")
-    advice = "restore the cell from a backup" if is_alone else "replace the replica from its peers"
-    with pytest.raises(Corruption, match=f"the log with this replica's promises is gone; {advice}"):
+    advice = "[Rr]estore the cell from a backup" if is_alone else "Replace the replica with"
+    with pytest.raises(Corruption, match=f"the log with this replica's promises is gone. {advice}"):
         Store.open(fs, DIRECTORY, cell_id=CELL, replica_id=1)
     assert verify_directory(fs, DIRECTORY, list).damage
 
@@ -513,10 +513,10 @@ def test_the_only_replica_of_a_cell_with_damaged_snapshots_is_refused(peers: byt
     write_snapshot(store, 4)
     store.close()
     fs.rot(path_of(fs, "snapshot-"), 60)
-    with pytest.raises(Corruption, match=r"snapshot-0000000000000004\.snap.*no older one is complete") as refusal:
+    with pytest.raises(Corruption, match=r"snapshot-0000000000000004\.snap.*no older snapshot is complete") as refusal:
         Store.open(fs, DIRECTORY, cell_id=CELL, replica_id=1)
-    assert "restore the cell from a backup" in str(refusal.value)
-    assert ("replace the replica from its peers" in str(refusal.value)) == bool(peers)
+    assert "[Rr]estore the cell from a backup" in str(refusal.value)
+    assert ("Replace the replica with" in str(refusal.value)) == bool(peers)
 
 
 def test_a_damaged_snapshot_stays_until_a_good_one_reaches_as_far() -> None:
@@ -549,7 +549,7 @@ def test_an_older_snapshot_that_the_log_does_not_reach_back_to_is_not_the_whole_
     fs.rot(path_of(fs, "snapshot-"), 60)
     held = open_store(fs).recovered
     assert held.lost_upto == 20
-    assert re.search(r"snapshot-0000000000000014\.snap.*no older one is complete", held.warnings[-1])
+    assert re.search(r"snapshot-0000000000000014\.snap.*no older snapshot is complete", held.warnings[-1])
 
 
 def test_a_damaged_snapshot_of_a_peer_changes_nothing() -> None:
@@ -662,7 +662,7 @@ def test_a_snapshot_without_its_log_is_refused_in_a_directory_of_the_first_relea
     for name in fs.list_dir(DIRECTORY):
         if name.endswith(".seg"):
             fs.unlink(f"{DIRECTORY}/{name}")
-    with pytest.raises(Corruption, match="there is a snapshot of slot 17, and the log"):
+    with pytest.raises(Corruption, match="there is a snapshot of slot 17, but the log"):
         open_store(fs)
 
 
@@ -688,7 +688,7 @@ def test_snapshots_and_log_of_different_times_are_refused_or_the_difference_is_k
     incomplete = (snapshots, log) in {*refused, ("older", "newer")}
     assert bool(verify_directory(fs, DIRECTORY, list).damage) == incomplete, "who only looks says so as well"
     if (snapshots, log) in refused:
-        with pytest.raises(Corruption, match=r"continues a snapshot, and there is none|the log .* is gone"):
+        with pytest.raises(Corruption, match=r"continues from a snapshot that is missing|the log .* is gone"):
             open_store(fs)
         return
     held = open_store(fs).recovered

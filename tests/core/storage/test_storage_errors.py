@@ -58,10 +58,10 @@ def write(store: Store, slot: int, round_: int = 1) -> None:
 def test_a_directory_that_was_never_formatted_is_refused() -> None:
     """An empty directory may have lost its promises: an operator must declare it new, by `synod format`."""
     fs = MemoryFileSystem()
-    with pytest.raises(DataDirError, match=rf"{DIRECTORY} does not exist; `synod format CONFIG`"):
+    with pytest.raises(DataDirError, match=rf"{DIRECTORY} does not exist. For a new replica, run `synod format CONFIG`"):
         open_store(fs)
     fs.make_dir(DIRECTORY)
-    with pytest.raises(DataDirError, match=rf"{DIRECTORY} is not formatted; `synod format CONFIG`"):
+    with pytest.raises(DataDirError, match=rf"{DIRECTORY} is not formatted. For a new replica, run `synod format CONFIG`"):
         open_store(fs)
     assert fs.list_dir(DIRECTORY) == []
 
@@ -70,9 +70,9 @@ def test_the_directory_of_another_replica_or_cell_is_refused() -> None:
     """With a wrong `data_dir`, a replica must not use the promises of another one."""
     fs = memory()
     before = fs.operations
-    with pytest.raises(DataDirError, match="belongs to replica 2, the config is that of replica 3"):
+    with pytest.raises(DataDirError, match="belongs to replica 2, but the config is for replica 3"):
         Store.open(fs, DIRECTORY, cell_id=CELL, replica_id=3)
-    with pytest.raises(DataDirError, match=f"belongs to the cell {CELL}, the config names the cell {OTHER_CELL}"):
+    with pytest.raises(DataDirError, match=f"belongs to the cell {CELL}, but the config is for the cell {OTHER_CELL}"):
         Store.open(fs, DIRECTORY, cell_id=OTHER_CELL, replica_id=2)
     assert fs.operations == before
     assert open_store(fs).boot == 1
@@ -81,13 +81,13 @@ def test_the_directory_of_another_replica_or_cell_is_refused() -> None:
 def test_a_directory_is_formatted_once() -> None:
     """Formatting a directory again would delete every promise; formatting any other directory would destroy it."""
     fs = memory()
-    with pytest.raises(DataDirError, match="is formatted already"):
+    with pytest.raises(DataDirError, match="is already formatted"):
         format_directory(fs, DIRECTORY, Identity(3, 1, CONFIGURATION))
     assert open_store(fs).identity == IDENTITY
     fs = MemoryFileSystem()
     fs.make_dir(DIRECTORY)
     fs.append_new(f"{DIRECTORY}/precious.txt")
-    with pytest.raises(DataDirError, match=r"is not empty \(precious\.txt is in it\)"):
+    with pytest.raises(DataDirError, match=r"is not empty \(it contains precious\.txt\)"):
         formatted(fs)
     assert fs.list_dir(DIRECTORY) == ["precious.txt"]
 
@@ -109,7 +109,7 @@ def test_a_file_that_only_looks_like_a_segment_or_a_snapshot(ending: str) -> Non
     fs.append_new(f"{DIRECTORY}/snapshot-{ending}.snap").close()
     open_store(fs).close()
     fs.append_new(f"{DIRECTORY}/log-{ending}.seg").close()
-    with pytest.raises(Corruption, match=r"\.seg is no name of a log segment"):
+    with pytest.raises(Corruption, match=r"\.seg is not a valid name for a log segment"):
         open_store(fs)
 
 
@@ -127,7 +127,7 @@ def test_an_identity_of_a_newer_version_is_refused() -> None:
     path = f"{DIRECTORY}/identity.json"
     text = content(fs, path).partition(b"\n")[0].replace(b'"format": 1', b'"format": 2')
     _rewrite(fs, path, text + f"\n{zlib.crc32(text):08x}\n".encode())
-    with pytest.raises(DataDirError, match=r"written by a newer synod \(format 2, this one knows 1\)"):
+    with pytest.raises(DataDirError, match=r"written by a newer synod \(format 2; this version supports 1\)"):
         open_store(fs)
 
 
@@ -219,7 +219,7 @@ def test_a_directory_of_a_running_process_is_locked_and_is_free_when_that_was_ki
     with _child(HOLD, tmp_path / "data") as child:
         assert child.stdout is not None
         assert child.stdout.readline() == "1\n"
-        with pytest.raises(DataDirError, match=rf"in use by a running process \(pid {child.pid}\); stop it first"):
+        with pytest.raises(DataDirError, match=rf"in use by a running process \(pid {child.pid}\). Stop that process first"):
             open_store(fs, str(tmp_path / "data"))
         child.kill()
     store = open_store(fs, str(tmp_path / "data"))
@@ -268,7 +268,7 @@ def test_a_directory_that_cannot_be_written_is_refused_with_a_sentence(mode: int
                 output, _ = child.communicate(timeout=60)
         finally:
             directory.chmod(0o700)
-    assert f"{said}; run the replica as the owner of the directory\n" in output
+    assert f"{said}. Run the replica as the owner of the directory\n" in output
     assert str(directory) in output
     assert "Traceback" not in output
 
@@ -574,11 +574,11 @@ def test_an_error_of_the_active_segment_ends_the_store_for_good(operation: str, 
         lambda: write(store, 3),
         lambda: store.append(promised=Ballot(9, 1), chosen_mark=0, entries=()),
     ):
-        with pytest.raises(StorageError, match=r"the disk failed before .*injected.*; the replica must stop"):
+        with pytest.raises(StorageError, match=r"the disk failed earlier .*injected.*, so the replica must stop"):
             again()
     assert (faults.failed, faults.after) == (1, [])
     fs.fail = None
-    with pytest.raises(StorageError, match="the disk failed before"):
+    with pytest.raises(StorageError, match="the disk failed earlier"):
         store.sync()
     cut_power(fs)
     assert open_store(fs).recovered.entries == (entry(1),)
@@ -592,7 +592,7 @@ def test_an_error_while_the_next_segment_begins_ends_the_store(operation: str) -
     faults = Faults(fs, operation, "prepared.tmp")
     with pytest.raises(StorageError, match="injected"):
         write(store, 1)
-    with pytest.raises(StorageError, match="the disk failed before"):
+    with pytest.raises(StorageError, match="the disk failed earlier"):
         write(store, 1)
     assert faults.after == []
     cut_power(fs)

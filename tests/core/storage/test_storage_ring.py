@@ -122,7 +122,7 @@ def test_a_closed_ring_refuses_writes(tmp_path: Path, direct: int) -> None:
     assert ring is not None
     ring.close()
     ring.add(bytes(BLOCK))
-    with pytest.raises(StorageError, match="refuses a write"):
+    with pytest.raises(StorageError, match="rejected a write"):
         ring.start(direct, 0)
 
 
@@ -245,8 +245,8 @@ def test_a_store_whose_write_has_failed_is_dead(tmp_path: Path) -> None:
     group.append_to(store)
     with pytest.raises(StorageError, match="the ring failed"):
         store.composed("the ring failed")
-    with pytest.raises(StorageError, match="the disk failed before"):
+    with pytest.raises(StorageError, match="the disk failed earlier"):
         store.compose(promised=Ballot(1, 1), chosen_mark=0, entries=(), peers=b"", bytes_max=1 << 20)
-    with pytest.raises(StorageError, match="the disk failed before"):
+    with pytest.raises(StorageError, match="the disk failed earlier"):
         group.append_to(store)
     store.close()

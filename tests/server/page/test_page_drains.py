@@ -30,18 +30,18 @@ async def test_an_instance_is_drained_until_that_is_taken_back(tmp_path):
             both = await asyncio.gather(*(running.operate("drain", **asked, undo=True) for _ in range(2)))
             assert {**asked, "drained": False} in both
             for late in both:  # two operators at once: the second one is told what has happened
-                assert late.get("drained") is False or "faster" in late["error"] or "is not drained" in late["error"]
+                assert late.get("drained") is False or "another client modified" in late["error"] or "was not drained" in late["error"]
             await running.until("services", lambda found: found["services"][0]["instances"][0]["weight"] == 30)
             assert (await running.page("services"))["services"][0]["instances"][0]["drained"] is None
             await cell.create("/drains/shop/ended", b'{"at_ms": 1}')
             await cell.create("/drains/shop/later", b'{"at_ms": 9999999999999}')
-            assert "is not drained" in (await running.operate("drain", **asked, undo=True))["error"]
+            assert "was not drained" in (await running.operate("drain", **asked, undo=True))["error"]
             typing = ("services", "shop", "--drain", "http://10.0.0.7:80", "--why", "new disk")
             done = await asyncio.to_thread(typed, *typing, cell=running.hosts)
             assert "drained by an operator: new disk" in done.stdout, done.stderr
             assert await cell.children("/drains/shop") == ["10.0.0.7%3A80", "later"], "an old wish is forgotten"
-        assert "no instance" in (await running.operate("drain", **asked))["error"]
-        assert "name the" in (await running.operate("drain", service="..", instance="a"))["error"]
+        assert "no running instance" in (await running.operate("drain", **asked))["error"]
+        assert "the request needs" in (await running.operate("drain", service="..", instance="a"))["error"]
 
 
 async def test_an_instance_that_does_not_follow_is_reported(tmp_path, monkeypatch):
@@ -50,7 +50,7 @@ async def test_an_instance_that_does_not_follow_is_reported(tmp_path, monkeypatc
     async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
         await cell.create("/services/shop/old", b'{"address": "http://10.0.0.8:80", "weight": 100}', makepath=True)
         refused = await running.operate("drain", service="shop", instance="old")
-        assert "takes requests as before" in refused["error"]
+        assert "still accepts requests" in refused["error"]
         assert await cell.children("/drains/shop") == []
         follower = Drain(cell, "shop", "old", lambda: None)
         await follower.known()

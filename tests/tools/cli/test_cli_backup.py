@@ -98,7 +98,7 @@ def test_every_truncation_of_a_backup_is_found(good, tmp_path):
     for size in range(len(good)):
         said = refusal(written(tmp_path / "b", good[:size]))
         if size >= 8:
-            assert "cut short" in said
+            assert "truncated" in said
     assert "too long" in refusal(written(tmp_path / "b", good + b"\0"))
 
 
@@ -149,8 +149,8 @@ def newer_header(data: bytes) -> bytes:
         (lambda data: newer_header(data), 2, "newer synod"),
         (lambda data: b"PK\x03\x04" + data[4:], 2, "is not a backup of a cell"),
         (lambda data: b"", 2, "is not a backup of a cell"),
-        (lambda data: data[:-1], 1, "cut short"),
-        (lambda data: data[:-1] + b"\0", 1, "does not fit"),
+        (lambda data: data[:-1], 1, "truncated"),
+        (lambda data: data[:-1] + b"\0", 1, "does not match"),
     ],
     ids=["newer", "foreign", "empty", "truncated", "damaged"],
 )
@@ -246,7 +246,7 @@ def test_usage_errors_with_a_valid_backup(good, tmp_path):
         (("restore", path, same), 2, "has the same cell_id"),
         (("restore", path, "--cell", "127.0.0.1:1", "--below", "/none"), 2, "holds nothing at /none"),
         (("verify", str(tmp_path / "none")), 2, "cannot be read"),
-        (("verify", str(tmp_path)), 2, "no data directory"),
+        (("verify", str(tmp_path)), 2, "not a replica's data directory"),
         (("backup", "--cell", "127.0.0.1:1", "--timeout", "1", str(tmp_path / "x")), 3, "no replica of"),
         (("backup", "--cell", "127.0.0.1:1", str(tmp_path)), 2, "is a directory"),
         (("backup", "--cell", "127.0.0.1:1", path), 2, "already exists and was not changed"),
@@ -259,7 +259,7 @@ def test_usage_errors_with_a_valid_backup(good, tmp_path):
         assert contents(tmp_path) == before
     assert synod("restore", path, config).returncode == 0
     again = synod("restore", path, config)
-    assert (again.returncode, "is formatted already" in sentence(again.stderr)) == (2, True)
+    assert (again.returncode, "is already formatted" in sentence(again.stderr)) == (2, True)
     done = synod("restore", path, "--data-dir", str(tmp_path / "new"), "--client-port", str(free_ports(1)[0]))
     assert done.returncode == 0, done.stderr
     again = synod("restore", path, "--data-dir", str(tmp_path / "new"))

@@ -114,7 +114,7 @@ def test_init_prints_what_to_copy_where(run: Run, tmp_path: Path, monkeypatch: p
     [
         (("0.0.0.0",), "is not the address of a single machine"),
         (("db1", "::"), "is not the address of a single machine"),
-        (("db1", "localhost"), "localhost is a machine's name for itself"),
+        (("db1", "localhost"), "localhost is a loopback address"),
         (("db1", "--client-port", 7101), "listen.client and listen.peer are both port 7101"),
         (("db1", "--client-port", 8101), "listen.client and listen.http are both port 8101"),
         (("db1.5",), "peers.address is HOST:PORT"),
@@ -276,16 +276,16 @@ def shown(**how: object) -> Callable[[Path, Path], None]:
 NOW = datetime.now(UTC)
 
 MISTAKES = {
-    "wrong CA": (another_ca, "ca.pem did not sign .*replica.pem: copy the cell's ca.pem to every machine"),
-    "expired": (shown(days=-1, begins=NOW - timedelta(days=9)), "replica.pem expired on .*run `synod certs renew`"),
+    "wrong CA": (another_ca, "ca.pem did not sign .*replica.pem. Copy the cell's ca.pem to every machine"),
+    "expired": (shown(days=-1, begins=NOW - timedelta(days=9)), "replica.pem expired on .*Run `synod certs renew`"),
     "soon": (shown(days=20, begins=NOW - timedelta(days=300)), "replica 1, valid until .*: run `synod certs renew`"),
-    "not yet valid": (shown(begins=NOW + timedelta(days=9)), "replica.pem is valid from .*: set the clock"),
+    "not yet valid": (shown(begins=NOW + timedelta(days=9)), "replica.pem is valid from .*. Correct the clock"),
     "swapped": (another_machine, "replica.pem belongs to synod://.*/replica/2, not to replica 1"),
-    "host name": (another_host, "replica.pem is not for db1.example.com: .*--name db1.example.com"),
+    "host name": (another_host, "replica.pem is not valid for db1.example.com. .*--name db1.example.com"),
     "usage": (shown(usage="user"), "replica.pem cannot be used as a server certificate"),
     "wrong key": (another_key, "replica.key does not belong to .*replica.pem"),
     "readable": (readable, r"every user can read .*replica.key: run `chmod 600"),
-    "no TLS": (no_tls, r"listen.client = 10.0.0.1:\d+ is reachable from other machines: create certificates with"),
+    "no TLS": (no_tls, r"listen.client = 10.0.0.1:\d+ is reachable from other machines, which requires TLS. Create certificates with"),
 }
 
 
@@ -1107,8 +1107,8 @@ TAKEN: list[socket.socket] = []
 @pytest.mark.parametrize(
     ("change", "told", "passes"),
     [
-        (lambda config, room: None, "data holds no replica's data: mount its disk if it is not mounted", True),
-        (not_formatted, "data holds no replica's data: mount its disk if it is not mounted", True),
+        (lambda config, room: None, "data contains no replica data. If its disk is not mounted, mount it", True),
+        (not_formatted, "data contains no replica data. If its disk is not mounted, mount it", True),
         (in_use, "is in use by a running process", True),
         (port_taken, "is in use by another process", True),
         (address_away, "cannot listen on 192.0.2.1", True),

@@ -55,12 +55,12 @@ async def test_operators_commands_work_over_tls_only_for_operators(tmp_path) -> 
         assert (done.returncode, done.stderr) == (0, "")
         assert (
             sentence((await machine.types("admin", "transfer-leader")).stderr)
-            == "there is no other voter that could lead"
+            == "there is no other voter that could become the leader"
         )
 
         done = await machine.types("app", "member", "list")
         assert done.returncode == 1
-        assert sentence(done.stderr).startswith("CN=app,O=prod is no operator of this cell; nothing was changed: ")
+        assert sentence(done.stderr).startswith("CN=app,O=prod is not an operator of this cell. Nothing was changed. ")
         done = await machine.types("app", "backup", str(tmp_path / "stolen"))
         assert (done.returncode, (tmp_path / "stolen").exists()) == (1, False)
 
@@ -69,7 +69,7 @@ async def test_operators_commands_work_over_tls_only_for_operators(tmp_path) -> 
         assert json.loads(done.stdout)["serving"]
         done = await machine.types("token", "member", "list")
         assert done.returncode == 1
-        assert "only operators may ask for this, and this request shows no certificate" in sentence(done.stderr)
+        assert "only operators may do this, and the request has no client certificate" in sentence(done.stderr)
         done = await machine.types("nobody", "status")
         assert "requires a login: set SYNOD_CONFIG to a client.toml with credentials" in done.stdout
 

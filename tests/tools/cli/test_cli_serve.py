@@ -60,18 +60,18 @@ def test_sighup_never_ends_a_replica_in_plain_text(tmp_path: Path) -> None:
     with Replica(tmp_path) as running:
         assert running.process is not None
         running.process.send_signal(signal.SIGHUP)
-        wait_for(lambda: "the config is the same as before" in running.output(), "the answer to the signal")
+        wait_for(lambda: "the config is unchanged" in running.output(), "the answer to the signal")
         config = running.config.read_text()
         running.config.write_text(f'{config}\n[auth]\noperators = ["digest:{SUPER}"]\n')
         running.process.send_signal(signal.SIGHUP)
-        wait_for(lambda: "operators from now on: digest:super\n" in running.output(), "the super user")
+        wait_for(lambda: "operators are now: digest:super\n" in running.output(), "the super user")
         assert SUPER not in running.output(), "a hash helps to guess the password"
         with BlockingCell(running.hosts, auth=[("digest", "super:secret")]) as operator:
             operator.create("/locked", b"v", acl=[ACL(PERM_ALL, "digest", "other:x")])
             assert operator.get("/locked")[0] == b"v"
         running.config.write_text(f'tls = {{ ca = "a", cert = "b", key = "c" }}\n{config}')
         running.process.send_signal(signal.SIGHUP)
-        told = "the other changes of the config need a restart"
+        told = "the other config changes need a restart"
         wait_for(lambda: told in running.output(), "the answer to the signal")
         assert http(running.http_port, "/readyz")[0] == 200
         assert running.stop() == 0

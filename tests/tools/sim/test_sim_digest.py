@@ -43,7 +43,7 @@ def test_altered_memory_stops_that_replica_and_no_other(seed: int, what: str, mo
     assert [who for who, _ in said] == [odd.id]
     digests = {m.replica.tree.digest().to_bytes(16, "big").hex() for m in world.machines.values() if m is not odd}
     assert len(digests) == 1
-    assert "the state of this replica at slot " in said[0][1]
+    assert "its state has diverged: at slot " in said[0][1]
     assert "a quorum of the cell has " in said[0][1]
     odd.start()
     world.heal()
