@@ -251,7 +251,11 @@ WRONG = [
     ("timing.election_timeout_ms", 200, "timing.election_timeout_ms must be at least three times timing.heartbeat_ms"),
     ("tls", {"certificate": "x"}, "unknown key tls.certificate; known are ca, cert, key"),
     ("tls", {"ca": "x", "cert": "y"}, "the key tls.key is missing"),
-    ("listen.client", "0.0.0.0:2181", "listen.client = 0.0.0.0:2181 is reachable from other machines, which requires TLS. Create"),
+    (
+        "listen.client",
+        "0.0.0.0:2181",
+        "listen.client = 0.0.0.0:2181 is reachable from other machines, which requires TLS. Create",
+    ),
     ("listen.client", "[::]:2181", "listen.client = [::]:2181 is reachable from other machines"),
     ("listen.http", "192.0.2.7:80", "listen.http = 192.0.2.7:80 is reachable from other machines"),
     ("listen.peer", "replica.example:80", "listen.peer = replica.example:80 is reachable from other machines"),

@@ -157,7 +157,12 @@ def test_an_id_may_be_that_of_the_host(tmp_path, monkeypatch) -> None:
         (TLS, 'client = "db1:2181", peer = "0.0.0.0:7101"', "db1:7101", "listen.client = db1:2181 is a host name"),
         (TLS, EVERYWHERE, "0.0.0.0:7101", "cannot connect to peers.address = 0.0.0.0:7101. Use"),
         (TLS, EVERYWHERE, "10.0.0:7101", "peers.address is HOST:PORT, not '10.0.0:7101'"),
-        ("", 'client = "127.0.0.1:1", peer = "127.0.0.1:2"', "db1:7101", "peers.address = db1:7101 is on another machine"),
+        (
+            "",
+            'client = "127.0.0.1:1", peer = "127.0.0.1:2"',
+            "db1:7101",
+            "peers.address = db1:7101 is on another machine",
+        ),
     ],
 )
 def test_a_config_that_cannot_work_is_refused(tmp_path, head, listen, peer, said) -> None:

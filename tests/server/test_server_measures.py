@@ -11,6 +11,7 @@ import pytest
 from bench.peers import four_letter_word
 from prometheus_client.parser import text_string_to_metric_families
 
+import _docs
 from _cells import STEADY, RealCell, http, paused, synod, wait_for
 from synod.base import Ballot
 from synod.client import BlockingCell
@@ -27,9 +28,9 @@ def text() -> str:
 
 
 def rows(name: str) -> list[list[str]]:
-    """The cells of a table in the documents, without its header."""
-    block = text().split(f"<!-- table: {name} -->\n")[1].split("\n\n")[0]
-    return [[cell.strip() for cell in re.split(r"(?<!\\)\|", line)[1:-1]] for line in block.splitlines()[2:]]
+    """The cells of all tables with this name in the documents, without their headers."""
+    mark = f"<!-- table: {name} -->\n"
+    return [row for table in text().split(mark)[1:] for row in _docs.rows(mark + table, name)]
 
 
 # -- the document ----------------------------------------------------------------------------------------------

@@ -221,9 +221,7 @@ def test_unknown_addresses_are_left_to_be_filled_in(
     assert member is not None
     text = joining_config(member, first, known, load_config(str(template)), client=client, http=http)
     left = [line for line in text.splitlines() if "PORT" in line]
-    assert left == [
-        f'{key} = "127.0.0.1:PORT"  # fill in the port: --{key} was not given' for key in missing
-    ]
+    assert left == [f'{key} = "127.0.0.1:PORT"  # fill in the port: --{key} was not given' for key in missing]
     made = tmp_path / "replica-2.toml"
     made.write_text(text)
     if missing:

@@ -71,7 +71,10 @@ def test_a_follower_cannot_transfer_leadership(cell):
     now = leader(cell)
     other = (now + 1) % 3
     status, answer = post(cell, other, **{"Content-Type": "application/json"})
-    assert (status, answer["error"]) == (409, f"replica {other + 1} is not the leader. Send the request to replica {now + 1}")
+    assert (status, answer["error"]) == (
+        409,
+        f"replica {other + 1} is not the leader. Send the request to replica {now + 1}",
+    )
     assert leader(cell) == now
 
 

@@ -103,7 +103,10 @@ async def test_a_peer_must_be_the_replica_that_its_certificate_names(tmp_path, m
 @pytest.mark.parametrize(
     ("how", "said"),
     [
-        ({"cell_id": OTHER_CELL}, f"shows a certificate of synod://{OTHER_CELL}/replica/2, which does not belong to this cell"),
+        (
+            {"cell_id": OTHER_CELL},
+            f"shows a certificate of synod://{OTHER_CELL}/replica/2, which does not belong to this cell",
+        ),
         ({"signer": "another"}, "has a certificate that ca.pem did not sign"),
     ],
     ids=["another cell", "another authority"],
@@ -133,7 +136,9 @@ async def test_a_replica_in_plain_text_is_refused_and_told_why(tmp_path, monkeyp
         judged = listening_for_hellos(server, monkeypatch)
         told = await answer_to(server.config.peer.port, None, framed(_peers.MAIN + hello(server, 2)))
         assert told[4:] == b"Rit accepts only TLS: add `tls` to this replica's config"
-        assert "the replica at 127.0.0.1 does not use TLS. Add `tls` to its config, or set `accept_plain`" in caplog.text
+        assert (
+            "the replica at 127.0.0.1 does not use TLS. Add `tls` to its config, or set `accept_plain`" in caplog.text
+        )
         assert judged == []
 
 

@@ -58,10 +58,14 @@ def write(store: Store, slot: int, round_: int = 1) -> None:
 def test_a_directory_that_was_never_formatted_is_refused() -> None:
     """An empty directory may have lost its promises: an operator must declare it new, by `synod format`."""
     fs = MemoryFileSystem()
-    with pytest.raises(DataDirError, match=rf"{DIRECTORY} does not exist. For a new replica, run `synod format CONFIG`"):
+    with pytest.raises(
+        DataDirError, match=rf"{DIRECTORY} does not exist. For a new replica, run `synod format CONFIG`"
+    ):
         open_store(fs)
     fs.make_dir(DIRECTORY)
-    with pytest.raises(DataDirError, match=rf"{DIRECTORY} is not formatted. For a new replica, run `synod format CONFIG`"):
+    with pytest.raises(
+        DataDirError, match=rf"{DIRECTORY} is not formatted. For a new replica, run `synod format CONFIG`"
+    ):
         open_store(fs)
     assert fs.list_dir(DIRECTORY) == []
 
@@ -219,7 +223,9 @@ def test_a_directory_of_a_running_process_is_locked_and_is_free_when_that_was_ki
     with _child(HOLD, tmp_path / "data") as child:
         assert child.stdout is not None
         assert child.stdout.readline() == "1\n"
-        with pytest.raises(DataDirError, match=rf"in use by a running process \(pid {child.pid}\). Stop that process first"):
+        with pytest.raises(
+            DataDirError, match=rf"in use by a running process \(pid {child.pid}\). Stop that process first"
+        ):
             open_store(fs, str(tmp_path / "data"))
         child.kill()
     store = open_store(fs, str(tmp_path / "data"))

@@ -30,7 +30,11 @@ async def test_an_instance_is_drained_until_that_is_taken_back(tmp_path):
             both = await asyncio.gather(*(running.operate("drain", **asked, undo=True) for _ in range(2)))
             assert {**asked, "drained": False} in both
             for late in both:  # two operators at once: the second one is told what has happened
-                assert late.get("drained") is False or "another client modified" in late["error"] or "was not drained" in late["error"]
+                assert (
+                    late.get("drained") is False
+                    or "another client modified" in late["error"]
+                    or "was not drained" in late["error"]
+                )
             await running.until("services", lambda found: found["services"][0]["instances"][0]["weight"] == 30)
             assert (await running.page("services"))["services"][0]["instances"][0]["drained"] is None
             await cell.create("/drains/shop/ended", b'{"at_ms": 1}')

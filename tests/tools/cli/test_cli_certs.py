@@ -285,7 +285,10 @@ MISTAKES = {
     "usage": (shown(usage="user"), "replica.pem cannot be used as a server certificate"),
     "wrong key": (another_key, "replica.key does not belong to .*replica.pem"),
     "readable": (readable, r"every user can read .*replica.key: run `chmod 600"),
-    "no TLS": (no_tls, r"listen.client = 10.0.0.1:\d+ is reachable from other machines, which requires TLS. Create certificates with"),
+    "no TLS": (
+        no_tls,
+        r"listen.client = 10.0.0.1:\d+ is reachable from other machines, which requires TLS. Create certificates with",
+    ),
 }
 
 

@@ -114,7 +114,9 @@ def test_an_older_version_is_refused_and_stops_once_the_level_is_raised() -> Non
     assert newer is not None
     older = decode_message(newer.hello())
     assert isinstance(older, Hello)
-    with pytest.raises(RemoteProtocolError, match="at feature level 2, but the version of synod on replica 3 only supports"):
+    with pytest.raises(
+        RemoteProtocolError, match="at feature level 2, but the version of synod on replica 3 only supports"
+    ):
         new.check_hello(encode_message(dataclasses.replace(older, feature_level=1)))
     with pytest.raises(RemoteProtocolError, match="at feature level 2, as replica 1 says, and this version of synod"):
         machine.replica.check_hello(new.hello())
