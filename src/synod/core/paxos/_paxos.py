@@ -397,7 +397,7 @@ class Paxos:
             self._leader_state.handing_over_until = now + HAND_OVER_TIMEOUTS_MAX * self.options.election_timeout
             self._leader_state.transfer_target = to
 
-    def abstain(self, abstaining: bool, now: Micros, why: str = "no room to write", *, remembers: bool = True) -> None:
+    def abstain(self, abstaining: bool, now: Micros, why: str = "out of disk space", *, remembers: bool = True) -> None:
         """Stop or resume voting. An abstaining replica promises and accepts nothing, because it cannot write.
 
         `why` is the reason to log. `remembers` is whether this replica still knows all its promises, in which case its
@@ -409,7 +409,7 @@ class Paxos:
         if abstaining == self.abstaining:
             return
         self.abstaining = abstaining
-        self._note("disk", f"{why}: abstains" if abstaining else "votes again")
+        self._note("disk", f"{why}: stopped voting" if abstaining else "resumed voting")
         if self._leader_state is not None:
             self._leader_state.handing_over_until = NEVER if abstaining else None
             self._leader_state.transfer_target = 0
@@ -440,7 +440,7 @@ class Paxos:
         if self._leader_state is not None and slot > self._learner.mark:
             # Another leader got those slots chosen, possibly with different values than this leader proposed. So this
             # leader must not send a mark that covers them under its own ballot.
-            self._step_down("a snapshot holds slots that it has not chosen")
+            self._step_down("a snapshot contains slots that it has not committed")
             self._election.forget_leader(now, self.options.heartbeat // CLOSED_CONNECTION_SPREAD)
         self._barrier.drop(slot)
         self._learner.installed(slot, configuration)
@@ -586,7 +586,7 @@ class Paxos:
         election = self._election
         election.highest_seen = max(election.highest_seen, ballot)
         if ballot.replica != self.me:
-            self._step_down(f"ballot {ballot} was raised")
+            self._step_down(f"another replica started ballot {ballot}")
         election.hold(ballot.replica, self._now)
 
     def _on_accept(self, peer: ReplicaId, message: Accept) -> None:
@@ -629,7 +629,7 @@ class Paxos:
         self._candidacy = Candidacy(ballot, self.voters, self._learner.mark + 1, self._now, timeout)
         self._promised_before = before
         self._barrier.after(OwnPromise(ballot))
-        self._note("election", f"ballot {ballot} is raised", "raised")
+        self._note("election", f"starting ballot {ballot}", "raised")
 
     def _on_own_promise(self, ballot: Ballot) -> None:
         candidacy = self._candidacy
@@ -680,7 +680,8 @@ class Paxos:
                 replicas = ", ".join(map(str, found[1]))
                 self._note(
                     "disk",
-                    f"slot {found[0]} cannot be decided: its record is damaged at too many (replicas {replicas})",
+                    f"slot {found[0]} cannot be decided: its record is corrupted on too many replicas (replicas "
+                    f"{replicas})",
                 )
         elif (lost := candidacy.first_lost_slot(self._learner.mark, self._learner.target)) is not None:
             self._report_lost_slot(candidacy, lost)
@@ -696,7 +697,7 @@ class Paxos:
         if self._undecidable is None or self._undecidable[0] != slot:
             self._undecidable = (slot, candidacy.promised())
             self._note(
-                "disk", f"slot {slot} was chosen, and no voter that answers has it: one of their disks has lost it"
+                "disk", f"slot {slot} was committed, but no responding voter has it: one of their disks has lost it"
             )
 
     def _become_leader(self, candidacy: Candidacy, proposals: list[tuple[Slot, bytes]]) -> None:
@@ -723,7 +724,7 @@ class Paxos:
     def _tick_candidacy(self, candidacy: Candidacy) -> None:
         now = self._now
         if self._disk_stalled() or (candidacy.ends_at is not None and now >= candidacy.ends_at):
-            self._step_down("it got no quorum in time")
+            self._step_down("it did not reach a quorum in time")
             self._election.forget_leader(now, self.options.probe_timeout)
             self._ballot_timeout_factor = min(2 * self._ballot_timeout_factor, SLOWDOWN_FACTOR_MAX)
         elif now - candidacy.asked_at >= self.options.probe_timeout:
@@ -770,8 +771,8 @@ class Paxos:
         now, options = self._now, self.options
         if self._disk_stalled() and not self.abstaining:
             # A leader with a stalled disk must stop its heartbeats, so that the other replicas elect a new leader.
-            self._note("disk", "a write is older than the election timeout", "hangs")
-            self._step_down("its disk hangs")
+            self._note("disk", "a log write is taking longer than the election timeout", "hangs")
+            self._step_down("its disk is hanging")
             self._election.wait(now)
             return
         if leader.quorum_able(now, with_me=not self.abstaining):
@@ -913,7 +914,7 @@ class Paxos:
     def _want_snapshot(self, peer: ReplicaId) -> None:
         self._out.snapshot_wanted = peer
         if self._candidacy is not None:
-            self._step_down("the slots that it lacks are only in a snapshot")
+            self._step_down("its missing slots are only available in a snapshot")
             self._election.back_off(self._now)
 
     def _on_fetched_durable(self, slot: Slot) -> None:
@@ -961,7 +962,7 @@ class Paxos:
         if leader is None and candidacy is None:
             return
         hands_over = leader is not None and leader.handing_over
-        self._step_down("the members of the cell have changed")
+        self._step_down("the membership has changed")
         if self._may_campaign() and not hands_over:
             self._become_candidate()
             return
@@ -1066,9 +1067,9 @@ class Paxos:
     def _step_down(self, why: str) -> None:
         """Stop being the leader or a candidate."""
         if self._leader_state is not None:
-            self._note("election", f"replica {self.me} stands down: {why}", "stands down")
+            self._note("election", f"replica {self.me} steps down: {why}", "stands down")
         elif self._candidacy is not None:
-            self._note("election", f"ballot {self._candidacy.ballot} is given up: {why}", "given up")
+            self._note("election", f"ballot {self._candidacy.ballot} failed: {why}", "given up")
         self._leader_state = None
         self._candidacy = None
         self._read_requests.resend_all()

@@ -39,7 +39,7 @@ TICK_INTERVAL: Final = 100 * MILLISECOND
 paused and could not hear its peers. Otherwise, on a slow machine, the wait would end before a peer could respond."""
 
 
-REFUSED_BEFORE: Final = "it knows votes that this disk has lost, so that it must be replaced"
+REFUSED_BEFORE: Final = "that replica remembers votes that this disk has lost, so this replica must be replaced"
 """The reason of a peer that has refused this disk before the last start."""
 
 
@@ -176,14 +176,16 @@ class Admission:
     def why(self, strangers: Sequence[ReplicaId] = ()) -> str:
         """What a fresh disk waits for, as a sentence; `strangers` have not met all others, or not said so."""
         if self._refusals:
-            return "; ".join(f"replica {peer} refuses it: {reason}" for peer, reason in self._refusals.items())
+            return "; ".join(
+                f"replica {peer} rejected this replica: {reason}" for peer, reason in self._refusals.items()
+            )
         if self._members_changed:
-            return "the members of the cell have changed since it was formatted, so that it must be replaced"
+            return "the membership has changed since it was formatted, so this replica must be replaced"
         if not self._waits_for and strangers:
-            return f"it waits for {listed(strangers)} to be there and to have met all others"
+            return f"waiting for {listed(strangers)} to be up and connected to all other replicas"
         if not self._waits_for:
-            return "it waits for a moment, in case its cell has grown and another member calls"
-        return f"it waits for the welcome of {listed(self._waits_for)}"
+            return "waiting briefly in case a member of an existing cell connects"
+        return f"waiting to be accepted by {listed(self._waits_for)}"
 
 
 def listed(replicas: Iterable[ReplicaId]) -> str:

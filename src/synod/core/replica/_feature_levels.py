@@ -33,8 +33,9 @@ def level_refusal(hello: Hello, cell_level: int, supported_level: int) -> str | 
         )
     if hello.cell_level > supported_level:
         return (
-            f"the cell runs at feature level {hello.cell_level}, as replica {hello.id} says, and this version of "
-            f"synod knows the levels up to {supported_level}: start this replica with the version that its peers run"
+            f"the cell runs at feature level {hello.cell_level} according to replica {hello.id}, but this version of "
+            f"synod only supports levels up to {supported_level}. Start this replica with the version that its peers "
+            "run"
         )
     return None
 

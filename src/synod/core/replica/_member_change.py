@@ -65,9 +65,11 @@ class MemberChange:
             ConfigError: it cannot be done now.
         """
         if mark is None and self._paxos.leader == self._peers.me:
-            raise Lagging(f"replica {self._peers.me} has just been elected, and does not serve yet: try again")
+            raise Lagging(f"replica {self._peers.me} has just been elected and is not serving yet. Try again")
         if mark is None:
-            raise ConfigError(f"replica {self._peers.me} does not lead; ask replica {self._paxos.leader}")
+            raise ConfigError(
+                f"replica {self._peers.me} is not the leader. Send the request to replica {self._paxos.leader}"
+            )
         reason = self._why_not(change, level)
         if reason is not None:
             raise ConfigError(reason)
@@ -170,7 +172,7 @@ class MemberChange:
             self._proposed = self._paxos.propose(change.encode(), now)
             self.wanted = None
         elif now >= self._wanted_until:
-            out.note("members", f"the members are not changed: {reason}")
+            out.note("members", f"abandoned a membership change: {reason}")
             self.wanted = None
 
     # -- whether it is safe ------------------------------------------------------------------------------
@@ -179,23 +181,23 @@ class MemberChange:
         """Why this leader may not propose a change now."""
         paxos, peers, new = self._paxos, self._peers, change.configuration
         if self.wanted is not None or self._proposed > paxos.chosen_mark:
-            return "another change of the members is under way; wait until it is made"
+            return "another membership change is in progress. Wait until it is done"
         if change.moves and level < MOVE_LEVEL:
             return (
-                f"the cell runs at feature level {level}, and members get other addresses from level "
-                f"{MOVE_LEVEL} on: it rises by itself once every member is there and runs this version"
+                f"moving a member requires feature level {MOVE_LEVEL}, but the cell runs at feature level {level}. "
+                "The level increases automatically once every member is up and runs this version"
             )
         after = peers.configuration.after(change.encode())
         if after is peers.configuration or after != new:
-            return "the members have changed since this request was made; check `synod member list`, and try again"
+            return "the members have changed since this request was made. Check `synod member list`, and try again"
         if not new.votes(peers.me, peers.incarnation, self._disk):
-            return f"replica {peers.me} leads: another one must lead before it is removed or replaced"
+            return f"replica {peers.me} is the leader. Transfer leadership before you remove or replace it"
         for member in new.members:
             old = peers.configuration.member(member.id)
             if old is not None and old.incarnation < member.incarnation and paxos.is_accepting(member.id):
                 return (
-                    f"replica {member.id} is there and takes part: only one that is stopped or has lost its disk "
-                    f"can be replaced; stop it first"
+                    f"replica {member.id} is running and voting. Only a replica that is stopped or has lost its disk "
+                    "can be replaced. Stop it first"
                 )
             is_promoted = member.role == "voter" and member.id not in peers.configuration.voters
             if is_promoted and (reason := self._why_not_promoted(member)) is not None:
@@ -206,14 +208,14 @@ class MemberChange:
         """Why a learner may not become this voter, however far it has caught up."""
         peers = self._peers
         if member.id not in peers.connected or self._paxos.lag(member.id) is None:
-            return f"replica {member.id} is not connected: start it, and promote it when it has caught up"
+            return f"replica {member.id} is not connected. Start it, and promote it when it has caught up"
         hello = peers.hellos[member.id]
         if not peers.counts(member.id) or hello.disk != member.disk:
-            return f"replica {member.id} does not run on the disk that this promotion names"
+            return f"replica {member.id} is running on a different disk than the one being promoted"
         if hello.founding == UNKNOWN:
             return (
-                f"replica {member.id} runs version 0.1.0, whose learners do not tell whether their disk works: "
-                f"upgrade it, and then promote it"
+                f"replica {member.id} runs version 0.1.0, whose learners do not report whether their disk works. "
+                "Upgrade it, and then promote it"
             )
         return None
 
@@ -240,15 +242,15 @@ class MemberChange:
                     if lag is None
                     else f"{lag:,} slots behind"
                     if lag
-                    else "damaged, or writing nothing to its disk"
+                    else "corrupted, or not writing to its disk"
                 )
-                return f"replica {voter} is {where}: promote it when it has caught up"
+                return f"replica {voter} is {where}. Promote it when it has caught up"
         gone = [voter for voter in old if voter not in new.voters]
         if not gone or is_quorum([voter for voter in new.voters if voter not in late], new.voters):
             return self._needs_damaged(new)
         return (
-            f"too few of the voters that stay have all that was chosen: wait until {listed(late)} caught up (`synod member "
-            f"list` shows how far they are) before replica {gone[0]} goes"
+            f"too few of the remaining voters have all committed writes. Wait for {listed(late)} to catch up (see "
+            f"`synod member list`) before you remove replica {gone[0]}"
         )
 
     def _needs_damaged(self, new: Configuration) -> str | None:
@@ -263,8 +265,8 @@ class MemberChange:
         if not damaged or is_quorum([voter for voter in able if voter not in damaged], new.voters):
             return None
         return (
-            f"the next election would need replica {damaged[0]}, whose log has a damaged record: "
-            f"write to the cell until `synod status` shows no damage, and try again"
+            f"the next election would need replica {damaged[0]}, whose log has a corrupted record. Write to the cell "
+            "until `synod status` no longer reports the corruption, and try again"
         )
 
     def no_quorum(self, new: Configuration) -> str | None:
@@ -272,6 +274,6 @@ class MemberChange:
         if self._paxos.reaches_quorum_of(new.voters):
             return None
         return (
-            f"with the voters {', '.join(map(str, new.voters))} the cell would have no quorum that is connected "
-            f"to replica {self._peers.me}, which leads"
+            f"with the voters {', '.join(map(str, new.voters))} the cell would have no quorum that is connected to "
+            f"the leader, replica {self._peers.me}"
         )

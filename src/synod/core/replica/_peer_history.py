@@ -324,4 +324,4 @@ def is_outdated(reason: str, promised: Ballot, slot: Slot) -> bool:
 
 
 def _superseded(hello: Hello, admitted: int) -> str:
-    return f"replica {hello.id} comes as incarnation {hello.incarnation}, but {admitted} was admitted"
+    return f"replica {hello.id} connected as incarnation {hello.incarnation}, but incarnation {admitted} was admitted"

@@ -122,19 +122,19 @@ class Peers:
             if mark < self._changed_at:
                 return None  # after a restart this replica may have to learn of the removal from that very peer
             if member is None:
-                return f"replica {id_} was removed from this cell; stop it, and delete its data"
+                return f"replica {id_} was removed from this cell. Stop it, and delete its data"
             return (
-                f"replica {id_} comes as incarnation {hello.incarnation}, and {member.incarnation} is the member: "
-                f"another disk has taken its place"
+                f"replica {id_} connected as incarnation {hello.incarnation}, but was replaced by incarnation "
+                f"{member.incarnation} on another disk"
             )
         if known.holds(id_, hello.incarnation):
             if member is not None and member.disk not in (0, hello.disk):
                 return (
-                    f"replica {id_} has another disk than the one that was promoted: its disk was wiped or replaced, "
-                    f"and it must not vote; `synod member replace {id_}` re-admits it"
+                    f"replica {id_} has another disk than the one that was promoted. Its disk was wiped or replaced, "
+                    f"so it must not vote. Add it back with `synod member replace {id_}`"
                 )
         elif hello.changes <= known.generation and known.holds(self.me, self.incarnation):
-            return f"replica {id_} is no member of this cell yet; `synod member add {id_} ADDRESS` makes it one"
+            return f"replica {id_} is not a member of this cell yet. Add it with `synod member add {id_} ADDRESS`"
         return None  # a member, or a peer that knows later members than this replica does
 
     def _why_misdirected(self, hello: Hello) -> str | None:
@@ -277,8 +277,8 @@ class Peers:
         if me is not None and me.incarnation == self.incarnation and me.disk not in (0, disk):
             out.note(
                 "members",
-                f"another disk than this one was promoted: this one does not vote; "
-                f"`synod member replace {self.me}` re-admits it",
+                "this replica was replaced by one with another disk, so it does not vote. To add it back, run `synod "
+                f"member replace {self.me}`",
             )
 
     def strangers(self, mark: Slot) -> tuple[ReplicaId, ...]:

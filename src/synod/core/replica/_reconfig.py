@@ -194,7 +194,7 @@ class Reconfigs:
                     "first"
                 )
         except ConfigError as wrong:
-            self._note(f"a client's reconfig is refused: {wrong}")
+            self._note(f"rejected a client's reconfig: {wrong}")
             answer(c, ERR_BAD_ARGUMENTS)
             return
         change = Change(after, before.digest(), frontend.draw_secret(16))
@@ -215,9 +215,7 @@ class Reconfigs:
                 return False  # it may be this very change
             answer(asked.c, ERR_BAD_VERSION)  # another change came first
         elif now >= asked.until:
-            self._note(
-                "a client's reconfig is not done in time: `synod member list` shows which replica is behind or away"
-            )
+            self._note("a client's reconfig timed out. Check `synod member list` for a replica that is behind or down")
             answer(asked.c, ERR_OPERATION_TIMEOUT if asked.may_be_proposed else ERR_NEW_CONFIG_NO_QUORUM)
         elif is_made or now < asked.next_at:
             return False
@@ -227,6 +225,6 @@ class Reconfigs:
             if isinstance(refusal, bool) or asked.may_be_proposed:
                 asked.may_be_proposed = asked.may_be_proposed or refusal is True
                 return False
-            self._note(f"a client's reconfig is refused: {refusal}")
+            self._note(f"rejected a client's reconfig: {refusal}")
             answer(asked.c, ERR_BAD_ARGUMENTS)
         return True

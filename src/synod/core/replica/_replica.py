@@ -465,7 +465,7 @@ class Replica:
                 is_late=self.leadership is not None and self.leadership.deadlines is None,
             )
         if self.tree.feature_level != level:
-            self._out.note("level", f"the cell runs at feature level {self.tree.feature_level} from now on")
+            self._out.note("level", f"the cell now runs at feature level {self.tree.feature_level}")
             self.frontend.level_raised()
         if self.tree.quotas.notices:
             for notice in self.tree.quotas.notices:
@@ -495,7 +495,7 @@ class Replica:
             self.outdated = f"upgrade this replica: {reason}"
             self._unapplied.clear()
             self._out.peer_closes += tuple(self.peers.connected)
-            self._out.note("level", f"{self.outdated}; until then it serves its last state to clients that only read")
+            self._out.note("level", f"{self.outdated}. Until then, it serves its last state to read-only clients")
 
     def _digest(self) -> None:
         """Advance this replica's digest, and report the digest to the peers when it is complete."""
@@ -607,7 +607,7 @@ class Replica:
         if self.leadership is not None:
             refusal = self._propose_for_client(change)
             if isinstance(refusal, str):
-                self._out.note("members", f"a client's reconfig is refused: {refusal}")
+                self._out.note("members", f"rejected a client's reconfig: {refusal}")
 
     def _propose_for_client(self, change: Change) -> str | bool:
         """Have the leader propose a change for a client's `reconfig`; see `_reconfig.Propose`."""
@@ -982,13 +982,15 @@ class Replica:
                 leadership.log_addresses(self.tree)
             leadership.watch_sessions(self.tree, now)
             if len(self.paxos.voters) > 1 and leadership.is_slow(now, lags=self._unapplied.lags(now)):
-                self._out.note("election", "this replica leads, and applies too slowly: another one should lead")
+                self._out.note(
+                    "election", "this replica is applying writes too slowly to stay the leader; transferring leadership"
+                )
                 self.paxos.hand_over(now)
         else:
             self.member_change.ask_who_knows(self._out)
         can_read = self.can_read
         if self.forwarder.is_cut_off(can_read, now):
-            why = "applies more slowly than the cell writes" if self._unapplied.is_late else self.voting.why_cut_off
+            why = "cannot keep up with the cell's writes" if self._unapplied.is_late else self.voting.why_cut_off
             self.forwarder.close_waiting(can_read, why, now)
         self.frontend.leases.close_untrusted(now, is_behind=self.paxos.behind, read_only=self.frontend.read_only)
         self._watch_age(can_read, now)
@@ -1005,9 +1007,11 @@ class Replica:
     def _note_backlog(self) -> None:
         """Log that this replica has fallen too far behind in applying, or has caught up: see `_backlog`."""
         if not self._unapplied.is_late:
-            self._out.note("catch-up", "it has applied what waited, and serves clients again")
+            self._out.note("catch-up", "this replica has caught up and serves clients again")
             return
-        self._out.note("catch-up", "it applies more slowly than the cell writes: its clients move elsewhere")
+        self._out.note(
+            "catch-up", "this replica cannot keep up with the cell's writes; its clients move to other replicas"
+        )
 
     def _watch_age(self, can_read: bool, now: Micros) -> None:
         """Refresh the staleness bound if it may be needed, and run the timers of read-only sessions."""

@@ -125,7 +125,7 @@ class Snapshots:
             return
         self._is_unreadable = True
         self._replace_not_before = now + REPLACE_PAUSE
-        out.note("disk", f"the snapshot of slot {slot} is damaged or deleted: a new one is written; check the disk")
+        out.note("disk", f"the snapshot of slot {slot} is corrupted or missing; writing a new snapshot. Check the disk")
 
     def step_written(self) -> None:
         """The disk has written a step that is not the last, or has dropped it."""

@@ -206,7 +206,7 @@ class StateTransfer:
                 self.bad_sources.clear()
             self._source = peer
             self.download = Download(peer, mark + 1, now)
-            out.note("catch-up", f"slot {mark + 1} is only in the snapshot of replica {peer}")
+            out.note("catch-up", f"fetching a snapshot from replica {peer}, whose log no longer has slot {mark + 1}")
             out.send(peer, self.download.ask(now), bulk=True)
         return False
 
@@ -332,15 +332,15 @@ class StateTransfer:
             return
         self.loading, self.loaded = None, tree
         if not tree.configuration:
-            self._refuse_state(slot, "it names no members", now, out)
+            self._refuse_state(slot, "it has no member list", now, out)
         elif tree.slot == slot:
             out.snapshot_install = SnapshotInstall(slot, self._paxos.ballot)
         else:
-            self._refuse_state(slot, f"it is that of slot {tree.slot}, not of slot {slot}", now, out)
+            self._refuse_state(slot, f"it is for slot {tree.slot} instead of slot {slot}", now, out)
 
     def _refuse_state(self, slot: Slot, why: str, now: Micros, out: Ready) -> None:
         """Delete a snapshot that holds no valid state, and ask another peer. Nothing here was changed for it."""
-        out.note("catch-up", f"the snapshot of replica {self._source} holds no valid state: {why}")
+        out.note("catch-up", f"the snapshot from replica {self._source} is invalid: {why}")
         out.transfer_writes += (TransferWrite(slot, 0, b""),)
         self.refused(slot, 0, False, now)
 

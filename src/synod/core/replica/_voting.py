@@ -80,10 +80,10 @@ class Voting:
         self._changes_told = 0  # the most membership changes that any peer has told this process of
         self._later_members = self._wait_for_later_members()
         if fresh:
-            waits = f"it votes once it has met {listed(others)}" if others else "it is alone"
+            waits = f"waiting to connect to {listed(others)}" if others else "there are no other replicas to wait for"
             if peers.history.refused_by or peers.history.members_changed:
-                waits = f"{self.admission.why()}; `synod member replace {me}` re-admits it"
-            paxos.abstain(True, now, f"this disk holds nothing: {waits}", remembers=False)
+                waits = f"{self.admission.why()}. Add it back with `synod member replace {me}`"
+            paxos.abstain(True, now, f"this disk has no data yet: {waits}", remembers=False)
         elif self.admission.pending:
             paxos.only_learn(True)
 
@@ -115,8 +115,8 @@ class Voting:
             self._paxos.write_soon()
             out.note(
                 "members",
-                f"this disk holds nothing, and the members of the cell have changed since it was formatted: it may have "
-                f"been wiped, so it does not vote; `synod member replace {self._peers.me}` re-admits it",
+                "this disk has no data, and the membership has changed since it was formatted. It may have been "
+                f"wiped, so this replica does not vote. Add it back with `synod member replace {self._peers.me}`",
             )
 
     def _told_of(self, changes: int) -> None:
@@ -139,7 +139,9 @@ class Voting:
             self.admission.tick(now)
             for accepter in founding.accepters:
                 self.admission.disk_accepted(accepter)
-            self._paxos.abstain(True, now, f"replica {peer} was formatted again: all must meet it", remembers=False)
+            self._paxos.abstain(
+                True, now, f"replica {peer} was reformatted, and all replicas must connect to it again", remembers=False
+            )
 
     def connected(self, peer: ReplicaId, out: Ready) -> None:
         """The main connection to a peer stands."""
@@ -197,15 +199,20 @@ class Voting:
 
     def refused(self, peer: ReplicaId, reason: str, out: Ready) -> str | None:
         """A peer says that this disk was rolled back; returns why this replica must stop. See `Replica.disk_rolled_back`."""
-        text = f"replica {peer} refuses it: {reason}; `synod member replace {self._peers.me}` does that"
+        text = (
+            f"replica {peer} rejected this replica: {reason}. Add it back with `synod member replace {self._peers.me}`"
+        )
         if not self.admission.fresh:
             return text
         if self.admission.refused(peer, reason):
             self._peers.history.refuses(peer)
             self._paxos.write_soon()  # after a restart this peer may be down, and cannot refuse the disk again
             me = self._peers.me
-            other = f"if replica {me} runs on another machine, this one has that machine's file: install its own here"
-            out.note("members", f"{text}. But {other}")
+            other = (
+                f"If replica {me} runs on another machine, this machine was installed from the wrong file. In that "
+                "case, install this machine's own file instead"
+            )
+            out.note("members", f"{text}. {other}")
         return None
 
     # -- what follows from it ----------------------------------------------------------------------------
@@ -318,7 +325,7 @@ class Voting:
     def _take_part(self, now: Micros) -> None:
         """Begin or end to abstain, as the disk allows. A replica that may not vote yet abstains anyway."""
         if not self.admission.fresh:
-            why = "no room to write" if not self.has_space else "the disk hangs, or is too slow"
+            why = "out of disk space" if not self.has_space else "the disk is hanging or too slow"
             self._paxos.abstain(self._is_late or not self.has_space, now, why)
 
     # -- for people --------------------------------------------------------------------------------------
@@ -337,10 +344,10 @@ class Voting:
         if self.admission.fresh:
             return "may not vote"
         if self._is_late:
-            return "has a disk that hangs, or is too slow"
-        return "hears no leader" if self.has_space else "has no room to write"
+            return "has a disk that is hanging or too slow"
+        return "is not in contact with a leader" if self.has_space else "is out of disk space"
 
     def why_not(self) -> str:
         """What a disk that holds nothing waits for."""
         strangers = () if self.founding is None else self.founding.lacks(self._peers.connected)
-        return f"this disk holds nothing: {self.admission.why(strangers)}"
+        return f"this disk has no data yet: {self.admission.why(strangers)}"

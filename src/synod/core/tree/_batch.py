@@ -422,8 +422,8 @@ def check_level(level: int, supported_level: int) -> None:
     """
     if not FEATURE_LEVEL_FIRST <= level <= supported_level:
         raise UnknownCommand(
-            f"the cell runs at feature level {level}, and this version of synod knows the levels "
-            f"{FEATURE_LEVEL_FIRST} to {supported_level}; start this replica with the version that its peers run"
+            f"the cell runs at feature level {level}, but this version of synod only supports levels "
+            f"{FEATURE_LEVEL_FIRST} to {supported_level}. Start this replica with the version that its peers run"
         )
 
 

@@ -214,7 +214,9 @@ class Writer:
         if path.startswith(QUOTA_PREFIX) and state.feature_level >= ZOOKEEPER_LEVEL:
             limited = limited_by(path)
             if limited and not state.quotas.may_begin(limited):
-                state.quotas.notices.append(f"{limited.decode()} gets no quota: there are too many znodes to count")
+                state.quotas.notices.append(
+                    f"cannot set a quota on {limited.decode()}: there are too many znodes to count"
+                )
                 return ERR_BAD_ARGUMENTS
             if described_by(path):
                 data = None  # statistics are computed when they are read

@@ -73,7 +73,7 @@ class DiskThread:
             self._waiting.append(ready.transfer_read)
         if ready.snapshot_install is not None:
             self._waiting.append(ready.snapshot_install)
-        if any("is too slow: abstains" in note.text for note in ready.notes):
+        if any("too slow: stopped voting" in note.text for note in ready.notes):
             self._machine.world.count("disk falls behind")
         if self._waiting and not self._busy:
             self._begin()

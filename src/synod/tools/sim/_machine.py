@@ -281,7 +281,7 @@ class Machine:
         """Install the new version on a machine that stopped: that is right only if the cell's level was raised."""
         if (
             self.level >= LEVEL_NEW
-            or "feature level 2, and this version of synod knows the levels 1 to 1" not in reason
+            or "feature level 2, but this version of synod only supports levels 1 to 1" not in reason
         ):
             self.world.violated(f"replica {self.id} stopped: {reason}")
         self.world.count("too old")

@@ -156,9 +156,9 @@ class Network:
                 self._world.count("older version refused")
                 return None
             if (
-                "is no member" in str(refusal)
+                "is not a member" in str(refusal)
                 or "was removed" in str(refusal)
-                or "comes as incarnation" in str(refusal)
+                or "connected as incarnation" in str(refusal)
             ):
                 self._world.count("stranger refused")
                 guest.replica.refused(host.id, isinstance(refusal, Departed), guest.now())
