@@ -229,7 +229,7 @@ def test_the_directory_is_read_again(bundle: Bundle) -> None:
     assert bundle.with_machine(9, "DB9.example.com", [])[1].host == "db9.example.com", "as every host is compared"
     bundle.save()
     for id_, host in ((1, "db9.example.com"), (9, HOSTS[0])):
-        with pytest.raises(UserError, match="nothing was changed"):
+        with pytest.raises(UserError, match="Nothing was changed"):
             bundle.with_machine(id_, host, [])
 
 
@@ -297,5 +297,5 @@ def test_an_expired_login_is_told_at_home(bundle: Bundle) -> None:
     now = datetime.now(UTC)
     authority = issue(Request("CA", "prod", "ca"), signer=None)
     pair = issue(Request("app", "prod", "user"), signer=authority, days=-1, begins=now - timedelta(days=9))
-    with pytest.raises(CertError, match=r"app.pem expired on \d{4}-\d\d-\d\d: run `synod certs renew`"):
+    with pytest.raises(CertError, match=r"app.pem expired on \d{4}-\d\d-\d\d. Run `synod certs renew`"):
         client_context(Pem(authority.cert, "ca.pem"), (Pem(pair.cert, "app.pem"), Pem(pair.key, "app.key")))

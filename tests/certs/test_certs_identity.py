@@ -103,7 +103,7 @@ def open_to_all(files: Files, _: Files) -> None:
         (cut, "replica.pem has no|replica.pem or .*replica.key cannot be read"),
         (gone, "replica.key cannot be read: No such file or directory"),
         (empty, "ca.pem has no certificate"),
-        (open_to_all, "every user can read .*replica.key: run `chmod 600 .*replica.key`"),
+        (open_to_all, "every user can read .*replica.key. Run `chmod 600 .*replica.key`"),
     ],
     ids=["wrong key", "half copied", "missing", "empty", "readable"],
 )

@@ -46,8 +46,8 @@ def test_a_leader_whose_disk_hangs_hands_over_and_comes_back(cell):
             assert cell.status(new)["ballot"] > ballot
             assert cell.processes.running[leader].poll() is None, "it is alive"
             for said in (
-                "disk: a write is older than the election timeout",
-                f"replica {leader + 1} stands down: its disk hangs",
+                "disk: a log write is taking longer than the election timeout",
+                f"replica {leader + 1} steps down: its disk is hanging",
             ):
                 wait_for(lambda said=said: said in cell.whole_output(leader), said)
         cell.wait_settled()

@@ -214,11 +214,11 @@ WRONG = [
     (
         "colour",
         "red",
-        "unknown key colour; known are accept_plain, advertise, auth, began_with, cell_id, contacts, data_dir",
+        "unknown key colour. Valid keys are accept_plain, advertise, auth, began_with, cell_id, contacts, data_dir",
     ),
-    ("listen.clients", "127.0.0.1:1", "unknown key listen.clients; known are client, http, peer"),
-    ("peers.adress", "127.0.0.1:1", "unknown key peers.adress; known are address, id"),
-    ("session.timeout_ms", 5, "unknown key session.timeout_ms; known are timeout_ms_max, timeout_ms_min"),
+    ("listen.clients", "127.0.0.1:1", "unknown key listen.clients. Valid keys are client, http, peer"),
+    ("peers.adress", "127.0.0.1:1", "unknown key peers.adress. Valid keys are address, id"),
+    ("session.timeout_ms", 5, "unknown key session.timeout_ms. Valid keys are timeout_ms_max, timeout_ms_min"),
     ("limits.conections", 5, "unknown key limits.conections"),
     ("timing.heartbeat", 5, "unknown key timing.heartbeat"),
     ("id", None, "the key id is missing"),
@@ -234,22 +234,22 @@ WRONG = [
     ("id", True, "id must be an integer from 1 to 255, got True"),
     ("id", 0, "id must be an integer from 1 to 255, got 0"),
     ("id", 7, "[[peers]] does not list this replica's own id 7"),
-    ("cell_id", 5, "cell_id is a string, not 5"),
+    ("cell_id", 5, "cell_id must be a string, got 5"),
     ("cell_id", "mine", "cell_id"),
-    ("data_dir", 5, "data_dir is a string, not 5"),
+    ("data_dir", 5, "data_dir must be a string, got 5"),
     ("listen", 5, "listen must be a section"),
-    ("listen.client", 2181, "listen.client is a string, not 2181"),
-    ("listen.client", "2181", "listen.client is HOST:PORT, not '2181'"),
-    ("listen.client", "127.0.0.1:65536", "listen.client is HOST:PORT"),
+    ("listen.client", 2181, "listen.client must be a string, got 2181"),
+    ("listen.client", "2181", "listen.client must be HOST:PORT, got '2181'"),
+    ("listen.client", "127.0.0.1:65536", "listen.client must be HOST:PORT"),
     ("peers", "127.0.0.1:1", "[[peers]]"),
     ("peers", [5], "[[peers]] entry must be a table with id and address"),
     ("reads", "dirty", 'reads must be "linearizable" or "sequential", got \'dirty\''),
     ("session", 5, "session must be a section"),
     ("session.timeout_ms_min", 4.5, "session.timeout_ms_min must be an integer"),
     ("session.timeout_ms_min", 90_000, "session.timeout_ms_min must not be larger than session.timeout_ms_max"),
-    ("limits.outstanding", "many", "limits.outstanding is a whole number"),
+    ("limits.outstanding", "many", "limits.outstanding must be an integer"),
     ("timing.election_timeout_ms", 200, "timing.election_timeout_ms must be at least three times timing.heartbeat_ms"),
-    ("tls", {"certificate": "x"}, "unknown key tls.certificate; known are ca, cert, key"),
+    ("tls", {"certificate": "x"}, "unknown key tls.certificate. Valid keys are ca, cert, key"),
     ("tls", {"ca": "x", "cert": "y"}, "the key tls.key is missing"),
     (
         "listen.client",
@@ -263,7 +263,7 @@ WRONG = [
     ("insecure", 1, "insecure must be true or false, got 1"),
     ("accept_plain", ["peers"], "accept_plain needs `tls`"),
     ("accept_plain", "peers", 'accept_plain must be a list of "peers" and "clients", got \'peers\''),
-    ("advertise", {"peer": "x:1"}, "unknown key advertise.peer; known are client, http"),
+    ("advertise", {"peer": "x:1"}, "unknown key advertise.peer. Valid keys are client, http"),
     ("advertise", {"http": "0.0.0.0:80"}, "cannot connect to advertise.http = 0.0.0.0:80. Use"),
 ]
 
@@ -291,9 +291,9 @@ def test_a_config_that_cannot_be_read_is_refused(tmp_path):
     (tmp_path / "directory").mkdir()
     assert "cannot be read: Is a directory" in refused(tmp_path / "directory")
     (tmp_path / "broken.toml").write_text("id = \n")
-    assert "broken.toml is not TOML" in refused(tmp_path / "broken.toml")
+    assert "broken.toml is not valid TOML" in refused(tmp_path / "broken.toml")
     (tmp_path / "broken.toml").write_bytes(b"id = \xff\n")
-    assert "broken.toml is not TOML" in refused(tmp_path / "broken.toml")
+    assert "broken.toml is not valid TOML" in refused(tmp_path / "broken.toml")
     (tmp_path / "broken.toml").write_bytes("id = 1\n".encode("utf-16"))
     assert "it is saved as UTF-16: save it as UTF-8" in refused(tmp_path / "broken.toml")
     (tmp_path / "marked.toml").write_bytes(b"\xef\xbb\xbfid = 1\n")
@@ -303,7 +303,7 @@ def test_a_config_that_cannot_be_read_is_refused(tmp_path):
 def test_a_setting_that_cannot_be_used_is_refused(formatted):
     """`--set` follows the same rules as the file."""
     assert "--set expects KEY=VALUE" in refused(formatted, "session.timeout_ms_min")
-    assert "unknown key sesion; known are" in refused(formatted, "sesion.timeout_ms_min=1000")
+    assert "unknown key sesion. Valid keys are" in refused(formatted, "sesion.timeout_ms_min=1000")
     assert "--set id.x: id is not a section" in refused(formatted, "id.x=5")
 
 

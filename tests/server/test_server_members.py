@@ -26,14 +26,13 @@ pytestmark = pytest.mark.slow
 NO_LEADER = (
     "or there is none;",
     "is available. Nothing was changed",
-    "does not lead; ask replica",
     "is not the leader. Send the request to replica",
-    "does not serve yet",
+    "is not serving yet",
     "would have no quorum that is connected",  # it has just been elected, and not heard the others yet
 )
 """Parts of the errors of a command that met an election and changed nothing."""
 
-BEHIND = "promote it when it has caught up"
+BEHIND = "Promote it when it has caught up"
 
 
 class Cell(RealCell):
@@ -354,8 +353,9 @@ def test_a_disk_that_is_rolled_back_is_refused_told_and_replaced(cell: Cell) -> 
     process = cell.processes.running[old - 1]
     assert process is not None
     assert process.wait(PATIENCE_S) == 3
-    assert f"and it must not vote until it is re-admitted; `synod member replace {old}` does that" in cell.whole_output(
-        old - 1
+    assert (
+        f"and it must not vote until it is re-admitted. Add it back with `synod member replace {old}`"
+        in cell.whole_output(old - 1)
     )
     cell.processes.running[old - 1] = None
     cell.processes.start(other - 1)
@@ -419,7 +419,7 @@ def test_a_refused_change_changes_nothing(cell: Cell) -> None:
     # The leader refuses before it transfers leadership, not after it.
     assert "would have no quorum that" in cell.member("remove", str(leader), code=1)["said"]
     assert cell.leader_id() == leader
-    assert "is there and takes part" in cell.member("replace", str(other), code=1)["said"]
+    assert "is running and voting" in cell.member("replace", str(other), code=1)["said"]
     after = cell.member("list")
     assert after["generation"] == before["generation"] == 0
     assert [m["role"] for m in after["members"]] == ["voter"] * 3
@@ -453,6 +453,6 @@ def test_a_replica_that_was_not_added_is_told_what_to_do(cell: Cell, tmp_path) -
     cell.http_ports.append(http)
     cell.replicas += 1
     cell.processes.start(3)
-    wait_for(lambda: "`synod member add 4 ADDRESS` makes it one" in cell.whole_output(3), "the sentence")
+    wait_for(lambda: "`synod member add 4 ADDRESS`" in cell.whole_output(3), "the sentence")
     cell.member("add", "4", f"127.0.0.1:{peer}", "--client", f"127.0.0.1:{client}", "--http", f"127.0.0.1:{http}")
     cell.promote(4)

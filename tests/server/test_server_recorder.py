@@ -209,7 +209,7 @@ def test_refused_calls_are_refused_again(tmp_path: Path) -> None:
         told.change_members(change, now)
         return change
 
-    with pytest.raises(ConfigError, match="does not lead"):
+    with pytest.raises(ConfigError, match="is not the leader"):
         wish(grown, 1, SECOND)
     with pytest.raises(RemoteProtocolError):
         told.check_hello(b"no hello")
@@ -219,7 +219,7 @@ def test_refused_calls_are_refused_again(tmp_path: Path) -> None:
         drain(step * SECOND // 10)
     assert replica.role == "leader"
     made = wish(grown, 2, 4 * SECOND)
-    with pytest.raises(ConfigError, match="another change of the members is under way"):
+    with pytest.raises(ConfigError, match="another membership change is in progress"):
         wish(grown, 3, 4 * SECOND)
     with pytest.raises(RemoteProtocolError):
         told.step(2, b"no message", 4 * SECOND)

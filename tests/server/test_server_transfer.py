@@ -31,5 +31,5 @@ def test_a_replica_that_no_log_reaches_catches_up_by_a_snapshot(tmp_path):
         cell.wait_settled()
         wait_for(lambda: cell.status(away)["snapshot_slot"], "a snapshot")
         cell.wait_digests()
-        assert "is only in the snapshot" in cell.whole_output(away)
+        assert "fetching a snapshot" in cell.whole_output(away)
         assert "Traceback" not in cell.whole_output(away)

@@ -400,7 +400,7 @@ def test_a_slot_that_is_damaged_at_too_many_is_named_so_though_it_is_known_to_be
     """The operator looks for a damaged disk then, and not for one that was put back."""
     paxos, ballot = candidate(1, THREE, durable((2, 3), mark=1, unknown=(1,)))
     (note,) = take(paxos, 2, Promise(ballot, 1, 0, 0, (), ())).notes
-    assert "slot 1 cannot be decided: its record is damaged at too many (replicas 1)" in note.text
+    assert "slot 1 cannot be decided: its record is corrupted on too many replicas (replicas 1)" in note.text
 
 
 # -- what is chosen ----------------------------------------------------------------------------------------

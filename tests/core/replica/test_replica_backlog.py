@@ -189,7 +189,7 @@ def test_a_replica_without_peers_asks_no_other_one_to_lead() -> None:
             store.sync()
             replica.persisted(write.id, now)
     assert replica.paxos.role == "leader"
-    assert [note for note in notes if "another one should lead" in note] == []
+    assert [note for note in notes if "transferring leadership" in note] == []
 
 
 def test_a_replica_that_lags_lets_others_lead() -> None:

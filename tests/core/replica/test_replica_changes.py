@@ -66,7 +66,7 @@ def test_a_leader_that_does_not_serve_yet_says_that_a_change_may_be_asked_again(
     driven, accept = proposing(step(CELL, GROWN, 1))
     driven.take(2, Accepted(accept.ballot, accept.slot, 0, accept.seq))
     assert driven.replica.paxos.leader == driven.id
-    with pytest.raises(Lagging, match="does not serve yet"):
+    with pytest.raises(Lagging, match="is not serving yet"):
         driven.replica.change_members(step(GROWN, GROWN.removed(4), 2), driven.now)
 
 
@@ -77,7 +77,7 @@ def test_a_learner_of_the_first_release_is_refused_with_the_advice_to_upgrade_it
     paxos = driven.replica.paxos
     driven.meet(hello(4, disk=44, changes=1))
     driven.take(4, HeartbeatAck(paxos.ballot, 0, paxos.chosen_mark, False))
-    with pytest.raises(ConfigError, match="upgrade it"):
+    with pytest.raises(ConfigError, match="Upgrade it"):
         driven.replica.change_members(step(GROWN, GROWN.promoted(4, 44), 2), driven.now)
 
 

@@ -307,7 +307,7 @@ def test_a_replica_does_not_take_the_requests_of_its_earlier_life_for_its_own() 
     driven.take(2, Heartbeat(Ballot(1, 2), 1, 1, quorum_connected=True, read_only=False))
     driven.take(2, Slots(1, 1, False, (Entry(1, Ballot(1, 2), batch(of_another_client)),)))
     assert driven.replica.tree.sessions
-    assert "`synod member replace 4` re-admits it" in str(driven.replica.stopped)
+    assert "back with `synod member replace 4`" in str(driven.replica.stopped)
     assert not driven.output
 
 

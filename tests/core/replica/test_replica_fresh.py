@@ -41,7 +41,7 @@ def test_a_new_cell_begins_when_all_its_first_voters_have_met() -> None:
         replica = world.machines[id_].replica
         assert replica is not None
         assert replica.paxos.role == "electing"
-        assert "waits for the welcome of replica 3" in why_not_ready(replica)
+        assert "waiting to be accepted by replica 3" in why_not_ready(replica)
     world.machines[3].start()
     world.run(world.now + 3_000_000)
     assert sorted(m.replica.paxos.role for m in world.machines.values() if m.replica) == [
@@ -170,7 +170,7 @@ def test_a_late_hello_of_an_earlier_disk_does_not_keep_a_new_cell_from_beginning
 
 
 def test_a_replica_that_has_just_met_the_last_first_voter_can_say_what_it_waits_for() -> None:
-    assert "it waits for a moment" in Admission((), fresh=True, timeout=0).why()
+    assert "waiting briefly" in Admission((), fresh=True, timeout=0).why()
 
 
 def test_a_first_voter_that_has_gone_is_not_counted_on() -> None:
@@ -263,7 +263,7 @@ def test_a_new_cell_begins_when_each_first_voter_has_met_each_other_one() -> Non
     world.run(world.now + 5_000_000)
     assert not any(m.replica.admitted for m in world.machines.values() if m.replica)
     assert world.machines[1].replica is not None
-    assert "waits for replicas 4 and 5 to be there and to have met all others" in why_not_ready(
+    assert "waiting for replicas 4 and 5 to be up and connected to all other replicas" in why_not_ready(
         world.machines[1].replica
     )
     world.network.heal()

@@ -111,19 +111,19 @@ def test_a_peer_that_knows_later_members_is_listened_to() -> None:
     host = Host()
     host.meet(hello(9, changes=5))
     host.meet(hello(3, 2, changes=5))
-    assert "`synod member add 9 ADDRESS` makes it one" in host.refuses(hello(9))
+    assert "`synod member add 9 ADDRESS`" in host.refuses(hello(9))
 
 
 def test_a_removed_replica_is_told_so() -> None:
     """A replica that was removed, or replaced by a later incarnation, cannot come back."""
     assert "was removed from this cell" in Host(FIRST.removed(3)).refuses(hello(3, changes=1))
-    assert "another disk has taken its place" in Host(FIRST.replaced(3, "127.0.0.1:3")).refuses(hello(3))
+    assert "was replaced by incarnation" in Host(FIRST.replaced(3, "127.0.0.1:3")).refuses(hello(3))
 
 
 def test_another_disk_than_the_promoted_one_is_refused() -> None:
     """Every replica that knows the members refuses it, whether or not it ever met the first disk."""
     host = Host(GROWN, PROMOTED)
-    assert "`synod member replace 4` re-admits it" in host.refuses(hello(4, disk=45, changes=2))
+    assert "back with `synod member replace 4`" in host.refuses(hello(4, disk=45, changes=2))
     host.meet(hello(4, disk=44))
 
 

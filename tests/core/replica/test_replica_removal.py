@@ -108,7 +108,7 @@ def test_no_voter_goes_while_those_that_stay_lag(goes: str) -> None:
     assert driven.replica.paxos.lag(2)
     lost = CELL.replaced(3, "127.0.0.1:4") if goes == "replaced" else CELL.removed(3)
     change = Change(lost, CELL.digest(), bytes(16))
-    with pytest.raises(ConfigError, match="wait until replica 2 caught up"):
+    with pytest.raises(ConfigError, match="Wait for replica 2 to catch up"):
         driven.replica.change_members(change, driven.now)
     has_all(driven)
     driven.replica.change_members(change, driven.now)
@@ -148,5 +148,5 @@ def test_a_change_waits_briefly_for_the_last_slots_and_blocks_no_write(comes: bo
     assert driven.replica.change_status(change) == "rejected"
     assert driven.replica.tree.slot > slot
     driven.wait(driven.options.paxos.election_timeout)
-    with pytest.raises(ConfigError, match="wait until replica 2 caught up"):
+    with pytest.raises(ConfigError, match="Wait for replica 2 to catch up"):
         driven.replica.change_members(change, driven.now)

@@ -159,7 +159,9 @@ def test_a_download_is_reported_once() -> None:
     for seq in range(1, 50):
         driven.take(2, Heartbeat(OLD, LAST, seq, quorum_connected=True, read_only=False))
         driven.take(2, Slots(2, LAST, True, ()))
-    assert [note for note in driven.notes if "snapshot" in note] == ["slot 2 is only in the snapshot of replica 2"]
+    assert [note for note in driven.notes if "snapshot" in note] == [
+        "fetching a snapshot from replica 2, whose log no longer has slot 2"
+    ]
 
 
 def test_the_log_behind_a_snapshot_is_read_from_the_replica_that_had_it() -> None:
@@ -354,13 +356,13 @@ def test_a_snapshot_with_requests_of_an_earlier_life_is_not_taken_over() -> None
     driven.take(2, SnapshotChunk(SNAPSHOT, 0, 1, b"!"))
     driven.replica.transfer_read(SNAPSHOT, state(origin=4), driven.now)
     driven.drain()
-    assert "`synod member replace 4` re-admits it" in str(driven.replica.stopped)
+    assert "back with `synod member replace 4`" in str(driven.replica.stopped)
 
 
 @pytest.mark.parametrize(
     "chunks",
     [state()[:-1], state(then=batch()), state(members=b"")],
-    ids=["cut short", "of another slot", "no members"],
+    ids=["cut short", "of another slot", "no member list"],
 )
 def test_a_snapshot_that_holds_no_valid_state_is_not_installed(chunks: list[bytes]) -> None:
     """Installing deletes the log. The replica goes on with what it has, and asks another peer."""

@@ -106,7 +106,7 @@ def test_a_level_that_is_not_supported_changes_nothing() -> None:
     """A raise, a batch or a snapshot beyond the supported level is refused with advice, before anything is changed."""
     tree = World(Tree(supported_level=2)).tree
     before = digest(tree)
-    said = "the cell runs at feature level 3, and this version of synod knows the levels 1 to 2; start this replica"
+    said = "the cell runs at feature level 3, but this version of synod only supports levels 1 to 2. Start this replica"
     for batch in (
         encode_batch(feature_level=1, cell_time_ms=9, wall_ms=9, commands=[encode_raise(3)]),
         encode_batch(feature_level=3, cell_time_ms=9, wall_ms=9, commands=[]),

@@ -116,7 +116,7 @@ def test_a_part_that_is_too_large_to_count_gets_no_quota(
     assert world.one(me, create(1, ROOM + b"/app/zookeeper_limits", b"count=9")).err == -8
     world.one(me, delete(1, b"/app/0"))
     assert world.one(me, create(1, ROOM + b"/app/zookeeper_limits", b"count=9")).err == 0
-    assert world.tree.quotas.notices == ["/app gets no quota: there are too many znodes to count"]
+    assert world.tree.quotas.notices == ["cannot set a quota on /app: there are too many znodes to count"]
 
 
 def test_quotas_of_a_lower_level_hold_from_the_raise_on() -> None:

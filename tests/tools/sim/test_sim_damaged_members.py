@@ -75,7 +75,7 @@ def test_no_voter_goes_if_the_cell_would_need_a_damaged_one() -> None:
     hurt = leader_of(world)
     damage_an_unchosen_slot(world, hurt)
     third = next(id_ for id_ in world.members.voters if id_ not in (hurt.id, leader_of(world).id))
-    with pytest.raises(ConfigError, match=f"would need replica {hurt.id}, whose log has a damaged record"):
+    with pytest.raises(ConfigError, match=f"would need replica {hurt.id}, whose log has a corrupted record"):
         ask(world, world.members.removed(third))
     write_for_a_while(world)
     make(world, world.members.removed(third))

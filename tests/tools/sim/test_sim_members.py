@@ -125,7 +125,7 @@ def test_an_active_replica_is_not_replaced_until_it_is_stopped() -> None:
     leader = leader_of(world)
     other = next(m for m in world.machines.values() if m is not leader)
     after = world.members.replaced(other.id, "127.0.0.1:7999")
-    with pytest.raises(ConfigError, match="takes part"):
+    with pytest.raises(ConfigError, match="is running and voting"):
         ask(world, after)
     other.kill(power_cut=False)
     world.run(world.now + SECOND)
@@ -271,7 +271,7 @@ def test_a_learner_that_lags_is_not_promoted() -> None:
         world.run(world.now + SECOND // 100)
         if leader.replica.paxos.lag(4) is not None:
             break
-    with pytest.raises(ConfigError, match="slots behind: promote it when it has caught up"):
+    with pytest.raises(ConfigError, match=r"slots behind\. Promote it when it has caught up"):
         ask(world, after)
     assert 4 not in world.members.voters
 
@@ -305,7 +305,7 @@ def test_a_learner_that_has_nothing_of_a_young_cell_is_not_promoted() -> None:
     machine = join(world, 2)
     assert machine.replica is not None
     assert machine.replica.tree.slot == 0
-    with pytest.raises(ConfigError, match="slots behind: promote it when it has caught up"):
+    with pytest.raises(ConfigError, match=r"slots behind\. Promote it when it has caught up"):
         ask(world, world.members.promoted(2, machine.disk))
     world.network.no_chunks.clear()
     world.run(world.now + 5 * SECOND)
@@ -360,7 +360,7 @@ def test_a_learner_whose_disk_hangs_is_not_promoted() -> None:
     learner = join(world, 4)
     learner.hangs_until = world.now + 4 * SECOND
     world.run(world.now + 3 * SECOND)
-    with pytest.raises(ConfigError, match="promote it when it has caught up"):
+    with pytest.raises(ConfigError, match="Promote it when it has caught up"):
         promote(world, learner)
     learner.kill(power_cut=False)
     learner.start()
@@ -402,7 +402,7 @@ def test_without_a_quorum_of_the_new_voters_nothing_is_changed() -> None:
 def test_the_leader_does_not_remove_itself() -> None:
     """Another one must lead before."""
     world = busy()
-    with pytest.raises(ConfigError, match="another one must lead before"):
+    with pytest.raises(ConfigError, match="Transfer leadership before"):
         ask(world, world.members.removed(leader_of(world).id))
 
 
@@ -412,7 +412,7 @@ def test_two_changes_at_once_are_one_after_the_other() -> None:
     one = world.members.added(4, "127.0.0.1:7004")
     two = world.members.added(5, "127.0.0.1:7005")
     ask(world, one)
-    with pytest.raises(ConfigError, match=r"under way|changed since this request"):
+    with pytest.raises(ConfigError, match=r"in progress|changed since this request"):
         ask(world, two)
     world.run(world.now + 2 * SECOND)
     assert world.members == one
@@ -611,7 +611,7 @@ def test_a_cell_that_may_have_an_older_member_refuses_a_move(monkeypatch: pytest
     """The older version could not read the change, and would stop."""
     monkeypatch.setattr("synod.tools.sim._machine.FEATURE_LEVEL", 1)
     world = busy()
-    with pytest.raises(ConfigError, match="runs at feature level 1, and members get other addresses from level 2 on"):
+    with pytest.raises(ConfigError, match="requires feature level 2, but the cell runs at feature level 1"):
         ask(world, world.members.moved(2, "127.0.0.1:7102"), moves=True)
 
 

@@ -337,7 +337,7 @@ def test_a_snapshot_that_holds_no_valid_state_is_fetched_from_another_peer(monke
     monkeypatch.setattr(world, "note", lambda _machine, _kind, text: notes.append(text))
     away.start()
     world.run(world.now + 5 * SECOND)
-    assert sum("holds no valid state" in note for note in notes) == 1
+    assert sum("is invalid" in note for note in notes) == 1
     assert away.replica.tree.slot == world.machines[leader(world)].replica.tree.slot
 
 

@@ -118,7 +118,9 @@ def test_an_older_version_is_refused_and_stops_once_the_level_is_raised() -> Non
         RemoteProtocolError, match="at feature level 2, but the version of synod on replica 3 only supports"
     ):
         new.check_hello(encode_message(dataclasses.replace(older, feature_level=1)))
-    with pytest.raises(RemoteProtocolError, match="at feature level 2, as replica 1 says, and this version of synod"):
+    with pytest.raises(
+        RemoteProtocolError, match="at feature level 2 according to replica 1, but this version of synod"
+    ):
         machine.replica.check_hello(new.hello())
     done = {client.id: client.finished for client in world.clients.values()}
     until = world.now + 60 * SECOND  # a client that chances upon the old one waits there until it loses patience
