@@ -26,7 +26,7 @@ def test_every_error_is_explained() -> None:
     """The page names each class, and says of those in its tables whether the operation was applied, as the class does."""
     text = page("reference/errors")
     known = {error.__name__: error for error in errors_below(synod.SynodError) if error.__name__[0] != "_"}
-    mentioned = re.compile(r"`(?:synod\.|base\.|balance\.)?([A-Z]\w+)`")
+    mentioned = re.compile(r"`(?:synod\.|base\.|balance\.|jobs\.)?([A-Z]\w+)`")
     assert set(known) <= set(mentioned.findall(text))
     for table in ("refused", "unanswered", "locks", "jobs", "services"):
         for errors, applied, *_ in rows(text, table):
