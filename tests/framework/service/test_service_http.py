@@ -184,7 +184,7 @@ async def test_a_redirect_within_the_instance_is_followed(status, method, result
 async def test_a_redirected_post_may_have_been_applied(status, cell):
     """Some applications redirect after their work, others before it: the error says that the outcome is unknown."""
     async with instance_of(redirecting(status, "{path}/")) as one, AsyncDistributedSystem([one.url], cell) as system:
-        with pytest.raises(NodeFailed, match="does not tell whether"):
+        with pytest.raises(NodeFailed, match="redirect with 303 or 307"):
             await system.process_request(Request("write", "k", method="POST"))
         assert len(one.seen) == 1
 
@@ -197,7 +197,7 @@ async def test_a_redirect_back_to_the_written_page_does_not_repeat_the_write(sta
         instance_of(redirecting(status, "{path}#saved")) as one,
         AsyncDistributedSystem([one.url], cell) as system,
     ):
-        with pytest.raises(NodeFailed, match="does not tell whether"):
+        with pytest.raises(NodeFailed, match="redirect with 303 or 307"):
             await system.process_request(Request("write", "k", method=method))
         assert len(one.seen) == 1
 
@@ -260,7 +260,7 @@ async def test_a_redirect_without_a_target_may_come_after_the_work(status, cell)
 async def test_a_302_to_another_page_may_come_after_the_work(method, to, cell):
     """Django's and Flask's `redirect` answer so. The write is not sent to that page, whose 405 would say "not applied"."""
     async with instance_of(redirecting(302, to)) as one, AsyncDistributedSystem([one.url], cell) as system:
-        with pytest.raises(NodeFailed, match="does not tell whether"):
+        with pytest.raises(NodeFailed, match="redirect with 303 or 307"):
             await system.process_request(Request("write", "k", method=method))
         assert len(one.seen) == 1
 
@@ -376,7 +376,7 @@ async def test_the_value_is_sent_to_a_url(kind, given, sent, cell, unique):
 async def test_a_value_that_cannot_be_encoded_is_refused(cell, unique):
     """The write must not be sent without its value."""
     async with instance_of(answer_of(200)) as one, AsyncDistributedSystem([one.url], cell) as system:
-        with pytest.raises(BadArguments, match="nothing was sent"):
+        with pytest.raises(BadArguments, match="JSON can represent"):
             await system.process_request(Request("write", unique, value=object()))
         assert one.seen == []
         assert await system.process_request(Request("write", unique))

@@ -123,7 +123,7 @@ def test_a_client_in_place_of_addresses_is_refused(hosts):
     """The error says what to give instead, for a client of either kind."""
     with BlockingCell(hosts) as cell:
         for given in (cell, cell.cell):
-            with pytest.raises(UserError, match="give it the addresses"):
+            with pytest.raises(UserError, match="Pass the addresses"):
                 DistributedSystem([one], cell=given)
 
 
@@ -940,7 +940,7 @@ async def test_another_event_loop_is_refused_and_the_lock_stays(cell, unique):
             lambda: system.get_lock(f"{unique}b"),
             lambda: system.process_request(Request("write", f"{unique}b")),
         ):
-            with pytest.raises(UserError, match="another one"):
+            with pytest.raises(UserError, match="another loop"):
                 await asyncio.to_thread(lambda call=call: asyncio.run(call()))
         assert lock.is_held
         assert await system.release_lock(lock)
@@ -1050,7 +1050,7 @@ async def test_the_first_lock_without_a_named_cell_warns(cell, warnings, caplog,
         async with AsyncDistributedSystem([one], cell=cell) as system:
             assert await system.process_request(Request("write", "a"))
             assert await system.get_lock("a")
-    assert caplog.text.count("set SYNOD_CELL") == warnings
+    assert caplog.text.count("Set SYNOD_CELL") == warnings
 
 
 async def test_a_system_that_takes_no_lock_needs_no_cell(caplog, monkeypatch):
