@@ -1,4 +1,4 @@
-"""docs/guide/shell-commands.md: its examples run as they stand there."""
+"""docs/guide/shell-commands.md: its examples run as written."""
 
 from __future__ import annotations
 
@@ -10,9 +10,10 @@ from pathlib import Path
 
 import synod as package
 from _cells import PATIENCE_S, SYNOD, clean_environment, synod
+from _docs import page
 from synod.tools.cli._crontab import read_crontab
 
-GUIDE = (Path(__file__).parents[3] / "docs" / "guide" / "shell-commands.md").read_text()
+GUIDE = page("guide/shell-commands")
 BLOCKS = re.findall(r"^```(sh|crontab)\n(.*?)^```", GUIDE, flags=re.DOTALL | re.MULTILINE)
 
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import json
 import re
-from pathlib import Path
 from typing import Any
 
 import pytest
 
+from _docs import example, page
 from synod.tools.demo import audit
 from synod.tools.demo._audit import (
     Check,
@@ -26,8 +26,6 @@ from synod.tools.demo._audit import (
     slowest_answer,
 )
 from synod.tools.demo.audit import check_digests, text_of
-
-PAGE = Path(__file__).parents[3] / "docs" / "start" / "demo.md"
 
 
 def sent(at: int, id_: str, quantity: int = 5) -> dict[str, Any]:
@@ -235,12 +233,10 @@ def test_the_page_of_the_demo_shows_what_is_printed_today() -> None:
         check_restarts(run),
     ]
     document = report(run, [*checks, Check(check_digests("", []).name)])
-    blocks = re.findall(r"^```(\w*)\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE)
-    [shown] = [block for language, block in blocks if not language and "The audit passed." in block]
-    lines = [
-        line for line in shown.splitlines() if not line.startswith(("killed ", "restarted ", "instance b serves again"))
-    ]
-    assert [shape(line) for line in lines] == [shape(line) for line in text_of(document).splitlines()]
+    shown = example(page("start/demo"), "demo-report").splitlines()
+    reported = [line for line in shown if not line.startswith(("killed ", "gracefully ", "instance b is serving"))]
+    untimed = [line for line in text_of(document).splitlines() if not re.search(r"\d m?s\b", line)]
+    assert [shape(line) for line in reported] == [shape(line) for line in untimed]
 
 
 def shape(line: str) -> str:
