@@ -1,8 +1,7 @@
-"""docs/guide/database-writes.md: `tests/test_docs.py` runs the examples; here the application also serves requests."""
+"""The application of docs/guide/idempotency.md serves requests. `tests/docs` runs the other examples."""
 
 from __future__ import annotations
 
-import re
 import runpy
 from pathlib import Path
 
@@ -10,7 +9,9 @@ import httpx2
 import pytest
 import sqlalchemy as sa
 
-TEXT = (Path(__file__).parents[3] / "docs" / "guide" / "database-writes.md").read_text()
+from _docs import example, page
+
+TEXT = page("guide/idempotency")
 
 
 async def test_the_application_creates_and_pays_once(
@@ -19,7 +20,7 @@ async def test_the_application_creates_and_pays_once(
     """A retry gets the first response, although the login has used the session, and nothing is logged as a mistake."""
     monkeypatch.chdir(tmp_path)
     monkeypatch.setenv("SYNOD_CELL", "local")
-    (tmp_path / "shop.py").write_text(re.findall(r"```python\n(.*?)```", TEXT, flags=re.DOTALL)[0])
+    (tmp_path / "shop.py").write_text(example(TEXT, "shop"))
     shop = runpy.run_path("shop.py")
     async with shop["engine"].begin() as connection:
         await connection.run_sync(shop["Base"].metadata.create_all)
