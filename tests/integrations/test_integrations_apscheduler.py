@@ -160,13 +160,13 @@ def test_jobs_that_the_copies_cannot_tell_apart_are_refused(
     told = "\n".join(record.message for record in caplog.records if record.levelname == "ERROR")
     assert "the job 'Oslo' needs an `id` in add_job" in told
     assert "has a `jitter`" in told
-    assert "combines an interval with others" in told
+    assert "combines an interval with other triggers" in told
     assert len(told.splitlines()) == 3
-    with pytest.raises(UserError, match="pool of processes"):
+    with pytest.raises(UserError, match="process pool"):
         Once(ProcessPoolExecutor(1))
-    with pytest.raises(BadArguments, match="`executor` is an executor"):
+    with pytest.raises(BadArguments, match="executor must be an APScheduler 3 executor"):
         Once("threadpool")  # type: ignore[arg-type]
-    with pytest.raises(BadArguments, match="`app` is a name"):
+    with pytest.raises(BadArguments, match="app must be a non-empty name"):
         Once(ThreadPoolExecutor(), app="a/b")
 
 

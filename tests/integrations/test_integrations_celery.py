@@ -123,7 +123,7 @@ def test_a_leader_that_was_paused_sends_nothing_twice(
     paused.reserve(due)
     paused.apply_entry(due)
     assert len(paused.sent) == before
-    assert "report is not sent: another beat has sent it" in caplog.text
+    assert "report was not sent: another beat already sent it" in caplog.text
     other.close()
     paused.send()
     assert paused.sent[-1][1] > other.sent[-1][1]
@@ -279,4 +279,4 @@ def test_a_common_application_name_gets_a_warning(caplog: pytest.LogCaptureFixtu
     app = Celery("config", broker="memory://")
     app.config_from_object({"CELERY_SYNOD_APP": chosen}, namespace="CELERY")
     Scheduler(app).close()
-    assert ("set synod_app" in caplog.text) == (chosen is None)
+    assert ("Set synod_app" in caplog.text) == (chosen is None)

@@ -66,9 +66,11 @@ async def test_one_copy_migrates_and_another_takes_over_if_it_dies(
         synod_cell.expire()
     assert [other.wait(PATIENCE_S) for other in others] == [0, 0]
     said = [output(tmp_path, number) for number in (1, 2)]
-    assert all(f"Waits for {os.uname().nodename}:{first.pid}, which migrates the database." in text for text in said)
+    assert all(
+        f"Waiting for {os.uname().nodename}:{first.pid}, which is migrating the database." in text for text in said
+    )
     [worker] = [other.pid for other, text in zip(others, said, strict=True) if "Applying shop.0003_third... OK" in text]
-    assert sum("Another copy has migrated the database." in text for text in said) == 1
+    assert sum("Another instance has migrated the database." in text for text in said) == 1
     assert ledger(tmp_path) == [
         f"{first.pid} begins 0001",
         f"{first.pid} begins 0002",
@@ -91,7 +93,7 @@ async def test_no_migration_begins_after_the_lock_was_lost(
     assert migrating.wait(PATIENCE_S) == 1
     said = output(tmp_path, 0)
     assert "was lost" in said
-    assert "Run this again" in said
+    assert "Run this command again" in said
     assert [line.partition(" ")[2] for line in ledger(tmp_path)] == ["begins 0001", "begins 0002"]
 
 
@@ -137,7 +139,7 @@ def test_a_project_may_have_its_own_migrate(tmp_path: Path, manage: Manage) -> N
 def test_jobs_need_a_name_that_no_other_project_has(manage: Manage, tmp_path: Path) -> None:
     """Two projects with settings in `config` would take each other's runs. Here Django has no settings module at all."""
     assert manage("synod_jobs").wait(PATIENCE_S) == 1
-    assert "name this project with --app" in output(tmp_path, 0)
+    assert "a unique name with --app" in output(tmp_path, 0)
 
 
 @pytest.mark.slow

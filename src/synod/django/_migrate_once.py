@@ -23,13 +23,13 @@ from synod.client import BlockingCell, BlockingLock
 from ._project import project_name
 
 _WAIT_S: Final = 3_600.0
-"""Default for the maximum time in seconds that a copy waits for another one that migrates."""
+"""Default for the maximum time in seconds that a process waits for another one that migrates."""
 
 
 class MigrateOnce(BaseCommand):
     """The management command `migrate_once`."""
 
-    help = "Migrates the database as `migrate` does, in one copy of the program while the others wait for it."
+    help = "Runs `migrate` in one instance of the project, while the other instances wait for it."
     requires_system_checks = ()  # `migrate` runs those that it needs
 
     def add_arguments(self, parser: CommandParser) -> None:
@@ -39,17 +39,17 @@ class MigrateOnce(BaseCommand):
             "--wait",
             type=float,
             default=_WAIT_S,
-            help="How many seconds to wait for another copy that migrates; then this fails (default: %(default)g).",
+            help="Fail after waiting this many seconds for another instance to migrate (default: %(default)g).",
         )
         parser.add_argument(
             "--lock", help="The path of the lock in the cell (default: /locks/migrate/PROJECT/DATABASE)."
         )
 
     def handle(self, *_: object, **options: Any) -> None:  # noqa: ANN401 -- as Django passes them
-        """Migrate the database, unless nothing is missing or another copy does it."""
+        """Migrate the database, unless nothing is missing or another process does it."""
         database = options["database"]
         if database not in connections:
-            raise CommandError(f"--database is the alias of a database, and DATABASES has no {database!r}")
+            raise CommandError(f"--database must be an alias in DATABASES, got {database!r}")
         if not _is_due(database):
             self._say(options, "The database has all migrations.")
             return
@@ -61,7 +61,7 @@ class MigrateOnce(BaseCommand):
                     timeout=options["wait"],
                 )
                 if holders := lock.contenders():
-                    self._say(options, f"Waits for {holders[0]}, which migrates the database.")
+                    self._say(options, f"Waiting for {holders[0]}, which is migrating the database.")
                 with lock:
                     if _is_due(database):
                         call_command(
@@ -72,9 +72,11 @@ class MigrateOnce(BaseCommand):
                             skip_checks=False,
                         )
                     else:
-                        self._say(options, "Another copy has migrated the database.")
+                        self._say(options, "Another instance has migrated the database.")
         except SynodError as error:
-            raise CommandError(f"{error}. Run this again: it applies only what is still missing") from error
+            raise CommandError(
+                f"{str(error).removesuffix('.')}. Run this command again: it applies only the missing migrations."
+            ) from error
 
     def _say(self, options: dict[str, Any], text: str) -> None:
         if options["verbosity"]:

@@ -6,5 +6,5 @@ from django.conf import settings
 
 
 def project_name() -> str:
-    """Return the first part of the name of the settings module, the same in all copies of a project."""
+    """Return the first part of the name of the settings module, the same in all processes of a project."""
     return str(settings.SETTINGS_MODULE or "django").partition(".")[0]

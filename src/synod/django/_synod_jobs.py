@@ -28,19 +28,20 @@ from ._project import project_name
 class SynodJobs(BaseCommand):
     """The management command `synod_jobs`."""
 
-    help = "Runs what is marked as a job in each application's jobs.py, until it is stopped. Start as many as you like."
+    help = "Runs the jobs in each installed application's jobs.py. Start it on any number of hosts."
 
     def add_arguments(self, parser: CommandParser) -> None:
         """Add the options."""
         parser.add_argument(
             "--app",
-            help="The name of the project in the cell (default: the setting SYNOD_APP, else the package of the settings).",
+            help="The project's name in the cell (default: the SYNOD_APP setting, or the package of the settings "
+            "module).",
         )
         parser.add_argument(
             "--grace",
             type=float,
             default=10.0,
-            help="How many seconds jobs may go on when this is stopped (default: %(default)g).",
+            help="Seconds that running jobs get to finish at shutdown (default: %(default)g).",
         )
 
     def handle(self, *_: object, **options: Any) -> None:  # noqa: ANN401 -- as Django passes them
@@ -48,14 +49,16 @@ class SynodJobs(BaseCommand):
         functions = dict.fromkeys(_marked())  # an application may import jobs of another one
         if not functions:
             raise CommandError(
-                "no application has jobs; nothing was started: write `@synod.cron(...)` above a function in its jobs.py"
+                "no application has jobs. Decorate a function in an installed application's jobs.py with "
+                "`@synod.cron(...)`."
             )
         chosen = options["app"] or getattr(settings, "SYNOD_APP", None)
         app = chosen or project_name()
         if app in COMMON_APP_NAMES and not chosen:
             raise CommandError(
-                f"many projects have settings in {app!r}, and two of them in one cell would share their jobs; nothing was "
-                "started: name this project with --app, or with SYNOD_APP = 'shop' in its settings"
+                f"many projects have their settings in {app!r}, and projects with the same name in one cell share "
+                "their jobs. No job was started. Give this project a unique name with --app, or with SYNOD_APP = "
+                "'shop' in its settings."
             )
         try:
             Jobs(app, *map(_with_database, functions), grace=options["grace"]).run()

@@ -175,7 +175,7 @@ async def test_a_base_exception_ends_only_the_run(call, is_coroutine):
     async def coroutine():
         thread()
 
-    with pytest.raises(RuntimeError, match="has raised Panic: index out of bounds"):
+    with pytest.raises(RuntimeError, match="raised Panic: index out of bounds"):
         await call(coroutine if is_coroutine else thread)
 
 
@@ -185,7 +185,7 @@ async def test_an_interrupt_in_a_thread_does_not_end_the_process(call):
     def job():
         raise KeyboardInterrupt
 
-    with pytest.raises(RuntimeError, match="has raised KeyboardInterrupt"):
+    with pytest.raises(RuntimeError, match="raised KeyboardInterrupt"):
         await call(job)
 
 
@@ -195,5 +195,5 @@ async def test_a_generator_behind_a_decorator_has_failed(call):
     def job():
         yield
 
-    with pytest.raises(TypeError, match="remove it"):
+    with pytest.raises(TypeError, match="Remove the `yield`"):
         await call(lambda: job())

@@ -96,15 +96,15 @@ def test_a_wrong_argument_is_refused_at_the_call(make, named):
 
 def test_functions_that_cannot_be_jobs_are_refused():
     """Without a mark, marked twice, with too many arguments, as a generator, or with the name of another one."""
-    with pytest.raises(UserError, match="needs functions"):
+    with pytest.raises(UserError, match="needs at least one function"):
         synod.Jobs("shop")
-    with pytest.raises(UserError, match="not marked"):
+    with pytest.raises(UserError, match="is not a job"):
         synod.Jobs("shop", print)
-    with pytest.raises(UserError, match="no function that is marked"):
+    with pytest.raises(UserError, match="has no jobs"):
         synod.Jobs("shop", types.ModuleType("empty"))
-    with pytest.raises(UserError, match="twice"):
+    with pytest.raises(UserError, match="two job decorators"):
         synod.leader(report)
-    with pytest.raises(UserError, match="more than its run"):
+    with pytest.raises(UserError, match="at most one positional argument"):
         synod.Jobs("shop", synod.every(5)(lambda run, more: None))
     with pytest.raises(UserError, match="yield"):
         synod.Jobs("shop", synod.every(5)(lambda: (yield)))

@@ -356,7 +356,7 @@ async def test_a_stop_gives_runs_time_and_then_interrupts_them(hosts, client, ap
     assert (await record_of(client, app, "slow")).state == "interrupted"
     assert (await record_of(client, app, "thread")).state == "interrupted"
     assert await left_in(client, f"/jobs/{app}/slow") == []
-    assert "was interrupted, as the process stops" in caplog.text
+    assert "was interrupted by the shutdown" in caplog.text
 
 
 async def test_an_update_does_not_use_up_the_starts_of_a_long_run(hosts, client, app):
@@ -416,7 +416,7 @@ async def test_a_run_in_which_three_processes_have_died_is_given_up(hosts, clien
             assert (await victim.claim(path, due=due, again=True, schedule="0 3 * * *")).start == start
     assert await client.claim(path, due=due, again=True) is None
     async with synod.Jobs(app, deadly, cell=hosts):
-        await wait_until(lambda: "this run is given up" in caplog.text, "the log")
+        await wait_until(lambda: "giving up on this run" in caplog.text, "the log")
 
 
 @pytest.mark.parametrize(
@@ -440,7 +440,7 @@ async def test_a_thread_keeps_its_claim_until_it_ends(hosts, client, app, monkey
     serving = asyncio.ensure_future(serve())
     await wait_until(begun.is_set, "the run")
     serving.cancel()
-    await wait_until(lambda: "its thread goes on" in caplog.text, "the log")
+    await wait_until(lambda: "that should have stopped" in caplog.text, "the log")
     assert await client.exists(f"/jobs/{app}/job/run")
     may_end.set()
     await asyncio.wait({serving})
@@ -466,7 +466,7 @@ async def test_a_thread_that_ends_after_its_session_has_done_its_work(hosts, cli
         serving = asyncio.ensure_future(serve())
         await wait_until(lambda: begun, "the migration")
         await expire(cell, hosts)
-        await wait_until(lambda: "its thread goes on" in caplog.text, "the log")
+        await wait_until(lambda: "that should have stopped" in caplog.text, "the log")
         may_end.set()
         await serving
     assert begun == [1]
@@ -498,7 +498,7 @@ async def test_a_run_is_stopped_after_its_timeout(hosts, client, app):
             await wait_until(lambda name=name: client.exists(f"/jobs/{app}/{name}"), "the record")
             await wait_until(lambda name=name: failed(name), "two failed runs")
     assert "timeout of 0.05 s" in (await record_of(client, app, "hangs")).error
-    assert "its timeout of 0.05 s is over" in stopped[0]
+    assert "the timeout of 0.05 s has expired" in stopped[0]
 
 
 def test_a_program_without_asyncio(hosts, app):
@@ -512,7 +512,7 @@ def test_a_program_without_asyncio(hosts, app):
     jobs = synod.Jobs(app, tick, cell=hosts)
     with jobs:
         assert ran.wait(60)
-        with pytest.raises(LocalProtocolError, match="run already"):
+        with pytest.raises(LocalProtocolError, match="already running"):
             jobs.__enter__()
 
 
@@ -528,7 +528,7 @@ async def test_a_cell_inside_the_process_for_development(monkeypatch, app, caplo
     with caplog.at_level(logging.WARNING, "synod"):
         async with synod.Jobs(app, warm_up).lifespan(None):
             assert done == [1]
-    assert "a cell inside this process" in caplog.text
+    assert "an in-process cell" in caplog.text
 
 
 async def test_without_a_cell_nothing_starts(monkeypatch, app, tmp_path):
@@ -575,5 +575,5 @@ async def test_a_run_that_has_done_its_work_is_not_called_failed(synod_cell, app
         synod_cell.cut(seconds=1_000)
 
     async with synod.Jobs(app, report, cell=synod_cell.connect(timeout=1)):
-        await wait_until(lambda: "is done, and the cell did not answer to note it" in caplog.text, "the log line")
+        await wait_until(lambda: "succeeded, but the cell has not confirmed" in caplog.text, "the log line")
     assert "failed" not in caplog.text

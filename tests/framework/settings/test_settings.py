@@ -119,7 +119,7 @@ async def test_a_wrong_value_in_the_cell_leaves_the_last_good_one(cell, caplog):
         ):
             caplog.clear()
             await put(cell, wrong)
-            await until(lambda: "the published values are refused, version 1 stays" in caplog.text)
+            await until(lambda: "the published values are invalid; keeping version 1" in caplog.text)
             assert shop.now.discount == 10
         await put(cell, b'{"version": 2, "values": {"discount": 30}}')
         await until(lambda: shop.now.discount == 30)
@@ -141,7 +141,7 @@ async def test_an_editor_goes_back_over_what_another_program_has_written(cell):
     async with Settings(Shop, "/settings/shop", cell=cell.connect()) as shop:
         await shop.change({"discount": 10})
         await put(cell, b'{"discount": 20}')
-        with pytest.raises(NotApplied, match="go back to a version of its history"):
+        with pytest.raises(NotApplied, match="Restore a version from its history"):
             await shop.change({"discount": 11})
         assert (await shop.editor.back_to(1)).version == 2
         await shop.change({"discount": 11})
@@ -306,7 +306,7 @@ async def test_a_nested_model_arrives_as_it_was_given_or_is_refused(cell):
     async with Settings(App, PATH, cell=cell) as app:
         await app.change({"writes": Writes(most=5)})
         assert app.now.writes.most == 5
-        with pytest.raises(UserError, match="nothing was published"):
+        with pytest.raises(UserError, match="Nothing was published"):
             await app.change({"reads": Reads(Most=5)})
 
 
@@ -414,7 +414,7 @@ async def test_two_editors_do_not_undo_each_other(cell):
         await asyncio.gather(shop.change({"discount": 5}), shop.change({"banner": "hello"}))
         now = await shop.editor.read()
         assert (now.version, now.values) == (2, {"discount": 5, "banner": "hello"})
-        with pytest.raises(SettingsChanged, match="no longer at 1"):
+        with pytest.raises(SettingsChanged, match="has changed from version 1"):
             await shop.editor.change({"discount": 7}, seen=1)
         back = await shop.editor.back_to(1, why="too early")
         assert (back.version, len(back.values)) == (3, 1)
@@ -473,7 +473,7 @@ async def test_a_cell_that_has_lost_its_data_sets_nothing_back(cell, tmp_path, m
     monkeypatch.setattr(CellHandle, "start", late)
     async with Settings(Shop, PATH, cell=cell, keep=kept, timeout=0.05) as shop:
         away.set()
-        await until(lambda: "they were deleted" in caplog.text)
+        await until(lambda: "was deleted or emptied" in caplog.text)
         assert (shop.now.discount, shop.version) == (10, 18)
 
 
@@ -531,7 +531,7 @@ async def test_values_of_the_class_can_be_given_back(cell):
         wanted = {"level": Level.HIGH, "limit": Limit(per_s=7, pause=timedelta(minutes=1))}
         await settings.change(wanted)
         assert {"level": settings.now.level, "limit": settings.now.limit} == wanted
-        with pytest.raises(synod.SynodError, match="nothing was published"):
+        with pytest.raises(synod.SynodError, match="Nothing was published"):
             await settings.change({"limit": object()})
 
 
@@ -579,7 +579,7 @@ def test_classes_that_cannot_be_used_are_refused_at_once():
     class Odd:
         when: logging.Logger | None = None
 
-    for wrong, sentence in ((dict, "pydantic model or a dataclass"), (Odd, "pydantic's models take any type")):
+    for wrong, sentence in ((dict, "pydantic model or a dataclass"), (Odd, "use a pydantic model")):
         with pytest.raises(UserError, match=sentence):
             Settings(wrong, PATH)
 
@@ -588,9 +588,9 @@ def test_classes_that_cannot_be_used_are_refused_at_once():
 
     async def hear(now: Shop) -> None: ...
 
-    with pytest.raises(UserError, match="a place inside another one"):
+    with pytest.raises(UserError, match="AliasPath"):
         Settings(Inside, PATH)
-    with pytest.raises(UserError, match="would never be awaited"):
+    with pytest.raises(UserError, match="is never awaited"):
         Settings(Shop, PATH, on_change=hear)
     with pytest.raises(LocalProtocolError, match="were not started"):
         Settings(Shop, PATH).now  # noqa: B018 -- the property raises
@@ -610,7 +610,7 @@ async def test_a_running_instance_tries_what_a_command_proposes(cell):
     async with Settings(Shop, PATH, cell=cell) as shop:
         code, printed, said = await asyncio.to_thread(typed, "set", PATH, "discount=60")
         assert (code, printed) == (2, "")
-        assert "refuses it: Shop refuses this: discount: Input should be less than or equal to 50" in said
+        assert "Shop rejected the values: discount: Input should be less than or equal to 50" in said
         code, printed, said = await asyncio.to_thread(
             typed, "set", PATH, "discount=20", "banner=Hello", "--why", "sale"
         )

@@ -120,7 +120,7 @@ async def test_a_misspelled_name_is_rejected_at_any_depth(cell):
 
     async def all_are_rejected(change):
         for values, message in TYPOS:
-            with pytest.raises(UserError, match="nothing was published") as error:
+            with pytest.raises(UserError, match="Nothing was published") as error:
                 await change(values)
             assert message in str(error.value)
         with pytest.raises(UserError, match="did you mean 'banner'"):

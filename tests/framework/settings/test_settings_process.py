@@ -37,7 +37,7 @@ async def test_a_new_start_forgets_the_values_of_another_cell(caplog):
             async with shop:
                 assert (shop.now.discount, shop.version) == (0, 0)
                 await shop.change({"discount": 10})
-    assert "refused" not in caplog.text
+    assert "are invalid" not in caplog.text
     with shop.override() as now:
         assert now.discount == 0
 

@@ -40,28 +40,36 @@ def migrate_once(
     lock: str | None = None,
     wait: float = 3_600.0,
 ) -> bool:
-    """Upgrade the database to alembic's heads, in one process while the others wait.
+    """Upgrade the database to Alembic's heads in one process, while the other processes wait.
 
-    This function blocks. In a lifespan, write `await asyncio.to_thread(synod.migrate_once)`. Calls of `fileConfig` in `env.py`
-    are ignored, so the application's logging stays as it is. A database with a revision that this release does not know is
-    left alone: a newer release has migrated it.
+    The function checks the database first, and contacts the cell only if a revision is missing. If the database has
+    a revision that this release does not know, the function logs a warning and migrates nothing. Calls to
+    `fileConfig` in `env.py` are ignored, so your logging configuration stays as it is.
+
+    Example:
+        ```python
+        @contextlib.asynccontextmanager
+        async def lifespan(app):
+            await asyncio.to_thread(synod.migrate_once)  # the function blocks
+            yield
+        ```
 
     Args:
-        config: the path of `alembic.ini`, or an alembic `Config`.
-        url: replaces `sqlalchemy.url` in that configuration.
-        cell: the cell's addresses; None uses the cell that `SYNOD_CELL` or the user's `client.toml` names.
-        lock: the path of the lock. The default is derived from the project's first revision.
-        wait: maximum time in seconds to wait for another process that is migrating.
+        config: The path of `alembic.ini`, or an Alembic `Config`. The default is in the current directory.
+        url: A database URL that replaces `sqlalchemy.url` in the configuration.
+        cell: The cell's addresses. By default they come from `SYNOD_CELL` or the client config file.
+        lock: The path of the lock. The default is derived from the project's first revision.
+        wait: Seconds to wait for another process that is migrating. The default is one hour.
 
     Returns:
-        True if this process applied migrations, False if none was missing or another process applied them.
+        True if this process applied migrations. False if none was missing, or another process applied them.
 
     Raises:
-        UserError: alembic is not installed, or the configuration or its scripts cannot be loaded.
-        Unavailable: a migration is missing, and the cell cannot be reached.
-        LockNotAcquired: another process was still migrating after `wait` seconds.
-        LockLost: the lock was lost; no further migration was started.
-        Exception: errors of `env.py`, of a migration and of the database driver pass through unchanged.
+        UserError: Alembic is not installed, or the configuration or its scripts cannot be loaded.
+        Unavailable: A migration is missing, and the cell cannot be reached.
+        LockNotAcquired: Another process was still migrating after `wait` seconds.
+        LockLost: The lock was lost. No further migration was started.
+        Exception: Errors from `env.py`, a migration or the database driver propagate unchanged.
     """
     wait = arguments.seconds(wait, "wait")
     project = _Project(config, url)
@@ -77,8 +85,8 @@ def migrate_once(
                 stack.enter_context(held)
             except LockNotAcquired as error:
                 raise LockNotAcquired(
-                    f"another process is still migrating the database after {wait:g} s; nothing was migrated here: check "
-                    f"the holder of {path} with `synod locks`, or wait longer"
+                    f"another process is still migrating the database after {wait:g} s. This process migrated nothing. "
+                    f"Check the holder of {path} with `synod locks`, or wait longer."
                 ) from error
             return project.upgrade(held)
 
@@ -91,7 +99,7 @@ class _Project:
             from alembic.script import ScriptDirectory
             from alembic.util import CommandError
         except ImportError as error:
-            raise UserError("alembic is not installed; nothing was migrated: run `pip install alembic`") from error
+            raise UserError("alembic is not installed. Nothing was migrated. Run `pip install alembic`.") from error
         self._config = _load(Path(config)) if isinstance(config, str | os.PathLike) else config
         if url is not None:
             self._config.set_main_option("sqlalchemy.url", arguments.text(url, "url").replace("%", "%%"))
@@ -102,8 +110,8 @@ class _Project:
             raise UserError(f"alembic cannot load the migrations, so nothing was migrated: {error}") from error
         if not self._known:
             raise UserError(
-                f"{self._scripts.dir} has no migrations; nothing was migrated: check that the release includes its versions "
-                "directory, or create one with `alembic revision`"
+                f"{self._scripts.dir} has no migrations. Nothing was migrated. Check that the release includes its "
+                "versions directory, or create a migration with `alembic revision`."
             )
 
     @property
@@ -169,7 +177,7 @@ def _load(path: Path) -> Config:
 
     if not path.is_file():
         raise UserError(
-            f"{path.absolute()} does not exist; nothing was migrated: pass the path of the project's alembic.ini"
+            f"{path.absolute()} does not exist. Nothing was migrated. Pass the path of the project's alembic.ini."
         )
     toml = path.with_name("pyproject.toml")
     if not toml.is_file() or not hasattr(Config, "toml_file_name"):

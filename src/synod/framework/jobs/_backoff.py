@@ -33,5 +33,5 @@ async def pause_after(cell: Cell, error: SynodError, what: str) -> None:
             error = final
         else:
             return
-    _log.error("%s: the cell refuses, and is asked again in %.0f s: %s", what, REFUSED_S, error)
+    _log.error("%s: the cell rejected a request; retrying in %.0f s: %s", what, REFUSED_S, error)
     await asyncio.sleep(REFUSED_S)

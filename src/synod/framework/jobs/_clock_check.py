@@ -49,7 +49,8 @@ async def compare(cell: Cell, directory: str, clock: WallClock) -> None:
                         return
     except TimeoutError:
         raise Unavailable(
-            f"{directory}: the cell did not answer in time to compare the clocks; nothing was claimed: try again later"
+            f"{directory}: timed out comparing this clock with the clock of the cell. No run was claimed. Try "
+            "again later."
         ) from None
 
 
@@ -89,6 +90,6 @@ class CheckedClock:
             ahead += due.timestamp() - self._clock.now()  # the clock may have been set since it has shown this time
         if ahead > APART_MAX_S:
             raise NotApplied(
-                f"this machine's clock is {ahead:.0f} s ahead of the cell's; nothing was claimed, as no copy would run anything "
-                "until that time: set it"
+                f"this machine's clock is {ahead:.0f} s ahead of the cell's. No run was claimed, because a claim in "
+                "the future would block the job in every process until then. Correct the clock."
             )

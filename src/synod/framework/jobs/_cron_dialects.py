@@ -57,7 +57,7 @@ def advice(words: Sequence[str]) -> str:
     cures = (
         (
             text.lower() == "@reboot",
-            "@reboot concerns one host, so start that command from the host's own crontab or from its service manager",
+            "@reboot applies to one host, so start that command from the host's own crontab or service manager",
         ),
         (text.lower().startswith("@every"), "write an interval as a step, such as '*/5 * * * *', or use @synod.every"),
         (text.startswith("@"), "the named schedules are @hourly, @daily, @midnight, @weekly, @monthly and @yearly"),
@@ -69,7 +69,7 @@ def advice(words: Sequence[str]) -> str:
         (_has_quartz_weekday(words), "Quartz and cron number the weekdays differently, so write names such as MON-FRI"),
         (
             len(words) == 7 or (len(words) == 6 and ("?" in (words[2], words[4]) or re.match(r"\d{4}", words[5]))),
-            "a schedule has no field for the year, so remove it; with six fields, the first one is the second",
+            "a schedule has no field for the year, so remove it (with six fields, the first field is the seconds)",
         ),
         (
             any(map(_descends, standard_fields(words))),

@@ -95,20 +95,39 @@ def cron(
     interrupted: Interrupted = "skip",
     timeout: float | None = None,
 ) -> Callable[[Function], Function]:
-    """Run the function on a cron schedule. Each run executes in only one process.
+    """Declare a job that runs on a cron schedule. Each scheduled run executes in only one process.
+
+    The function may be sync or async. If it takes an argument, it receives a `JobRun`.
+
+    Example:
+        ```python
+        @synod.cron("0 3 * * *", tz="Europe/Berlin")
+        async def nightly_report(run: synod.JobRun):
+            print("sending the report for", run.due.date())
+        ```
 
     Args:
-        expression: minute, hour, day, month and weekday, as in "0 3 * * *". With six fields, seconds come first.
-        tz: the time zone of the expression. The default is UTC, regardless of the machine's zone or `TZ`.
-        name: the job's name in the cell; by default, the function's module and name. Set it to be able to move or
-            rename the function.
-        missed: what to do about runs that were due while no process was up: run the `latest`, run `all` of them in
-            order, or `skip` them.
-        late: a run does not start more than this many seconds after its scheduled time. The default is 3600, or
-            unlimited with missed="all".
-        interrupted: what to do if the process dies or stops during a run: `skip` the rest, or start `again`, unless
-            three processes have died in that run.
-        timeout: seconds after which a run is stopped.
+        expression: Minute, hour, day, month and weekday, as in `"0 3 * * *"`. With six fields, the seconds come first.
+            Named schedules such as `"@daily"` also work.
+        tz: The time zone of the expression, such as `"Europe/Berlin"`. The default is UTC, regardless of the machine's
+            time zone or `TZ`.
+        name: The job's name in the cell. The default is `module.function`. Set it so that you can move or rename the
+            function without creating a new job.
+        missed: What to do about runs that were due while no process was up. `"latest"` (the default) runs the most
+            recent one, `"all"` runs all of them in order, and `"skip"` drops runs that are more than 60 s late.
+        late: A run does not start more than this many seconds after its scheduled time. The default is 3600, or no
+            limit with `missed="all"`. The limit does not apply to an interrupted run that starts again.
+        interrupted: What to do if the process dies or shuts down during a run. `"skip"` (the default) abandons the
+            run. `"again"` restarts it in another process, unless three processes have died in that run.
+        timeout: Seconds after which a run is stopped and counts as failed. By default there is no limit. A sync
+            function stops only at its next `run.check()`.
+
+    Returns:
+        A decorator that returns the same function. Pass the function to `Jobs` to run it.
+
+    Raises:
+        BadArguments: The expression, the time zone or an option is invalid, or the schedule is never due.
+        UserError: The function already has a job decorator.
     """
     schedule = cron_schedule(expression, "UTC" if tz is _UTC else tz)
     mark = _scheduled(lambda _: schedule, name, missed, late, interrupted, timeout)
@@ -124,47 +143,103 @@ def every(
     interrupted: Interrupted = "skip",
     timeout: float | None = None,
 ) -> Callable[[Function], Function]:
-    """Run the function once per period. Each run executes in only one process.
+    """Declare a job that runs at a fixed interval. Each scheduled run executes in only one process.
 
-    The scheduled times are the multiples of the period since 1970, shifted by an amount derived from the job's name. So
-    all processes agree on them, regardless of when they started.
+    The scheduled times are the multiples of the period since 1970, shifted by an amount derived from the job's name.
+    All processes therefore agree on the times, regardless of when they started.
+
+    The function may be sync or async. If it takes an argument, it receives a `JobRun`.
+
+    Example:
+        ```python
+        @synod.every(300)
+        def delete_expired_carts():
+            print("deleting expired carts")
+        ```
 
     Args:
-        period: in seconds, or as a timedelta.
-        name: see `cron`, also for the other arguments.
-        missed: see `cron`.
-        late: see `cron`.
-        interrupted: see `cron`.
-        timeout: see `cron`.
+        period: The interval in seconds, or as a `timedelta`. The minimum is one second.
+        name: The job's name in the cell. The default is `module.function`. Set it so that you can move or rename the
+            function without creating a new job.
+        missed: What to do about runs that were due while no process was up. `"latest"` (the default) runs the most
+            recent one, `"all"` runs all of them in order, and `"skip"` drops runs that are more than 60 s late.
+        late: A run does not start more than this many seconds after its scheduled time. The default is 3600, or no
+            limit with `missed="all"`. The limit does not apply to an interrupted run that starts again.
+        interrupted: What to do if the process dies or shuts down during a run. `"skip"` (the default) abandons the
+            run. `"again"` restarts it in another process, unless three processes have died in that run.
+        timeout: Seconds after which a run is stopped and counts as failed. By default there is no limit. A sync
+            function stops only at its next `run.check()`.
+
+    Returns:
+        A decorator that returns the same function. Pass the function to `Jobs` to run it.
+
+    Raises:
+        BadArguments: The period or an option is invalid.
+        UserError: The function already has a job decorator.
     """
     every_schedule(period, "")  # refuse a wrong period here
     return _marked(_scheduled(lambda job: every_schedule(period, job), name, missed, late, interrupted, timeout))
 
 
 def once(*, revision: str, name: str | None = None, timeout: float | None = None) -> Callable[[Function], Function]:
-    """Run the function once for each revision, in one process, before any of them serves.
+    """Declare a startup job that runs once per revision, in one process, while the other processes wait.
 
-    The others wait until it is done. If it fails, those that waited raise JobFailed. A process that starts later tries
-    again.
+    `Jobs` finishes starting only when the job is done. If the job fails, the process that ran it raises the error,
+    and the waiting processes raise `JobFailed`. A process that starts later tries again. If the process dies during
+    the run, a waiting process takes over. The cell remembers the last 100 finished revisions.
+
+    Example:
+        ```python
+        @synod.once(revision="1.4.0")
+        async def rebuild_search_index():
+            print("rebuilding the index")
+        ```
 
     Args:
-        revision: a text that changes when the work must be done again, such as a commit or a version.
-        name: see `cron`.
-        timeout: seconds after which the run is stopped.
+        revision: A string that changes whenever the work must be done again, such as a version or a commit hash.
+        name: The job's name in the cell. The default is `module.function`.
+        timeout: Seconds after which the run is stopped and counts as failed. By default there is no limit.
+
+    Returns:
+        A decorator that returns the same function. Pass the function to `Jobs` to run it.
+
+    Raises:
+        BadArguments: The revision is empty or too long, or an option is invalid.
+        UserError: The function already has a job decorator.
     """
     if not 0 < len(arguments.text(revision, "a revision")) <= claims.REVISION_CHARS_MAX:
         raise BadArguments(
-            f"revision is a text of 1 to {claims.REVISION_CHARS_MAX} characters that changes with each release, such as a commit; "
-            "nothing was done"
+            f"revision must be a string of 1 to {claims.REVISION_CHARS_MAX} characters, such as a version or a "
+            "commit hash"
         )
     return _marked(JobSpec(kind="once", name=_name(name), revision=revision, timeout=_positive(timeout, "timeout")))
 
 
 def leader(function: Function | None = None, /, *, name: str | None = None) -> Any:  # noqa: ANN401 -- with or without arguments
-    """Run the function continuously in one process at a time: `@leader`, or `@leader(name="...")`.
+    """Declare a job that runs continuously in one process at a time: `@leader`, or `@leader(name="...")`.
 
-    When that process stops or dies, another process takes over. If the function returns, it is called again after a
-    second. If it raises, it is retried with exponential backoff, up to a minute.
+    When that process shuts down or dies, another process takes over. If the function returns, it is called again
+    after one second. If it raises, it is retried with exponential backoff of up to a minute. After seven consecutive
+    errors, the process gives up the leadership so that another process can try.
+
+    Example:
+        ```python
+        @synod.leader
+        async def consume_events():
+            async for event in event_stream():
+                await handle(event)
+        ```
+
+    Args:
+        function: The sync or async function. If it takes an argument, it receives a `JobRun`.
+        name: The job's name in the cell. The default is `module.function`.
+
+    Returns:
+        The same function, or a decorator if `function` is omitted. Pass the function to `Jobs` to run it.
+
+    Raises:
+        BadArguments: The name is invalid.
+        UserError: The function already has a job decorator.
     """
     mark = _marked(JobSpec(kind="leader", name=_name(name)))
     return mark if function is None else mark(function)
@@ -180,7 +255,7 @@ def _scheduled(
 ) -> JobSpec:
     for what, value, kinds in (("missed", missed, Missed), ("interrupted", interrupted, Interrupted)):
         if value not in get_args(kinds):
-            raise BadArguments(f"{what} is one of {', '.join(get_args(kinds))}, not {value!r}; nothing was done")
+            raise BadArguments(f"{what} must be one of {', '.join(get_args(kinds))}, got {value!r}")
     limit = _positive(late, "late")
     if limit is None:
         limit = math.inf if missed == "all" else LATE_S
@@ -200,7 +275,7 @@ def _scheduled(
 def _positive(seconds: float | None, what: str) -> float | None:
     value = arguments.seconds_or_none(seconds, what)
     if value is not None and value <= 0:
-        raise BadArguments(f"{what} is a number of seconds above 0, not {seconds!r}; nothing was done")
+        raise BadArguments(f"{what} must be a positive number of seconds, got {seconds!r}")
     return value
 
 
@@ -213,9 +288,9 @@ def _name(name: str | None) -> str | None:
 def _marked(mark: JobSpec) -> Callable[[Function], Function]:
     def set_mark(function: Function) -> Function:
         if not callable(function):
-            raise BadArguments(f"a job is a function, not {function!r}: write `@synod.cron(...)` above its `def`")
+            raise BadArguments(f"a job must be a function, got {function!r}. Write `@synod.cron(...)` above a `def`.")
         if hasattr(function, _MARK):
-            raise UserError(f"{function.__qualname__} is marked as a job twice: write a function for each")
+            raise UserError(f"{function.__qualname__} has two job decorators. Write a separate function for each job.")
         setattr(function, _MARK, mark)
         return function
 
@@ -233,7 +308,7 @@ def jobs_of(sources: Sequence[Callable[..., Any] | ModuleType]) -> list[Job]:
         job = _job(function)
         other = jobs.setdefault(job.name, job)
         if other.function is not function:
-            raise UserError(f"two jobs are called {job.name!r}; nothing was started: give one of them another `name`")
+            raise UserError(f"two jobs are named {job.name!r}. Give one of them a different `name`.")
     return list(jobs.values())
 
 
@@ -242,22 +317,24 @@ def _functions(sources: Sequence[Callable[..., Any] | ModuleType]) -> Iterator[C
         if not isinstance(source, ModuleType):
             if not callable(source) or not hasattr(source, _MARK):
                 raise UserError(
-                    f"{source!r} is not marked as a job; nothing was started: write @synod.cron, every, once or leader above it"
+                    f"{source!r} is not a job. Decorate it with @synod.cron, @synod.every, @synod.once or @synod.leader."
                 )
             yield source
             continue
         found = [value for value in vars(source).values() if is_job(value)]
         if not found:
             raise UserError(
-                f"the module {source.__name__} has no function that is marked as a job; nothing was started"
+                f"the module {source.__name__} has no jobs. Decorate a function in it with @synod.cron, "
+                "@synod.every, @synod.once or @synod.leader."
             )
         yield from found
 
 
 def is_job(value: object) -> bool:
-    """Whether this is a function that is marked as a job, or another callable, such as a `functools.partial`.
+    """Return whether `value` has a job decorator. It may be a function or another callable, such as a `partial`.
 
-    Other objects are not asked for attributes: a module may have proxies, which raise outside of a request.
+    Other objects are inspected without reading their attributes: a module may contain proxies, which raise outside of
+    a request.
     """
     return (inspect.isroutine(value) and hasattr(value, _MARK)) or isinstance(
         inspect.getattr_static(value, _MARK, None), JobSpec
@@ -267,9 +344,7 @@ def is_job(value: object) -> bool:
 def _job(function: Callable[..., Any]) -> Job:
     mark: JobSpec = getattr(function, _MARK)
     if mark.name is None and not hasattr(inspect.unwrap(function), "__qualname__"):
-        raise UserError(
-            f"{function!r} is a job without a name; nothing was started: give it one, as in @synod.cron(..., name='report')"
-        )
+        raise UserError(f"{function!r} is a job without a name. Give it a name, as in @synod.cron(..., name='report').")
     name = mark.name or f"{_module_of(function)}.{function.__qualname__.replace('<locals>.', '')}"
     parameters = list(inspect.signature(function).parameters.values())
     needed = [
@@ -280,10 +355,11 @@ def _job(function: Callable[..., Any]) -> Job:
     ]
     if len(needed) > 1 or any(parameter.kind is parameter.KEYWORD_ONLY for parameter in needed):
         raise UserError(
-            f"the job {name} takes more than its run; nothing was started: a job is called with one argument at most"
+            f"the job {name} requires arguments that synod cannot pass. A job takes at most one positional "
+            "argument, its JobRun."
         )
     if inspect.isgeneratorfunction(function) or inspect.isasyncgenfunction(function):
-        raise UserError(f"the job {name} has a `yield`, so that a call does nothing; nothing was started: remove it")
+        raise UserError(f"the job {name} is a generator, so calling it would do nothing. Remove the `yield`.")
     schedule = None if mark.schedule is None else mark.schedule(name)
     takes_run = bool(needed) or [parameter.name for parameter in parameters[:1]] == ["run"]  # as in `def job(run=None)`
     return Job(name, function, mark, schedule, takes_run, inspect.iscoroutinefunction(function))

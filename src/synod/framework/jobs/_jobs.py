@@ -39,30 +39,44 @@ COMMON_APP_NAMES: Final = frozenset({"app", "conf", "config", "core", "django", 
 class Jobs:
     """Run an application's decorated jobs.
 
-    Start the same `Jobs` in every process; each scheduled run executes in only one of them.
+    Start the same `Jobs` in every process; each scheduled run executes in only one of them. There are four ways to
+    start it: pass `jobs.lifespan` to FastAPI or Starlette, write `async with jobs:`, write `with jobs:` in sync code,
+    or call `jobs.run()` in a dedicated process.
 
-        jobs = synod.Jobs("shop", warm_up, nightly_report)
+    Entering the block runs the `once` jobs, or waits until another process has run them. The other jobs then run in
+    the background until the block ends.
+
+    You can create a `Jobs` before a fork and start it in each child. If you start it before the fork, the jobs run
+    in the parent only.
+
+    Example:
+        ```python
+        @synod.cron("0 3 * * *")
+        async def nightly_report():
+            print("sending the report")
+
+
+        jobs = synod.Jobs("shop", nightly_report)
         app = FastAPI(lifespan=jobs.lifespan)
-
-    Use it as a `lifespan`, as `async with jobs:`, as `with jobs:` in an application without asyncio, or call `run`. The
-    `once` jobs have finished when the block starts. The other jobs run in the background until the block ends.
-
-    A `Jobs` can be created before a fork and started in each child. If it was started before the fork, it belongs to
-    the parent.
+        ```
 
     Args:
-        app: the application's name in the cell; processes with the same name share the jobs.
-        jobs: decorated functions, or modules, which stand for all decorated functions in them.
-        cell: the cell's addresses, or a client; None uses the cell that `SYNOD_CELL` or the user's `client.toml`
-            specifies. "local" is a cell inside this process, for development. A client that was not started is started
-            here, and closed at the end.
-        grace: seconds that runs may continue when the process stops, after which they are cancelled. `leader` and
-            `once` functions are cancelled immediately. The end of the block waits for sync functions.
-        environment: such as "staging"; None takes it from `SYNOD_ENV`. The jobs fail to start if their records belong
-            to another environment.
+        app: The application's name in the cell. Processes that use the same name share the jobs.
+        *jobs: Decorated functions or modules. A module contributes all decorated functions in it.
+        cell: The cell's addresses, or a client. By default the addresses come from `SYNOD_CELL` or the client config
+            file. `"local"` is an in-process cell for development. If you pass a client that is not started yet,
+            `Jobs` starts it and closes it at the end.
+        grace: Seconds that scheduled runs get to finish at shutdown before they are cancelled. The default is 10.
+            `leader` and `once` jobs are cancelled immediately. Sync functions cannot be cancelled, so the end of the
+            block waits for them.
+        environment: The environment, such as `"staging"`. The default is `SYNOD_ENV`.
 
     Raises:
-        UserError: a function is not decorated, or two jobs have the same name.
+        UserError: A function is not decorated, or two jobs have the same name. On start: no cell is configured.
+        Unavailable: On start: the cell cannot be reached.
+        WrongEnvironment: On start: the records of these jobs belong to another environment.
+        JobFailed: On start: a `once` job failed in another process. If the job fails in this process, its own
+            exception is raised.
     """
 
     def __init__(
@@ -78,7 +92,7 @@ class Jobs:
         self._grace = arguments.seconds(grace, "grace")
         self._jobs = jobs_of(jobs)
         if not self._jobs:
-            raise UserError("Jobs needs functions or modules; nothing was started: write Jobs('shop', nightly_report)")
+            raise UserError("Jobs needs at least one function or module, as in Jobs('shop', nightly_report)")
         self._path = f"{JOBS_PATH}/{app}"
         self._hosts = cell
         self._variables = {} if environment is None else {"SYNOD_ENV": arguments.text(environment, "an environment")}
@@ -102,21 +116,29 @@ class Jobs:
 
     @contextlib.asynccontextmanager
     async def lifespan(self, app: object = None) -> AsyncIterator[None]:  # noqa: ARG002 -- frameworks pass themselves
-        """The `lifespan` of a FastAPI or Starlette application; in one of your own, write `async with jobs:`."""
+        """Run the jobs for the lifetime of a FastAPI or Starlette application: `FastAPI(lifespan=jobs.lifespan)`.
+
+        If you already have a lifespan function, write `async with jobs:` inside it instead.
+
+        Args:
+            app: The application, which the framework passes. It is not used.
+        """
         async with self:
             yield
 
     async def __aenter__(self) -> Self:
-        """Do the work of `once`, or wait until another process has done it; then begin to run the other jobs.
+        """Run the `once` jobs, or wait until another process has run them. Then start the other jobs.
 
         Raises:
-            Unavailable: the cell cannot be reached.
-            WrongEnvironment: the records of these jobs belong to another value of `SYNOD_ENV`.
-            JobFailed: the work of `once` failed in another process.
-            Exception: it failed in this one.
+            Unavailable: The cell cannot be reached.
+            WrongEnvironment: The records of these jobs belong to another value of `SYNOD_ENV`.
+            JobFailed: A `once` job failed in another process.
+            Exception: A `once` job failed in this process.
         """
         if self._started is not None and not self._started.guard.is_forked_child:
-            raise LocalProtocolError("these jobs run already in this process; nothing was started: use one block")
+            raise LocalProtocolError(
+                "these jobs are already running in this process. Enter each Jobs object only once at a time."
+            )
         started = self._started = _Runtime(self._hosts)
         environment = current_environment({**os.environ, **self._variables})
         self._jobs = [replace(job, environment=environment) for job in self._jobs]
@@ -124,7 +146,9 @@ class Jobs:
         try:
             cell = await started.cell.start()
             if cell.is_in_process:
-                _log.warning("the jobs use a cell inside this process: other processes run them as well")
+                _log.warning(
+                    "the jobs use an in-process cell, which is for development: every other process also runs every job"
+                )
             await check_owners(cell, self._path, self._jobs)
             for job in self._of("once"):
                 await do_once(cell, self._path, job, started.caller, started.by)
@@ -144,7 +168,7 @@ class Jobs:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Claim nothing more, let other processes take over, and wait for the runs that are under way."""
+        """Stop claiming runs, let other processes take over, and wait for the runs in progress."""
         started, self._started = self._started, None
         if started is not None and not started.guard.is_forked_child:
             await started.close(self._grace)
@@ -152,7 +176,7 @@ class Jobs:
     # -- without asyncio -------------------------------------------------------------------------------
 
     def __enter__(self) -> Self:
-        """As `async with`, with an event loop in a thread of its own."""
+        """Start the jobs from sync code. Their event loop runs in a background thread."""
         self._runner = threads.enter_block("synod-jobs", self)
         return self
 
@@ -164,7 +188,11 @@ class Jobs:
             threads.leave_block(runner, self, STOP_S)
 
     def run(self) -> None:
-        """Run the jobs until SIGTERM or SIGINT (Ctrl-C), for a process that does nothing else."""
+        """Run the jobs until SIGTERM or SIGINT (Ctrl-C), then shut down gracefully.
+
+        This method blocks. Use it in a process that does nothing else. If the jobs cannot start, it raises the errors
+        that are listed for the class.
+        """
         asyncio.run(self._run())
 
     async def _run(self) -> None:
@@ -236,4 +264,6 @@ class _Runtime:
 def _report(task: asyncio.Task[None]) -> None:
     """Log the error of a task that should never fail."""
     if not task.cancelled() and (error := task.exception()) is not None:
-        _log.critical("a leader's job has failed, which is a bug of synod: restart this process", exc_info=error)
+        _log.critical(
+            "the loop of a leader job has failed, which is a bug in synod. Restart this process", exc_info=error
+        )

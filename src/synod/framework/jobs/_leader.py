@@ -45,9 +45,9 @@ async def lead(cell: Cell, path: str, job: Job, caller: JobExecutor, by: str) ->
         try:
             await claims.own_record(cell, path, job.environment)
             async with Election(cell, f"{path}/{ELECTION}", identifier=by) as leadership:
-                _log.info("job %s: this process leads", job.name)
+                _log.info("job %s: this process is now the leader", job.name)
                 await _work(cell, path, job, caller, by, leadership)
-            _log.warning("job %s: another process gets its turn after %d errors in a row", job.name, _ERRORS_MAX)
+            _log.warning("job %s: giving up the leadership after %d consecutive errors", job.name, _ERRORS_MAX)
             await asyncio.sleep(PAUSE_MAX_S)
         except LockLost as error:
             _log.error("job %s: the leadership was lost: %s", job.name, error)
@@ -76,7 +76,7 @@ async def _work(cell: Cell, path: str, job: Job, caller: JobExecutor, by: str, l
             leadership.check()
             errors = 1 if now() - began > PAUSE_MAX_S else errors + 1
             pause = min(PAUSE_MIN_S * 2 ** (errors - 1), PAUSE_MAX_S)
-            _log.error("job %s: failed, and begins again in %.0f s", job.name, pause, exc_info=error)
+            _log.error("job %s: failed; restarting in %.0f s", job.name, pause, exc_info=error)
             record = record.end("failed", took=round(now() - began, 3), error=claims.error_text(error))
         else:
             errors, pause = 0, PAUSE_MIN_S

@@ -28,9 +28,18 @@ TELL_EVERY_S: Final = 60.0
 
 
 class JobFailed(NotApplied):
-    """This process waited while another process did the work for this revision, and that work failed.
+    """A `once` job failed in another process while this process was waiting for it.
 
-    This process did not start the work.
+    This process did not run the job. The message contains the other process's error. The next process that starts
+    runs the job again.
+
+    Example:
+        ```python
+        try:
+            jobs.run()
+        except synod.JobFailed as error:
+            sys.exit(f"cannot start: {error}")
+        ```
     """
 
 
@@ -46,8 +55,8 @@ async def do_once(cell: Cell, path: str, job: Job, caller: JobExecutor, by: str)
 
     def report(elapsed: float) -> None:
         _log.warning(
-            "job %s: the work for revision %s is still running after %.0f s, and no process of this revision starts until it "
-            "ends. If it hangs, give the job a time limit with timeout=",
+            "job %s: the run for revision %s is still running after %.0f s, and no process of this revision "
+            "can start until it finishes. If it hangs, give the job a time limit with timeout=",
             job.name,
             revision,
             elapsed,
@@ -57,7 +66,7 @@ async def do_once(cell: Cell, path: str, job: Job, caller: JobExecutor, by: str)
         tick = claims.Tick(clock_here().wall_ms() / 1_000, by=by, schedule=job.text, revision=revision)
         run = await claims.claim(cell, path, tick._replace(environment=job.environment), limit=None)
         if run is not None:
-            _log.info("job %s: the work for revision %s begins", job.name, revision)
+            _log.info("job %s: starting the run for revision %s", job.name, revision)
             try:
                 async with run:
                     told = JobRun(job.name, run, start=run.start, fencing_token=run.fencing_token)
@@ -85,7 +94,7 @@ async def wait_done(cell: Cell, path: str, name: str, revision: str) -> bool:
     gone = asyncio.ensure_future(waiting.wait_gone(cell, f"{path}/{claims.RUN}"))
     try:
         while not (await asyncio.wait({gone}, timeout=TELL_EVERY_S))[0]:
-            _log.warning("job %s: waits for another process, which does the work for revision %s", name, revision)
+            _log.warning("job %s: waiting for another process to finish revision %s", name, revision)
         gone.result()
     finally:
         gone.cancel()
@@ -96,12 +105,13 @@ async def wait_done(cell: Cell, path: str, name: str, revision: str) -> bool:
     if record.revision == revision and not stat.children_count:  # else the next one has begun already
         if record.state == "failed":
             raise JobFailed(
-                f"the job {name} for revision {revision} failed at {record.by}: {record.error}; this process "
-                "has waited for it and did not begin it: start it again to repeat the work"
+                f"the job {name} for revision {revision} failed in {record.by}: {record.error}. This process was "
+                "waiting for that run and did not run the job. Restart this process to retry."
             )
         if record.is_interrupted and record.is_given_up:
             raise JobFailed(
-                f"the job {name} for revision {revision} was begun {record.starts} times, and its process "
-                f"died each time, the last one at {record.by}; this process has not begun it: start it again to repeat the work"
+                f"the job {name} for revision {revision} was started {record.starts} times, and its process died "
+                f"each time (most recently {record.by}). This process did not run the job. Restart this process to "
+                "retry."
             )
     return False

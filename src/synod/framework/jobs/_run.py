@@ -48,13 +48,24 @@ class RunPermit(Protocol):
 
 
 class JobRun:
-    """Describes the current run. A job's function receives it if the function takes an argument.
+    """The current run of a job. A job's function receives it if the function takes an argument.
+
+    Example:
+        ```python
+        @synod.cron("0 3 * * *", timeout=1800)
+        def send_invoices(run: synod.JobRun):
+            for customer in customers():
+                run.check()
+                send_invoice(customer, day=run.due.date())
+        ```
 
     Attributes:
-        name: of the job.
-        due: the tick: the time at which the run was due, in the schedule's time zone. None for `once` and `leader`.
-        start: which start of this tick it is: 1, or more after interrupted runs.
-        fencing_token: an increasing number that a store compares to reject an earlier run that has failed to stop.
+        name (str): The job's name.
+        due (datetime | None): The scheduled time in the schedule's time zone, even if the run starts late. It is None
+            for `once` and `leader` jobs.
+        start (int): The attempt number: 1 at first, and higher when the run is started again.
+        fencing_token (int): A number that increases with each scheduled run, and with each change of leader. Your
+            database can compare it to reject writes from an earlier run that failed to stop.
     """
 
     def __init__(
@@ -68,16 +79,19 @@ class JobRun:
         self._stopped = ""
 
     def check(self) -> None:
-        """Raise an error if the run must stop; for functions that cannot be cancelled. Any thread may call it.
+        """Raise an error if the run must stop. You can call this method from any thread.
+
+        Call it between the steps of a sync function, because synod cannot cancel a thread.
 
         Raises:
-            LockLost: another process may run the job now, the run's timeout is over, or the process stops.
+            LockLost: The process lost contact with the cell and another process may now run the job, the job's
+                timeout has expired, or the process is shutting down.
         """
         why = self._stopped
         if not why and not self._held.is_valid:
-            why = "the cell did not answer in time, and another process may run the job now"
+            why = "the cell did not respond in time, so another process may now run the job"
         if why:
-            raise LockLost(f"the run of the job {self.name} must end: {why}; its work may be done in part")
+            raise LockLost(f"Job {self.name} must stop: {why}. Its work may be incomplete.")
 
     async def give_back(self) -> None:
         """Note that the function was not called, so that another process can call it immediately."""
@@ -122,7 +136,7 @@ class JobExecutor:
         result = function() if job.is_coroutine else await self._call_in_thread(job, run, function)
         # A decorator may hide what a function is.
         if inspect.isgenerator(result) or inspect.isasyncgen(result):
-            raise TypeError("the function has a `yield`, so that its call has done nothing: remove it")
+            raise TypeError("the function is a generator, so calling it did nothing. Remove the `yield`.")
         if not inspect.isawaitable(result):
             return
         timeout = asyncio.timeout(limit)
@@ -144,21 +158,26 @@ class JobExecutor:
         try:
             done, _ = await asyncio.wait({work}, timeout=job.mark.timeout)
             if not done:
-                why = f"its timeout of {job.mark.timeout:g} s is over"
+                why = f"the timeout of {job.mark.timeout:g} s has expired"
                 if in_thread.cancel():
-                    raise TimeoutError(f"{why}, and no thread was free to begin it: {THREADS_MAX} other jobs run here")
+                    raise TimeoutError(f"{why} before a thread was free: {THREADS_MAX} other sync jobs are running")
                 run.stop(why)
-                _log.error("job %s: %s, and a thread cannot be stopped: it must call run.check()", job.name, why)
+                _log.error(
+                    "job %s: %s, but a sync function cannot be cancelled: it must call run.check()", job.name, why
+                )
                 await asyncio.wait({work})
                 raise TimeoutError(why)
             return work.result()
         except asyncio.CancelledError:
-            run.stop("the process stops, or the cell could not be reached in time")
+            run.stop("the process is shutting down, or the cell could not be reached in time")
             if in_thread.cancel():
                 await run.give_back()
             else:
                 if not (await asyncio.wait({work}, timeout=STOP_S))[0]:
-                    _log.error("job %s: its thread goes on, and is waited for: it must call run.check()", job.name)
+                    _log.error(
+                        "job %s: waiting for a sync function that should have stopped: it must call run.check()",
+                        job.name,
+                    )
                     await asyncio.wait({work})
                 if work.exception() is None and not inspect.isawaitable(work.result()) and await run.end():
                     return None
@@ -183,11 +202,11 @@ class JobExecutor:
 def _end_with(error: BaseException) -> None:
     """Raise an `Exception` in place of what would end more than the run, unless the function has exited with success."""
     if not isinstance(error, SystemExit):
-        why = f"has raised {claims.error_text(error)}"
+        why = f"raised {claims.error_text(error)}"
     elif error.code in (None, 0):
         return
     else:
-        why = f"has called sys.exit({error.code!r})"
+        why = f"called sys.exit({error.code!r})"
     raise RuntimeError(f"the function {why}") from error
 
 
@@ -217,7 +236,7 @@ async def _in_task(run: JobRun, result: Awaitable[object]) -> None:
     except Exception as error:
         if task.cancelling() <= cancelled_before:
             raise
-        _log.warning("job %s: the function has raised an error when it was cancelled", run.name, exc_info=True)
+        _log.warning("job %s: the function raised an error when it was cancelled", run.name, exc_info=True)
         raise asyncio.CancelledError from error
 
 
@@ -264,7 +283,7 @@ def _in_thread(function: Callable[[], object]) -> object:
         with _ExitIfForked():
             return function()
     except StopIteration as error:
-        raise RuntimeError("the function has raised StopIteration") from error
+        raise RuntimeError("the function raised StopIteration") from error
     except (Exception, asyncio.CancelledError):
         raise
     except BaseException as error:  # noqa: BLE001 -- a KeyboardInterrupt would end the event loop

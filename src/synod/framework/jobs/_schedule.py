@@ -191,19 +191,19 @@ def cron_schedule(expression: str, tz: str = "UTC") -> Cron:
         schedule.tz  # noqa: B018 -- look it up
     except (ZoneInfoNotFoundError, ValueError, OSError):
         raise BadArguments(
-            f"tz={tz!r} is no time zone that this machine knows; nothing was done: use a name such as 'Europe/Berlin', and "
-            "install the package tzdata where the system has none"
+            f"tz={tz!r} is not a time zone that this machine knows. Use a name such as 'Europe/Berlin'. If the "
+            "system has no time zone database, install the tzdata package."
         ) from None
     try:
         is_due = schedule.after(0.0) < math.inf
     except CronSimError as error:
         if not _has_impossible_day(text.split()):
-            raise BadArguments(f"{expression!r} is no schedule ({error}); nothing was done: {advice(words)}") from None
+            raise BadArguments(f"{expression!r} is not a valid schedule ({error}): {advice(words)}") from None
         is_due = False
     if not is_due:
         raise NeverDue(
-            f"the schedule {expression!r} is never due, because that day does not exist; nothing was done: correct the day, "
-            "or remove the job to disable it"
+            f"the schedule {expression!r} is never due, because that day does not exist. Correct the day, or "
+            "remove the job to disable it."
         )
     return schedule
 
@@ -232,7 +232,7 @@ def every_schedule(period: float | timedelta, name: str) -> Every:
     """
     seconds = period.total_seconds() if isinstance(period, timedelta) else arguments.seconds(period, "a period")
     if not 1 <= seconds < 1e10:
-        raise BadArguments(f"a period is at least 1 second, not {period!r}; nothing was done")
+        raise BadArguments(f"the period must be at least 1 second and less than 1e10 seconds, got {period!r}")
     period_ms = round(seconds * 1_000)
     return Every(period_ms, xxhash.xxh3_64_intdigest(name.encode(errors="surrogatepass")) % period_ms)
 

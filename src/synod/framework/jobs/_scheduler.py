@@ -171,13 +171,13 @@ class Scheduler:
         was_trusted, self._is_trusted = self._is_trusted, self._clock.is_trusted(self._members.others)
         if was_trusted and not self._is_trusted:
             _log.error(
-                "this process runs no jobs: its clock is %.0f s ahead of the cell's, and more than %.0f s from most others: "
-                "set it",
+                "this process runs no scheduled jobs: its clock is %.0f s ahead of the cell's, and differs from "
+                "most other clocks by more than %.0f s. Correct the clock",
                 self._clock.offset,
                 APART_MAX_S,
             )
         elif self._is_trusted and not was_trusted:
-            _log.warning("this process runs jobs again: its clock is right")
+            _log.warning("this process runs scheduled jobs again: its clock was corrected")
         return self._is_trusted
 
     async def _compare_clocks(self) -> None:
@@ -192,7 +192,7 @@ class Scheduler:
             self._planner.since = self._clock.began
         if TOLD_S < abs(self._clock.offset) <= APART_MAX_S:
             _log.warning(
-                "this process's clock is %.1f s ahead of the cell's: its jobs begin at other times than they should",
+                "this process's clock is %.1f s ahead of the cell's, so its jobs start early or late",
                 self._clock.offset,
             )
 
@@ -253,8 +253,8 @@ class Scheduler:
                 record = replace(record, due=stat.ctime / 1_000 + self._clock.offset)
             elif record.due > self._clock.now() + 2 * APART_MAX_S:
                 _log.error(
-                    "job %s: its last tick, which %s has claimed, is in the future: %s. It does not run until then: if that "
-                    "clock was wrong, delete %s",
+                    "job %s: its last run, claimed by %s, is in the future: %s. The job will not run until then. If "
+                    "the clock of that process was wrong, delete %s",
                     job.name,
                     record.by,
                     datetime.fromtimestamp(record.due, _zone(job)),
@@ -285,7 +285,7 @@ class Scheduler:
             await run.release()
             return None
         self._log_dropped(job, action.known.record, action.due)
-        _log.info("job %s: the run of %s begins", job.name, run.due)
+        _log.info("job %s: starting the run scheduled for %s", job.name, run.due)
         is_done = False
         try:
             async with run:
@@ -307,16 +307,24 @@ class Scheduler:
                 record = run.known.record
                 # A thread may have ended in order after `grace`, or there was none to begin the run.
                 if record.state != "done" and record.starts == run.start:
-                    _log.error("job %s: the run of %s was interrupted, as the process stops", job.name, run.due)
+                    _log.error(
+                        "job %s: the run scheduled for %s was interrupted by the shutdown of this process",
+                        job.name,
+                        run.due,
+                    )
                 raise
-            _log.error("job %s: the run of %s was cancelled", job.name, run.due)
+            _log.error("job %s: the run scheduled for %s was cancelled", job.name, run.due)
         except LockLost as error:
             _log.error("job %s: the run was stopped: %s", job.name, error)
         except Exception:  # noqa: BLE001 -- the job's own
             if is_done:
-                _log.warning("job %s: the run of %s is done, and the cell did not answer to note it", job.name, run.due)
+                _log.warning(
+                    "job %s: the run scheduled for %s succeeded, but the cell has not confirmed recording the outcome",
+                    job.name,
+                    run.due,
+                )
             else:
-                _log.exception("job %s: the run of %s failed", job.name, run.due)
+                _log.exception("job %s: the run scheduled for %s failed", job.name, run.due)
         return run.known if run.is_recorded else None
 
     def _watched(self, job: Job, due: datetime) -> contextlib.AbstractContextManager[None]:
@@ -330,8 +338,9 @@ class Scheduler:
 
         def report(elapsed: float) -> None:
             _log.warning(
-                "job %s: the run of %s is still running after %.0f s, and no later run can start in any process until it ends. "
-                "If it hangs, give the job a time limit: timeout= in Python, --time-limit for a command",
+                "job %s: the run scheduled for %s is still running after %.0f s, and no later run can start in any "
+                "process until it finishes. If it hangs, give the job a time limit: timeout= in Python, "
+                "--time-limit for a command",
                 job.name,
                 due,
                 elapsed,
@@ -342,13 +351,15 @@ class Scheduler:
     def _log_interrupted(self, job: Job, record: JobRecord) -> None:
         if record.is_interrupted and record.starts:
             _log.error(
-                "job %s: the run of %s by %s was interrupted: its process has died or lost its session",
+                "job %s: the run scheduled for %s in %s was interrupted: its process died or lost its session",
                 job.name,
                 datetime.fromtimestamp(record.due, _zone(job)),
                 record.by,
             )
             if record.is_given_up and job.mark.interrupted == "again":
-                _log.error("job %s: this run is given up, as %d processes have died in it", job.name, DEATHS_MAX)
+                _log.error(
+                    "job %s: giving up on this run, because %d processes died while executing it", job.name, DEATHS_MAX
+                )
 
     def _log_dropped(self, job: Job, before: JobRecord, due: float) -> None:
         """Log that ticks between two runs were dropped."""
@@ -358,7 +369,8 @@ class Scheduler:
         if first < due:
             measure("job.skipped", count(job.schedule, first, due), job=job.name, reason="dropped")
             _log.warning(
-                "job %s: the ticks from %s until %s were dropped: the job still ran, or no process was up",
+                "job %s: the runs scheduled from %s until %s were skipped: an earlier run was still in progress, "
+                "or no process was up",
                 job.name,
                 datetime.fromtimestamp(first, _zone(job)),
                 datetime.fromtimestamp(due, _zone(job)),
@@ -383,4 +395,4 @@ def _zone(job: Job) -> tzinfo:
 def _report(task: asyncio.Task[None]) -> None:
     """Log the error of a task that should never fail."""
     if not task.cancelled() and (error := task.exception()) is not None:
-        _log.critical("the scheduler of jobs has failed, which is a bug of synod: restart this process", exc_info=error)
+        _log.critical("the job scheduler has failed, which is a bug in synod. Restart this process", exc_info=error)

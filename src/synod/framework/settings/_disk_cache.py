@@ -43,7 +43,7 @@ class DiskCache:
                 await asyncio.to_thread(_replace, self._file, data)
                 self._saved = data
             except OSError as failure:
-                _log.warning("settings: %s cannot be written: %s", self._file, failure.strerror or failure)
+                _log.warning("settings: cannot write the cache file %s: %s", self._file, failure.strerror or failure)
 
 
 def _replace(file: Path, data: bytes) -> None:

@@ -22,15 +22,21 @@ from . import _paths as paths
 
 @dataclass(frozen=True, slots=True)
 class Version:
-    """One published version.
+    """One published version of the settings.
 
-    Args:
-        version: counts up from 1; 0 is the time before anything was published.
-        values: for all environments, by field.
-        environments: what differs in one environment, by its name.
-        at: when it was published.
-        by: the program or user that published it.
-        why: the reason that was given.
+    Example:
+        ```python
+        for entry in await shop.editor.history():
+            print(entry.version, entry.at, entry.by, entry.why, entry.values)
+        ```
+
+    Attributes:
+        version: The version number, starting at 1. Version 0 means that nothing was published.
+        values: The values for all environments, by field name.
+        environments: The values that apply to one environment only, by environment name.
+        at: The time of publication, in ISO 8601 format.
+        by: The process or user that published the version.
+        why: The reason that the author gave.
     """
 
     version: int = 0
@@ -51,11 +57,11 @@ class Version:
             return cls()
         document = read_json(data)
         if not isinstance(document, dict) or type(document.get("version")) is not int or document["version"] < 0:
-            raise ValueError("this is no object with a version")
+            raise ValueError("expected a JSON object with a version number")
         values, environments = document.get("values") or {}, document.get("environments") or {}
         parts = (values, *environments.values()) if isinstance(environments, dict) else (None,)
         if not all(isinstance(part, dict) for part in parts):
-            raise ValueError("its values are no objects")
+            raise ValueError("values and environments must be JSON objects")
         texts = {name: str(document.get(name, "")) for name in ("at", "by", "why")}
         return cls(document["version"], values, environments, **texts)
 
@@ -93,7 +99,7 @@ class Version:
         try:
             return json.dumps(document, ensure_ascii=False, allow_nan=False).encode()
         except (TypeError, ValueError, RecursionError) as wrong:
-            raise BadArguments(f"a setting is a value of JSON ({wrong}); nothing was published") from wrong
+            raise BadArguments(f"a setting must be JSON-serializable ({wrong}). Nothing was published.") from wrong
 
     def changed(
         self, changes: Mapping[str, Any], *, reset: tuple[str, ...], environment: str, by: str, why: str, latest: int

@@ -6,7 +6,16 @@ from synod.base import UserError
 
 
 class Invalid(UserError):
-    """The settings class rejects a name or a value."""
+    """The settings class rejects a name or a value.
+
+    Example:
+        ```python
+        try:
+            await shop.change({"discount": 500})
+        except Invalid as error:
+            print(error)
+        ```
+    """
 
     fields: frozenset[str] = frozenset()
     """The fields whose values were rejected, if they are known."""

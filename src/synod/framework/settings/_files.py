@@ -20,24 +20,29 @@ _UNQUOTED: Final = "!unquoted"
 
 
 def parse_file(data: bytes, name: str) -> dict[str, Any]:
-    """Read the content of a settings file, for `Editor.change`.
+    """Parse a settings file into values for `Settings.change` or `Editor.change`.
+
+    Example:
+        ```python
+        await shop.change(parse_file(Path("shop.yaml").read_bytes(), "shop.yaml"))
+        ```
 
     Args:
-        data: JSON, YAML or TOML, in UTF-8, or in UTF-16 with a byte order mark.
-        name: the name of the file. Its suffix selects the format; with another suffix, the content decides.
+        data: JSON, YAML or TOML, encoded in UTF-8, or in UTF-16 with a byte order mark.
+        name: The file name. Its suffix selects the format. With an unknown suffix, the format is detected.
 
     Returns:
         The values by name. Unquoted values keep their spelling until the type of their field is known.
 
     Raises:
-        Invalid: the content is malformed, or is not a mapping of names to values.
+        Invalid: The content is malformed, or is not a mapping of names to values.
     """
     is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
     try:
         text = data.decode("utf-16" if is_utf16 else "utf-8-sig")
     except UnicodeDecodeError as error:
         line = data.count(b"\n", 0, error.start) + 1
-        raise Invalid(f"{name}, line {line}, is not UTF-8; nothing was published. Save the file as UTF-8") from None
+        raise Invalid(f"{name}, line {line}, is not UTF-8. Nothing was published. Save the file as UTF-8.") from None
     text = re.sub(r"\r\n?", "\n", text)
     form = PurePath(name).suffix.lower().removeprefix(".").replace("yml", "yaml")
     if form not in _PARSERS:
@@ -45,9 +50,9 @@ def parse_file(data: bytes, name: str) -> dict[str, Any]:
     try:
         values = _PARSERS[form](text)
     except (ValueError, RecursionError) as error:
-        raise Invalid(f"{name} is not valid {form.upper()}: {error}; nothing was published") from None
+        raise Invalid(f"{name} is not valid {form.upper()}: {error}. Nothing was published.") from None
     if not isinstance(values, dict) or not values:
-        raise Invalid(f"{name} must contain a mapping of setting names to values; nothing was published")
+        raise Invalid(f"{name} must contain a mapping of setting names to values. Nothing was published.")
     return values
 
 

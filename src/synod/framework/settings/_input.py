@@ -27,10 +27,17 @@ FORCE: Final = "force the change (--force, force=True, or the checkbox on the da
 
 @dataclass(frozen=True, slots=True)
 class Typed:
-    """A value as a user typed it. `Editor.change` reads it as text or as JSON, depending on the field's type.
+    """A value as a user typed it. The field's type decides whether it is read as a string or as JSON.
 
-    Args:
-        text: what the user typed, such as `10`, `Hello` or `{"requests": 80}`.
+    These are the rules that `synod settings set` uses.
+
+    Example:
+        ```python
+        await shop.change({"discount": Typed("10"), "banner": Typed("10")})  # a number and a string
+        ```
+
+    Attributes:
+        text: What the user typed, such as `10`, `Hello` or `{"requests": 80}`.
     """
 
     text: str
@@ -104,11 +111,11 @@ class InputReader:
         for given, value in values.items():
             name, shape = self.name(given)
             if name in found:
-                raise Invalid(f"{paths.dotted(name)} is set twice, under different spellings; nothing was published")
+                raise Invalid(f"{paths.dotted(name)} is set twice, under different spellings. Nothing was published.")
             try:
                 found[name] = self.value(value, shape, paths.dotted(name))
             except RecursionError:
-                raise Invalid(f"the value of {given} is nested too deeply; nothing was published") from None
+                raise Invalid(f"the value of {given} is nested too deeply. Nothing was published.") from None
         return found
 
     def name(self, given: str) -> tuple[str, Shape]:
@@ -141,15 +148,15 @@ class InputReader:
         for given, one in value.items():
             key, inner = self._child(shape if "object" in kinds(shape) else ANY, given, name)
             if key in found:
-                raise Invalid(f"{name}.{key} is set twice, under different spellings; nothing was published")
+                raise Invalid(f"{name}.{key} is set twice, under different spellings. Nothing was published.")
             found[key] = self.value(one, inner, f"{name}.{key}")
         return found
 
-    def check(self, owner: str, *, outcome: str = f"nothing was published. For a future build, {FORCE}") -> None:
+    def check(self, owner: str, *, outcome: str = f"Nothing was published. For a future build, {FORCE}") -> None:
         """Raise Invalid if a name was unknown. `owner` says whose fields were compared."""
         if self.unknown:
             names = (f"{name!r}{near and f' (did you mean {near!r}?)'}" for name, near in self.unknown.items())
-            raise Invalid(f"{owner} has no field {', '.join(names)}; {outcome}")
+            raise Invalid(f"{owner} has no field {', '.join(names)}. {outcome}.")
 
     def _child(self, shape: Shape, key: str, outer: str) -> tuple[str, Shape]:
         key, inner = child(shape, key)
@@ -176,8 +183,8 @@ class InputReader:
             may_be_text = allowed & {"text", "other", "secret"} or ("any" in allowed and not _MEANT_AS_JSON.match(bare))
             if bare.startswith(("{", "[")) and not may_be_text and not self._force:
                 raise Invalid(
-                    f"the value of {name} is not valid JSON ({error}); nothing was published. Correct it or, if it is "
-                    f"meant as text, write it as a JSON string or {FORCE}"
+                    f"the value of {name} is not valid JSON ({error}). Nothing was published. Correct it or, if it is "
+                    f"meant as text, write it as a JSON string or {FORCE}."
                 ) from None
             return text
         if allowed <= {"text", "null"} and not isinstance(value, str) and (value is not None or "null" not in allowed):
@@ -205,7 +212,7 @@ class InputReader:
         if "any" not in allowed:
             return scalar.text
         raise Invalid(
-            f"{name} = {scalar.text} would be rounded to {rounded!r}; nothing was published. Write it as a JSON string, "
+            f"{name} = {scalar.text} would be rounded to {rounded!r}. Nothing was published. Write it as a JSON string, "
             f'"{scalar.text}", to keep its digits, or {FORCE}'
         )
 

@@ -81,7 +81,7 @@ def merge(model: Model[T], path: str, version: Version, environment: str, enviro
         cure = (
             "Kubernetes sets such a variable for each Service: set enableServiceLinks to false in the pod, or rename the field"
             if is_link
-            else "Correct or unset it"
+            else "Correct or unset the variable"
         )
         named = Invalid(
             f"the environment variable {' and '.join(wrong)} overrides a setting of {path}, and {refusal}. {cure}"
@@ -142,7 +142,8 @@ def try_everywhere(
             continue
         for secret in model.secret & set(map(paths.field_of, values)):
             raise Invalid(
-                f"{secret} is a secret, which the cell does not store: set it in the environment of each process, and reset it here"
+                f"{secret} is a secret, which the cell does not store. Set it in an environment variable of each "
+                "process, and reset any value that the cell has"
             )
         try:
             model.make({**needed, **values})

@@ -69,8 +69,8 @@ class Model(Generic[T]):
             for name, kind in self._types.items():
                 if not _is_plain(kind):
                     raise UserError(
-                        f"{self.name}.{name} has the type {_said(kind)}: in a dataclass, settings are of bool, int, float, str, lists "
-                        "and dictionaries of these, or None; pydantic's models take any type"
+                        f"{self.name}.{name} has the type {_said(kind)}, which is not supported in a dataclass. Use bool, "
+                        "int, float, str, None, or lists and dictionaries of these. For other types, use a pydantic model."
                     )
         else:
             raise UserError(f"Settings needs a pydantic model or a dataclass, not {model!r}")
@@ -95,7 +95,7 @@ class Model(Generic[T]):
         except Invalid:
             raise
         except Exception as refusal:  # the validators are the user's code, and may raise anything
-            invalid = Invalid(f"{self.name} refuses this: {_reason(refusal)}")
+            invalid = Invalid(f"{self.name} rejected the values: {_reason(refusal)}")
             details = refusal.errors() if hasattr(refusal, "errors") and callable(refusal.errors) else ()
             keys = {key for one in details for key in one["loc"][:1]}
             invalid.fields = frozenset(name for name, key in self._keys.items() if keys & {name, key})
@@ -168,7 +168,8 @@ class Model(Generic[T]):
         same = [self._reads_back(name, form, value) for form in forms]
         if same == [False, False] and hasattr(value, "model_dump") and name not in self.secret:
             raise Invalid(
-                f"{type(value).__name__} does not read back what it writes; nothing was published: give {name} as a dictionary"
+                f"{type(value).__name__} cannot be restored from its own JSON output. Nothing was published. Pass "
+                f"{name} as a dictionary."
             )
         return forms[same.index(True) if True in same else 0]
 
@@ -219,7 +220,9 @@ def _input_name(name: str, field: Any) -> str:  # noqa: ANN401 -- pydantic's Fie
     alias = field.validation_alias or field.alias
     names = [one for one in (alias, *getattr(alias, "choices", ())) if isinstance(one, str)]
     if alias is not None and not names:
-        raise UserError(f"the field {name} takes its value from a place inside another one, which settings do not have")
+        raise UserError(
+            f"the field {name} has an AliasPath, which Settings does not support. Use a string as its alias."
+        )
     return names[0] if names else name
 
 
@@ -228,7 +231,7 @@ def _reason(refusal: Exception) -> str:
     details = getattr(refusal, "errors", None)
     if not callable(details):
         return str(refusal) or type(refusal).__name__
-    return "; ".join(f"{'.'.join(map(str, one['loc'])) or 'the whole'}: {one['msg']}" for one in details())
+    return "; ".join(f"{'.'.join(map(str, one['loc'])) or 'the model'}: {one['msg']}" for one in details())
 
 
 def _said(kind: object) -> str:

@@ -40,16 +40,34 @@ class _NotThere(NotApplied):
 
 
 class SettingsChanged(NotApplied):
-    """Another version was published since the one that the caller has seen. Nothing was published."""
+    """Someone else published a version first, so your change was not published.
+
+    Example:
+        ```python
+        try:
+            await shop.editor.change({"discount": 10}, seen=shop.version)
+        except SettingsChanged:
+            print("the settings have changed; review them and try again")
+        ```
+    """
 
 
 class Editor:
-    """Reads and publishes the settings below one path.
+    """Read, publish and roll back the settings at one path.
+
+    Prefer `Settings.editor`, which validates every change with your class. An editor without `check` verifies only
+    the names of the fields.
+
+    Example:
+        ```python
+        latest, previous, *_ = await shop.editor.history()
+        await shop.editor.back_to(previous.version, why="the sale is over")
+        ```
 
     Args:
-        cell: a started client.
-        path: of the settings.
-        check: called with a version before it is published; it raises if the version is wrong. It may be a coroutine function.
+        cell: A connected client.
+        path: The znode that stores the settings.
+        check: A sync or async function that receives each `Version` before it is published, and raises to reject it.
     """
 
     def __init__(self, cell: Cell, path: str, check: Callable[[Version], object] | None = None) -> None:
@@ -59,15 +77,22 @@ class Editor:
         self._check = check
 
     async def read(self) -> Version:
-        """Return the present version.
+        """Read the current version.
+
+        Returns:
+            The version. Its number is 0 if nothing was published.
 
         Raises:
-            NotApplied: the znode holds something else.
+            NotApplied: The znode contains something other than settings.
         """
         return (await self._read())[0]
 
     async def history(self) -> list[Version]:
-        """Return the published versions that are kept, the latest one first."""
+        """Read the history.
+
+        Returns:
+            The last 100 published versions, newest first.
+        """
         found = []
         try:
             names = await self._cell.children(f"{self._path}/history")
@@ -91,23 +116,23 @@ class Editor:
         seen: int | None = None,
         force: bool = False,
     ) -> Version:
-        """Publish a version with some values changed. Changes of other fields at the same time are kept.
+        """Publish a version with some values changed. Concurrent changes to other fields are preserved.
 
         Args:
-            values: the new values, by field, alias or dotted name such as "pool.max_total".
-            reset: fields that go back to the value that counts without the changed one.
-            environment: change only what differs there.
-            why: the reason, for the history.
-            by: names the user or program for the history; this process if empty.
-            seen: refuse the change if another version than this is the present one.
-            force: also publish unknown names that resemble known ones, such as those of a future build.
+            values: New values by field name, alias or dotted name, such as `"pool.max_total"`.
+            reset: The fields whose stored value is removed, so that the next lower source applies.
+            environment: Change the values of this environment only. By default the change applies to all environments.
+            why: The reason, which is stored in the history.
+            by: The author, which is stored in the history. The default is this process's host name and process ID.
+            seen: Publish only if this is still the current version number.
+            force: Also publish unknown names that look misspelled, such as the fields of a future release.
 
         Returns:
             The published version.
 
         Raises:
-            SettingsChanged: `seen` is not the present version.
-            UserError: a name looks misspelled, or the values are rejected. Nothing was published.
+            SettingsChanged: `seen` is not the current version, or concurrent changes won ten attempts in a row.
+            UserError: A name looks misspelled, or the values are rejected. Nothing was published.
         """
         arguments.text(why, "a reason")
         by = by or claims.process_name()
@@ -127,15 +152,28 @@ class Editor:
         return await self._publish(make, seen)
 
     async def back_to(self, version: int, *, why: str = "", by: str = "", seen: int | None = None) -> Version:
-        """Publish the values of an old version as the latest one, also over what another program has written there.
+        """Roll back: publish the values of an old version as a new version.
+
+        This also repairs a znode that another application has overwritten with invalid data.
+
+        Args:
+            version: The number of the version to restore.
+            why: The reason, which is stored in the history. The default is "back to version N".
+            by: The author, which is stored in the history. The default is this process's host name and process ID.
+            seen: Publish only if this is still the current version number.
+
+        Returns:
+            The published version.
 
         Raises:
-            NotApplied: the version is not kept any more.
+            NotApplied: The version is not in the history.
+            SettingsChanged: `seen` is not the current version.
+            UserError: The old values are rejected. Nothing was published.
         """
         history = await self.history()
         old = next((one for one in history if one.version == version), None)
         if old is None:
-            raise _NotThere(f"{self._path} has no version {version} in its history; nothing was published")
+            raise _NotThere(f"{self._path} has no version {version} in its history. Nothing was published.")
         await self._reclaim(history[0])
         by = by or claims.process_name()
         last = history[0].version
@@ -170,7 +208,8 @@ class Editor:
             return Version(), -1
         except ValueError as wrong:
             raise _NotThere(
-                f"{self._path} holds no settings ({wrong}): go back to a version of its history, if it has one, or use another path"
+                f"{self._path} does not contain settings ({wrong}). Restore a version from its history with `synod "
+                "settings back`, or use another path."
             ) from wrong
 
     async def _publish(self, make: Callable[[Version], Version], seen: int | None) -> Version:
@@ -179,8 +218,8 @@ class Editor:
             now, stored = await self._read()
             if seen is not None and now.version != seen:
                 raise SettingsChanged(
-                    f"{self._path} is at version {now.version}, published by {now.by or 'an unknown program'}, and no longer at "
-                    f"{seen}; nothing was published: look at it again"
+                    f"{self._path} has changed from version {seen} to version {now.version}, published by "
+                    f"{now.by or 'an unknown program'}. Nothing was published. Review the current values and try again."
                 )
             after = Version.decode(make(now).encode())  # others will read it like this, so check this
             if self._check is not None:
@@ -190,7 +229,7 @@ class Editor:
             with contextlib.suppress(BadVersion, NodeExists, NoNode):  # another change came first
                 await self._write(after, stored)
                 return after
-        raise SettingsChanged(f"{self._path} is changed all the time; nothing was published: try again")
+        raise SettingsChanged(f"{self._path} kept changing during every attempt. Nothing was published. Try again.")
 
     async def _write(self, after: Version, stored: int) -> None:
         cell, history = self._cell, f"{self._path}/history"
@@ -230,7 +269,8 @@ def _read(
     for field in map(paths.field_of, changes):
         if kinds(InputReader(known.shape).name(field)[1]) == {"secret"} and not force:
             raise Invalid(
-                f"{field} is a secret, which the cell does not store; nothing was published. Set it in the environment of each process"
+                f"{field} is a secret, which the cell does not store. Nothing was published. Set it in an "
+                "environment variable of each process."
             )
     resets = []
     for given in reset:
@@ -247,6 +287,6 @@ def _reject_dotted_names(names: Iterable[str]) -> None:
     for name in names:
         if name != paths.field_of(name):
             raise Invalid(
-                f"an instance with synod 0.2 or older is running, and would ignore {paths.dotted(name)}; nothing was published. "
-                f"Set all of {paths.field_of(name)} as JSON, or {FORCE}"
+                f"an instance with synod 0.2 or older is running, and would ignore {paths.dotted(name)}. Nothing was published. "
+                f"Set all of {paths.field_of(name)} as JSON, or {FORCE}."
             )

@@ -44,31 +44,41 @@ STOP_S: Final = 5.0
 class Settings(Generic[T]):
     """Dynamic configuration: settings that change while the application runs, as an object of your own class.
 
-        class Shop(BaseModel):                               # or a dataclass
+    To start watching the settings, pass `settings.lifespan` to FastAPI or Starlette, write `async with settings:`,
+    or write `with settings:` in sync code. Then read the current values from `now`. If your class rejects a
+    published version, the error is logged and the last valid version stays in effect.
+
+    Example:
+        ```python
+        class Shop(BaseModel):
             discount: float = Field(0, ge=0, le=50)
+
 
         shop = synod.Settings(Shop, "/settings/shop")
         app = FastAPI(lifespan=shop.lifespan)
 
+
         @app.get("/price")
         async def price():
             return 100 - shop.now.discount
-
-    Use it as a `lifespan`, as `async with shop:`, or as `with shop:` in an application without asyncio. If the class
-    rejects a version, the error is logged and the last valid version stays in effect.
+        ```
 
     Args:
-        model: a pydantic model, or a dataclass with plain fields. Fields that the cell may lack need a default.
-        path: the znode of the settings.
-        cell: the cell's addresses, or a client; None uses the cell that `SYNOD_CELL` or the user's `client.toml`
-            specifies. "local" is a cell inside this process, for development.
-        environment: such as "staging": applies the values for that environment. None takes it from `SYNOD_ENV`.
-        keep: a file that caches the last valid version, so that the application can start while the cell is down.
-        timeout: seconds to wait for the cell at startup.
-        on_change: called on the event loop with the new object after each change.
+        model: A pydantic model, or a dataclass whose fields have JSON types. Give a default to every field that may
+            not be set.
+        path: The znode that stores the settings, such as `"/settings/shop"`.
+        cell: The cell's addresses, or a client. By default the addresses come from `SYNOD_CELL` or the client config
+            file. `"local"` is an in-process cell for development.
+        environment: The environment whose values apply, such as `"staging"`. The default is `SYNOD_ENV`.
+        keep: A file that caches the last valid version, so that the application can start while the cell is down.
+            By default there is no cache.
+        timeout: Seconds to wait for the cell at startup. The default is 5.
+        on_change: A sync function that is called on the event loop with the new object after each change.
 
     Raises:
-        UserError: the class or `on_change` cannot be used.
+        UserError: The class is not supported, or `on_change` is async. On start: no cell is configured, an
+            environment variable has an invalid value, or the class rejects every published version.
+        Unavailable: On start: the cell cannot be reached, and there is no cached version.
     """
 
     def __init__(
@@ -84,7 +94,7 @@ class Settings(Generic[T]):
     ) -> None:
         validate_path(path)
         if inspect.iscoroutinefunction(on_change):
-            raise UserError("on_change is a plain function, which may start a task; this one would never be awaited")
+            raise UserError("on_change must be a sync function, because it is never awaited. It may start a task.")
         self._model = Model(model)
         self._path = path
         self._cell_argument = cell
@@ -109,46 +119,55 @@ class Settings(Generic[T]):
 
     @property
     def now(self) -> T:
-        """The settings as they are. The object never changes: take it once for each request.
+        """The current settings, as an instance of your class.
+
+        An update creates a new object and never modifies this one. Read `now` once per request to get consistent
+        values for the whole request.
 
         Raises:
-            LocalProtocolError: they were not started.
+            LocalProtocolError: The settings were not started.
         """
         return self._started().now
 
     @property
     def version(self) -> int:
-        """The published version in `now`; 0 if none was published."""
+        """The number of the published version that `now` reflects, or 0 if nothing was published."""
         return self._started().version
 
     @property
     def sources(self) -> Mapping[str, str]:
-        """For each field, where its value comes from: `default`, `cell`, `cell, staging`, a variable or `override`."""
+        """Where each field's value comes from, by field name.
+
+        A source is `"default"`, `"cell"`, `"cell, ENVIRONMENT"`, `"variable NAME"` or `"override"`.
+        """
         return self._started().sources
 
     @contextlib.contextmanager
     def override(self, values: Mapping[str, Any] | None = None, /, **fields: Any) -> Iterator[T]:  # noqa: ANN401 -- the value of any field
-        """Replace some values in this process for the duration of a block, for tests.
+        """Replace some values in this process for the duration of a `with` block. This is meant for tests.
 
+        The settings need not be started. The override applies to all threads and tasks, and takes precedence over the
+        cell and over environment variables. Nothing is published, and `on_change` is not called.
+
+        Example:
+            ```python
             with shop.override(discount=10):
-                assert price() == 90
-
-        The settings need not be started. The override applies to all threads and tasks, and takes precedence over the cell
-        and over environment variables. Nothing is published, and `on_change` is not called.
+                assert shop.now.discount == 10
+            ```
 
         Args:
-            values: by field or dotted name, such as "pool.max_total".
-            **fields: more values, by field.
+            values: Values by field name or dotted name, such as `"pool.max_total"`.
+            **fields: More values, by field name.
 
         Yields:
-            The settings with these values.
+            The settings object with these values.
 
         Raises:
-            UserError: a field does not exist, or the class rejects a value.
+            UserError: A field does not exist, or the class rejects a value.
         """
         reader = InputReader(self._model.shape)
         changes = reader.read({**(values or {}), **fields})
-        reader.check(self._model.name, outcome="nothing was overridden")
+        reader.check(self._model.name, outcome="Nothing was overridden")
         outer = self._override
         self._override = Override(self._model, self._path, paths.overlay(outer.values if outer else {}, changes))
         try:
@@ -162,13 +181,14 @@ class Settings(Generic[T]):
         merged = self._merged or self._previous
         if merged is None:
             raise LocalProtocolError(
-                f"the settings of {self._path} were not started: use `lifespan`, `async with` or `with`. In a unit test, "
-                "use `with settings.override():`"
+                f"the settings of {self._path} were not started. Use `lifespan`, `async with` or `with`. In a unit "
+                "test, use `with settings.override():`."
             )
         if self._guard.is_forked_child and self._warned.is_forked_child:
             self._warned = ForkGuard()
             _log.warning(
-                "settings: %s: this process was forked, and keeps the values of that moment: write `with settings:` in it",
+                "settings: %s: this process was forked, and receives no updates. Enter `with settings:` in this "
+                "process",
                 self._path,
             )
         return merged
@@ -203,19 +223,26 @@ class Settings(Generic[T]):
     async def change(
         self, values: Mapping[str, Any], *, why: str = "", reset: tuple[str, ...] = (), force: bool = False
     ) -> Version:
-        """Publish new values of some fields for all instances. They are checked here first.
+        """Validate new values for some fields, and publish them to all instances. Other fields keep their values.
+
+        Example:
+            ```python
+            await shop.change({"discount": 10}, why="January sale")
+            ```
 
         Args:
-            values: by field, alias or dotted name. "pool.max_total" changes that one value of the group `pool`.
-            why: the reason, for the history.
-            reset: fields that go back to their default.
-            force: also publish names that the class does not know, such as those of a future build.
+            values: New values by field name, alias or dotted name. `"pool.max_total"` changes one value inside `pool`.
+            why: The reason, which is stored in the history.
+            reset: The fields to reset to their defaults.
+            force: Also publish names that the class does not know, such as the fields of a future release.
 
         Returns:
             The published version.
 
         Raises:
-            UserError: a field does not exist or is a secret, or the class refuses a value. Nothing was published.
+            UserError: A field does not exist or is a secret, or the class rejects a value. Nothing was published.
+            SettingsChanged: Concurrent changes won ten attempts in a row. Nothing was published.
+            LocalProtocolError: The settings are not connected to the cell.
         """
         reader = InputReader(self._model.shape)
         plain = reader.read({name: self._model.plain(name, value) for name, value in reader.read(values).items()})
@@ -232,28 +259,43 @@ class Settings(Generic[T]):
 
     @property
     def editor(self) -> Editor:
-        """Reads the history, and publishes versions that this program has tried."""
+        """An `Editor` that validates with your class. Use it to read the history, roll back, or change one environment.
+
+        Raises:
+            LocalProtocolError: The settings are not connected to the cell.
+        """
         if self._client is None or self._client.cell is None or not self._client.cell.session_id:
-            raise LocalProtocolError(f"the settings of {self._path} are not connected to the cell; nothing was done")
+            raise LocalProtocolError(
+                f"the settings of {self._path} are not connected to the cell. Start them first, or retry when the "
+                "cell is reachable."
+            )
         return Editor(self._client.cell, self._path, self._try)
 
     # -- with asyncio ----------------------------------------------------------------------------------
 
     @contextlib.asynccontextmanager
     async def lifespan(self, app: object = None) -> AsyncIterator[None]:  # noqa: ARG002 -- frameworks pass themselves
-        """The `lifespan` of a FastAPI or Starlette application; in one of your own, write `async with settings:`."""
+        """Watch the settings for the lifetime of a FastAPI or Starlette application: `FastAPI(lifespan=shop.lifespan)`.
+
+        If you already have a lifespan function, write `async with settings:` inside it instead.
+
+        Args:
+            app: The application, which the framework passes. It is not used.
+        """
         async with self:
             yield
 
     async def __aenter__(self) -> Self:
-        """Read the settings, and begin to follow them.
+        """Load the settings, and start watching for changes.
 
         Raises:
-            Unavailable: the cell cannot be reached, and there is no file to start from.
-            UserError: the class refuses the published values, and those of all versions before.
+            Unavailable: The cell cannot be reached, and there is no cached version.
+            UserError: The class rejects the published version and every earlier version.
         """
         if self._tasks and not self._guard.is_forked_child:
-            raise LocalProtocolError(f"the settings of {self._path} are started already: use one block")
+            raise LocalProtocolError(
+                f"the settings of {self._path} are already started. Enter each Settings object only once at a time."
+            )
         for ignored, group in ignored_variables(self._model, self._path, os.environ):
             _log.warning(
                 "settings: %s: the variable %s has no effect, because a variable sets a whole field: set %s to a JSON object",
@@ -286,18 +328,18 @@ class Settings(Generic[T]):
         kept = self._disk_cache.load()
         if kept is None:
             raise Unavailable(
-                f"the settings of {self._path} were not read within {self._timeout:g} s; with keep=FILE a program starts with the "
-                "last ones that it had"
+                f"the settings of {self._path} could not be read within {self._timeout:g} s. Check that the cell is "
+                "reachable. To start from the last known values instead, pass keep=FILE."
             )
         self._merged = self._merge(kept)
         self._latest = kept  # so that a cell that has lost its data sets nothing back
         self._first.set()  # from now on, new values are a change
-        _log.warning("settings: %s: starting with version %d of the file, without the cell", self._path, kept.version)
+        _log.warning("settings: %s: the cell is unreachable; starting with cached version %d", self._path, kept.version)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        """Stop following; `now` stays as it is."""
+        """Stop watching for changes. `now` keeps its last value."""
         tasks, self._tasks = self._tasks, []
         for task in tasks:
             task.cancel()
@@ -319,7 +361,9 @@ class Settings(Generic[T]):
             except Exception as failure:
                 if self._merged is None and not (isinstance(failure, SynodError) and _is_transient(failure)):
                     raise  # at the start: no cell is named, or no version can be used
-                _log.warning("settings: %s is followed again in %g s: %s", self._path, RETRY_S, failure)
+                _log.warning(
+                    "settings: %s: cannot watch for changes; retrying in %g s: %s", self._path, RETRY_S, failure
+                )
                 await client.close()
                 await asyncio.sleep(RETRY_S)  # the cell is away
 
@@ -344,7 +388,7 @@ class Settings(Generic[T]):
     async def _take(self, cell: Cell, data: bytes | None) -> None:
         try:
             if not data and (self._latest.version or await Editor(cell, self._path).history()):
-                raise ValueError("they were deleted")
+                raise ValueError("the znode was deleted or emptied")
             version = self._latest = Version.decode(data)
             merged = self._merge(version)
         except (Invalid, ValueError) as refusal:
@@ -353,7 +397,7 @@ class Settings(Generic[T]):
                 self._merged = await self._last_good(cell, refusal)
             used = self._merged.version
             _log.error(
-                "settings: %s: the published values are refused, version %d stays: %s", self._path, used, refusal
+                "settings: %s: the published values are invalid; keeping version %d: %s", self._path, used, refusal
             )
             return
         self._refused = ""
@@ -374,19 +418,21 @@ class Settings(Generic[T]):
                 return self._merge(version)
         if isinstance(refusal, Invalid) and refusal.variables:
             raise refusal
-        raise Invalid(f"the settings of {self._path} cannot be used, nor any version before: {refusal}") from refusal
+        raise Invalid(
+            f"the settings of {self._path} are invalid, and so is every earlier version: {refusal}"
+        ) from refusal
 
     def _tell(self, now: T) -> None:
         if self._on_change is not None:
             try:
                 self._on_change(now)
             except (Exception, asyncio.CancelledError):  # noqa: BLE001 -- following the znode must continue
-                _log.exception("settings: %s: on_change has failed", self._path)
+                _log.exception("settings: %s: on_change raised an exception", self._path)
 
     # -- without asyncio -------------------------------------------------------------------------------
 
     def __enter__(self) -> Self:
-        """As `async with`, with an event loop in a thread of its own."""
+        """Start the settings from sync code. Their event loop runs in a background thread."""
         self._runner = threads.enter_block("synod-settings", self)
         return self
 

@@ -111,7 +111,7 @@ class SettingsInstance:
             except* SynodError as failures:
                 if pause == REPORT_S:
                     _log.warning(
-                        "settings: %s: this process cannot be asked about changes: %s",
+                        "settings: %s: this process cannot validate proposed changes: %s",
                         self._path,
                         failures.exceptions[0],
                     )
@@ -266,11 +266,15 @@ async def _try_with(cell: Cell, path: str, version: Version, instance: str) -> T
                 if change.stat.version:
                     answer = json.loads(change.data or b"{}")
                     if answer["refusal"]:
-                        raise Refused(f"{answer['by']} refuses it: {answer['refusal']}; nothing was published")
+                        raise Refused(
+                            f"validation failed in {answer['by']}: {answer['refusal']}. Nothing was published."
+                        )
                     return Tried(str(answer["by"]), tuple(map(str, answer.get("unknown", ()))))
     except TimeoutError:
         pass
     finally:
         with contextlib.suppress(NoNode, NodeExists):
             await cell.delete(proposal)
-    raise NotApplied(f"no running instance has tried it within {ANSWER_S:g} s; nothing was published: try again")
+    raise NotApplied(
+        f"no running instance validated the change within {ANSWER_S:g} s. Nothing was published. Try again."
+    )

@@ -43,7 +43,7 @@ from ._client import SharedClient
 from ._manual_runs import ManualRuns
 
 _DRAWN: Final = re.compile("[0-9a-f]{12}4[0-9a-f]{3}[89ab][0-9a-f]{15}")
-"""The form of `uuid4().hex`, which APScheduler draws for a job without an id. It differs in each copy of a program.
+"""The form of `uuid4().hex`, which APScheduler draws for a job without an id. It differs in each process of a program.
 
 APScheduler does not note that it has drawn an id, so one of the program that has this form counts as drawn."""
 
@@ -73,40 +73,48 @@ class _Skipped:
 
 
 SKIPPED: Final = _Skipped()
-"""The return value that APScheduler's events show for a run that another copy has, or had."""
+"""The `retval` of APScheduler's job event when this process skipped a run because another process claimed it."""
 
 
 class Once(BaseExecutor):
-    """Wraps another executor, so that each run of a job executes in only one process.
+    """An APScheduler 3 executor that wraps another executor, so that each run of a job executes in only one process.
 
-    `cron` and `date` triggers fire at the same times in all processes, so each time is run once. With `interval`, every
-    process counts from its own start, so a run starts only if the last run in any process was at least an interval ago.
-    A run that is requested with `modify_job(next_run_time=...)` is exempt from that rule. A job without a trigger is
-    due when a process adds it. That time differs between processes, so the job may run in several of them.
+    `cron` and `date` triggers fire at the same times in all processes, and each of those times runs once. With an
+    `interval` trigger, a run starts only if the last run in any process started at least one interval ago. A run
+    that you request with `modify_job(next_run_time=...)` is exempt from that rule. A job without a trigger is due
+    when a process adds it, so it may run in several processes.
 
-    A run whose process dies is not retried. A run that cannot be claimed because the cell does not respond does not
-    start, and APScheduler logs the error.
+    Each job needs an `id` in `add_job`, or a function that no other job uses, so that the processes can identify it.
+    For a job that must run in every process, use an executor without `Once`.
 
-    Each job needs an `id` in `add_job`, or a function that no other job uses: this is how the processes identify the
-    same job. For a job that must run in every process, use an executor without `Once`.
+    A run is not retried if its process dies. If the cell is unreachable, the run does not start, and APScheduler
+    logs the error. The cell's addresses come from `SYNOD_CELL` or the client config file.
+
+    Example:
+        ```python
+        scheduler = BackgroundScheduler(executors={"default": Once(ThreadPoolExecutor(), app="shop")})
+        scheduler.add_job(send_report, "cron", hour=3, id="report")
+        scheduler.start()
+        ```
 
     Args:
-        executor: runs the jobs; it may use threads, an event loop or greenlets, but no processes.
-        app: the name of the program in the cell, if several programs with APScheduler use the same cell. The records of
-            the jobs are in `/jobs/APP`.
+        executor: The executor that runs the jobs. It may use threads, an event loop or greenlets.
+        app: The application's name in the cell, `"apscheduler"` by default. Two applications that use one cell need
+            different names. The job records are stored in `/jobs/APP`.
 
     Raises:
-        UserError: the executor uses processes, which have no client of the cell.
+        UserError: `executor` is a process pool, which is not supported.
+        BadArguments: `executor` is not an APScheduler 3 executor, or `app` is empty or contains a slash.
     """
 
     def __init__(self, executor: BaseExecutor, *, app: str = "apscheduler") -> None:
         super().__init__()
         if isinstance(executor, ProcessPoolExecutor):
-            raise UserError("Once cannot run jobs in a pool of processes; use an executor with threads")
+            raise UserError("Once cannot run jobs in a process pool. Use an executor with threads.")
         if not isinstance(executor, BaseExecutor):
-            raise BadArguments(f"`executor` is an executor of APScheduler 3, not {executor!r}")
+            raise BadArguments(f"executor must be an APScheduler 3 executor, got {executor!r}")
         if not arguments.text(app, "`app`") or "/" in app:
-            raise BadArguments(f"`app` is a name without '/', not {app!r}")
+            raise BadArguments(f"app must be a non-empty name without '/', got {app!r}")
         self._executor = executor
         self._app = app
         self._users: dict[str, str | None] = {}  # for each function the id of its only job; None if there are several
@@ -135,10 +143,10 @@ class Once(BaseExecutor):
         self._client.close_soon()
 
     def submit_job(self, job: Any, run_times: Iterable[datetime]) -> None:  # noqa: ANN401 -- as above
-        """Run a job at these times if this copy gets them; APScheduler calls this when the job is due.
+        """Run a job at these times if this process gets them; APScheduler calls this when the job is due.
 
         Raises:
-            UserError: the copies cannot know that they mean the same job. APScheduler logs it.
+            UserError: the processes cannot know that they mean the same job. APScheduler logs it.
         """
         times = _RunTimes(run_times)
         path, apart = self._path_of(job), _distance(job.trigger)
@@ -200,18 +208,18 @@ class Once(BaseExecutor):
             began = datetime.fromtimestamp(record.began, due.tzinfo)
             if stat.children_count and due.timestamp() > record.due + _distance(job.trigger) + _SAME_S:
                 self._logger.warning(
-                    'Run of job "%s" (id %s) at %s skipped: the run that %s began at %s is still running',
+                    'Run of job "%s" (id %s) at %s skipped: the run that %s started at %s is still running',
                     *(job, job.id, due, record.by, began),
                 )
             else:
                 self._logger.log(
                     logging.WARNING if is_requested else logging.INFO,
-                    'Run of job "%s" (id %s) at %s skipped: %s began a run at %s',
+                    'Run of job "%s" (id %s) at %s skipped: %s started a run at %s',
                     *(job, job.id, due, record.by, began),
                 )
 
     def _path_of(self, job: Any) -> str:  # noqa: ANN401 -- as above
-        """Return the path of a job's record, the same in all copies."""
+        """Return the path of a job's record, the same in all processes."""
         name = job.id
         if _DRAWN.fullmatch(name):
             function = job.func_ref or _reference(job.func)
@@ -220,9 +228,9 @@ class Once(BaseExecutor):
             if self._users.setdefault(function, job.id) != job.id:
                 self._users[function] = None
                 raise UserError(
-                    f"the job {job.name!r} needs an `id` in add_job, such as id='report', because other jobs have the same "
-                    f"function; until then it does not run here. An id of 32 hex digits, as APScheduler draws them, needs a "
-                    f"prefix. If the job belongs to this process only, give it an executor without synod's Once"
+                    f"the job {job.name!r} needs an `id` in add_job, such as id='report', because other jobs have the "
+                    "same function. The job will not run in this process. An id of 32 hex digits looks generated, and "
+                    "needs a prefix. If the job belongs to this process only, give it an executor without synod's Once."
                 )
             name = function.replace(":", ".")
         return job_path(self._app, name)
@@ -276,18 +284,18 @@ def _distance(trigger: Any) -> float:  # noqa: ANN401 -- as above
     """Return the minimum distance in seconds between two runs.
 
     Raises:
-        UserError: each copy would have other times for the same runs.
+        UserError: each process would have other times for the same runs.
     """
     several = getattr(trigger, "triggers", ())
     if getattr(trigger, "jitter", None) or any(getattr(one, "jitter", None) for one in several):
         raise UserError(
-            f"the trigger {trigger} has a `jitter`, with which each copy has another time for the same run, so the job does "
-            "not run: leave it out, as only one copy runs the job"
+            f"the trigger {trigger} has a `jitter`, so each process would schedule the same run at a different "
+            "time. The job will not run. Remove the jitter."
         )
     if any(hasattr(one, "interval_length") for one in several):
         raise UserError(
-            f"the trigger {trigger} combines an interval with others, and each copy counts it from its own start, so the "
-            "job does not run: use `cron` instead of the interval"
+            f"the trigger {trigger} combines an interval with other triggers, and each process counts an "
+            "interval from its own start. The job will not run. Use `cron` instead of the interval."
         )
     if hasattr(trigger, "interval_length"):
         return float(trigger.interval_length) * _APART
@@ -295,7 +303,7 @@ def _distance(trigger: Any) -> float:  # noqa: ANN401 -- as above
 
 
 def _calendar_distance(trigger: Any) -> float:  # noqa: ANN401 -- as above
-    """Return the same for a `calendarinterval`, which each copy counts from the day of its start; 0 for other triggers."""
+    """Return the same for a `calendarinterval`, which each process counts from the day of its start; 0 for other triggers."""
     if not hasattr(trigger, "years"):  # a trigger of the program itself may have `days` that mean something else
         return 0.0
     years, months, weeks, days = trigger.years, trigger.months, trigger.weeks, trigger.days

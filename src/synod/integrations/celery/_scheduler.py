@@ -49,18 +49,25 @@ _IDS: Final = uuid.UUID("6f0c9f5e-3f0b-4f53-9d0e-5a3c7a8c2b11")
 
 
 class Scheduler(beat.Scheduler):
-    """A beat scheduler that sends tasks only while this process is the leader.
+    """A Celery beat scheduler that sends tasks only while this process is the elected leader.
 
-    The schedule is the usual `beat_schedule`, and must be the same on all hosts. A new or rescheduled entry first runs
-    at its next scheduled time.
+    Start `celery -A shop beat -S synod` on several hosts. The schedule is the usual `beat_schedule`, and must be the
+    same on all hosts. A new or rescheduled entry first runs at its next scheduled time.
 
-    The cell is the one that `SYNOD_CELL` or `client.toml` specifies. The records are in `/jobs/APP`, where APP is the
-    name of the Celery application, or its setting `synod_app`. Two applications that use one cell need different names.
-    Beat exits if the name belongs to another value of `SYNOD_ENV`.
+    The cell's addresses come from `SYNOD_CELL` or the client config file. The records are stored in `/jobs/APP`,
+    where APP is the Celery setting `synod_app`, or else the name of the Celery application. Two applications that
+    use one cell need different names. Beat exits if the name belongs to another value of `SYNOD_ENV`.
+
+    Example:
+        ```python
+        app = Celery("shop")
+        app.conf.beat_scheduler = "synod"
+        app.conf.beat_schedule = {"report": {"task": "shop.report", "schedule": crontab(hour=3, minute=0)}}
+        ```
     """
 
     session_timeout_ms: ClassVar[int] = 10_000
-    """Time after which another beat takes over if this process dies or hangs. A subclass may have another one."""
+    """Milliseconds until another beat takes over if this process dies or hangs. Override it in a subclass."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:  # noqa: ANN401 -- those of Celery
         self._cell: BlockingCell | None = None
@@ -75,9 +82,9 @@ class Scheduler(beat.Scheduler):
         self.install_default_entries(self.schedule)
         if not self.app.conf.get("synod_app") and self._app_name in (*COMMON_APP_NAMES, "celery", "__main__"):
             _log.warning(
-                "many Celery applications are called %r, and of those that share a cell only one would send its tasks: set "
-                "synod_app (CELERY_SYNOD_APP in Django) to a name of this project, and restart all its beats together. "
-                "To keep the current name, set it to %r",
+                "many Celery applications are named %r. If several of them share a cell, only one sends its tasks. "
+                "Set synod_app (CELERY_SYNOD_APP in Django) to a unique name, and restart all beats of this "
+                "project together. To keep the current name, set it to %r",
                 self._app_name,
                 self._app_name,
             )
@@ -91,7 +98,7 @@ class Scheduler(beat.Scheduler):
             raise  # such as no cell that is named: beat ends and says so
         except SynodError as error:
             pause = _PAUSE_S if isinstance(error, (*waiting.TRANSIENT_ERRORS, SessionExpired)) else _REFUSED_S
-            _log.error("beat sends nothing, and tries again in %g s: %s", pause, error)
+            _log.error("beat cannot send tasks; retrying in %g s: %s", pause, error)
             self._sent = None
             return pause
         return float(super().tick(*arguments, **options))
@@ -109,7 +116,7 @@ class Scheduler(beat.Scheduler):
             return super().apply_async(*arguments, **options)
         except beat.SchedulingError as error:
             if isinstance(error.__context__, OperationalError) and self._election is not None:
-                _log.error("beat does not reach the broker, and lets another one lead")
+                _log.error("beat cannot reach the broker, and is giving up the leadership")
                 self.__dict__.pop("producer", None)  # cached by Celery; the next one waits for a connection
                 self._stand_down(self._election)
             raise
@@ -146,7 +153,7 @@ class Scheduler(beat.Scheduler):
             what = f"the Celery application {self._app_name}"
             self._cell.run(check_environment(self._cell.cell, f"/jobs/{self._app_name}", what))
             if self._sent is not None:
-                _log.warning("beat has lost the lead, and waits for it")
+                _log.warning("beat lost the leadership, and is now on standby")
                 self._sent = None
             self.producer  # noqa: B018 -- waits until the broker can be reached
             if not self._election.acquire(timeout=self.max_interval):
@@ -162,7 +169,7 @@ class Scheduler(beat.Scheduler):
                 entry.last_run_at = datetime.fromtimestamp(last, now.tzinfo or UTC)
             self._heap = None  # Celery's queue of the entries is sorted by the times that were just read
             self._sent = sent
-            _log.info("beat leads, with %d entries", len(self.schedule))
+            _log.info("beat is now the leader, with %d entries", len(self.schedule))
         return True
 
     def _may_send(self, name: str, at: datetime) -> bool:
@@ -174,9 +181,9 @@ class Scheduler(beat.Scheduler):
             if self._cell.run(sent.write(name, _seconds(at))):
                 self._sent = sent
                 return True
-            _log.warning("%s is not sent: another beat has sent it, or this clock is behind", name)
+            _log.warning("%s was not sent: another beat already sent it, or this machine's clock is behind", name)
         except SynodError as error:
-            _log.error("%s is not sent: %s", name, error)
+            _log.error("%s was not sent: %s", name, error)
         return False
 
 

@@ -68,7 +68,7 @@ class SentTimes:
                 return await self._write(name, at)
         except TimeoutError:
             raise Unavailable(
-                "the cell did not answer in time; if it has noted the message, this one is left out"
+                "the cell did not respond in time. If it recorded the message as sent, the message is skipped."
             ) from None
 
     async def _write(self, name: str, at: float) -> bool:

@@ -27,19 +27,39 @@ __all__ = ["CellClock", "CellFixture", "synod_cell", "synod_cell_module", "synod
 
 @pytest.fixture
 def synod_cell() -> Iterator[CellFixture]:
-    """A synod cell for this test only, in memory. `SYNOD_CELL` names it, so that `synod.connect()` finds it."""
+    """An empty in-memory synod cell for one test. `SYNOD_CELL` points to it, so every synod API finds it.
+
+    Example:
+        ```python
+        def test_create(synod_cell):
+            cell = synod_cell.connect_blocking()
+            cell.create("/greeting", b"hello")
+            assert cell.exists("/greeting")
+        ```
+
+    Yields:
+        A `CellFixture`, which can also inject faults and move the clock of jobs.
+    """
     yield from _new_cell()
 
 
 @pytest.fixture(scope="module")
 def synod_cell_module() -> Iterator[CellFixture]:
-    """Like `synod_cell`, but one cell for all tests of a module, which share its data."""
+    """An in-memory synod cell for all tests of a module, which share its data. `SYNOD_CELL` points to it.
+
+    Yields:
+        A `CellFixture`. Network partitions and clock changes are undone after each test.
+    """
     yield from _new_cell()
 
 
 @pytest.fixture(scope="session")
 def synod_cell_session() -> Iterator[CellFixture]:
-    """Like `synod_cell`, but one cell for the whole test run, whose tests share its data."""
+    """An in-memory synod cell for the whole test run, whose tests share its data. `SYNOD_CELL` points to it.
+
+    Yields:
+        A `CellFixture`. Network partitions and clock changes are undone after each test.
+    """
     yield from _new_cell()
 
 

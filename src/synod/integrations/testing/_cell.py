@@ -31,29 +31,50 @@ _closed: Final[dict[str, dict[str, str | None]]] = {}
 
 
 class CellClock:
-    """The schedule clock of this process and its cell. It does not affect sessions, timeouts or `time.time()`."""
+    """The clock that decides when jobs are due, in this process and in the test's cell. Get it as `synod_cell.clock`.
+
+    Moving it does not affect sessions, timeouts, `time.time()` or `datetime.now()`.
+
+    Example:
+        ```python
+        with synod.Jobs("shop", nightly_report):
+            synod_cell.clock.move_to(datetime.time(3))
+            assert report_sent.wait(timeout=5)
+        ```
+    """
 
     def __init__(self, cell: CellFixture) -> None:
         self._cell = cell
         self._ahead_ms = 0
 
     def now(self) -> datetime:
-        """Return the time that schedules go by, in UTC."""
+        """Return the current time of this clock, as a `datetime` in UTC."""
         return datetime.fromtimestamp(SystemClock().wall_ms() / 1_000, UTC)
 
     def advance(self, *, days: float = 0, hours: float = 0, minutes: float = 0, seconds: float = 0) -> None:
-        """Move the clock forward. Jobs that become due start immediately, unless they are too late; see `move_to`."""
+        """Move the clock forward by the sum of the arguments.
+
+        Jobs that become due start immediately. A run that is now later than its job's `late` limit (one hour by
+        default) is skipped.
+
+        Args:
+            days: Days to add.
+            hours: Hours to add.
+            minutes: Minutes to add.
+            seconds: Seconds to add.
+        """
         ahead = timedelta(days=days, hours=hours, minutes=minutes, seconds=seconds)
         self._move(round(ahead.total_seconds() * 1_000))
 
     def move_to(self, at: datetime | time) -> None:
-        """Move the clock to a time at which jobs are due. They start immediately.
+        """Set the clock. Jobs that are due at that time start immediately.
 
         Args:
-            at: with a time zone; a `time` is the next one, and in UTC if it has no zone.
+            at: A `datetime` with a time zone, or a `time`. A `time` means its next occurrence, in UTC unless it has a
+                time zone.
 
         Raises:
-            BadArguments: it has no time zone, or is something else.
+            BadArguments: `at` is a `datetime` without a time zone, or has another type.
         """
         now = self.now()
         if isinstance(at, time):
@@ -61,7 +82,7 @@ class CellClock:
             at = datetime.combine(here, at, tzinfo=here.tzinfo)
             at += timedelta(days=at <= here)
         if not isinstance(at, datetime) or at.utcoffset() is None:
-            raise BadArguments(f"`at` is a time, or a datetime with a time zone, not {at!r}; the clock was not moved")
+            raise BadArguments(f"at must be a time, or a datetime with a time zone, got {at!r}")
         self._move(round((at - now).total_seconds() * 1_000))
 
     def _move(self, milliseconds: int) -> None:
@@ -80,18 +101,26 @@ class CellClock:
                 self._move(before_ms - self._ahead_ms)
 
     def reset(self) -> None:
-        """Show the real time again."""
+        """Set the clock back to the real time."""
         self._move(-self._ahead_ms)
 
 
 class CellFixture:
-    """An in-process cell with one replica, which the fixture `synod_cell` creates for a test.
+    """An in-process cell with one replica, which the `synod_cell` fixture creates for a test.
 
-    Its methods can also be called from the test's event loop, which they block for a few milliseconds.
+    While the cell is open, `SYNOD_CELL` points to it, and your own credentials and client config file are ignored.
+    You can call its methods from the test's event loop, which they block for a few milliseconds.
+
+    Example:
+        ```python
+        class ShopTest(unittest.TestCase):
+            def setUp(self):
+                self.synod_cell = self.enterContext(synod.testing.CellFixture())
+        ```
 
     Attributes:
-        hosts: the address, for any ZooKeeper client.
-        clock: the clock of schedules.
+        hosts (str): The cell's address, such as `127.0.0.1:40123`, for any ZooKeeper client.
+        clock (CellClock): The clock that decides when jobs are due.
     """
 
     def __init__(self) -> None:
@@ -106,40 +135,64 @@ class CellFixture:
         _open.append(self)
 
     def connect(self, **options: Any) -> Cell:  # noqa: ANN401 -- those of synod.connect
-        """Return an asyncio client; see `synod.connect` for the options."""
+        """Create an asyncio client for this cell.
+
+        Args:
+            **options: Options of `synod.connect`, such as `session_timeout_ms`.
+
+        Returns:
+            The client. Use it with `async with`.
+        """
         return self.local.connect(**options)
 
     def connect_blocking(self, **options: Any) -> BlockingCell:  # noqa: ANN401 -- those of BlockingCell
-        """Return a blocking client, which is closed at the end of the test."""
+        """Create a sync client for this cell.
+
+        Args:
+            **options: Options of `BlockingCell`, such as `session_timeout_ms`.
+
+        Returns:
+            A connected client, which is closed at the end of the test.
+        """
         client = self.local.connect_blocking(**options)
         self._clients.append(client)
         return client
 
     def expire(self, client: object = None) -> None:
-        """End a client's session, as the cell does when it has heard nothing of the client for too long.
+        """Expire a client's session, as the cell does after missed heartbeats.
 
-        When this returns, the ephemerals and locks of the session are gone, and others can have them. The client hears
-        of it a moment later.
+        When this method returns, the session's ephemeral znodes and locks are gone, and other clients can acquire the
+        locks. The expired client finds out a moment later.
 
         Args:
-            client: of synod or kazoo, or an object with a client in its attribute `cell`. None stands for all clients that
-                are not connected, such as those of processes that the test has killed.
+            client: A synod or kazoo client, or an object with a client in its `cell` attribute. If omitted, all
+                disconnected sessions expire, such as those of processes that the test has killed.
+
+        Raises:
+            BadArguments: `client` is not a client.
+            UserError: The client has no session.
         """
         self.local.expire(None if client is None else _session_of(client))
 
     def cut(self, client: object = None, *, seconds: float = 0.0) -> None:
-        """Cut the connection between the cell and a client, which does not end the session immediately.
+        """Simulate a network partition: close a client's connection, and reject new connections for a while.
 
-        A client that is cut off for longer than its session timeout loses the session.
+        The session survives unless the client stays disconnected for longer than its session timeout.
 
         Args:
-            client: as for `expire`; None cuts off all clients.
-            seconds: how long the client cannot connect again. 0 ends an earlier cut.
+            client: A synod or kazoo client, or an object with a client in its `cell` attribute. If omitted, all
+                clients are disconnected.
+            seconds: How long the client cannot reconnect. The default, 0, lets it reconnect immediately, and ends an
+                earlier partition.
+
+        Raises:
+            BadArguments: `client` is not a client, or `seconds` is invalid.
+            UserError: The client has no session.
         """
         self.local.cut(None if client is None else _session_of(client), seconds=seconds)
 
     def close(self) -> None:
-        """Stop the cell, and restore the clock and the variables."""
+        """Stop the cell, and restore the clock and the environment variables."""
         if self not in _open:
             return
         self._restore_variables()
@@ -208,7 +261,7 @@ def _session_of(client: object) -> int:
         # `client_id` is None while kazoo is not connected, though its session is still alive.
         session_id = int((inner.client_id or (getattr(inner, "_session_id", 0),))[0] or 0)
     else:
-        raise BadArguments(f"`client` is a client of synod or kazoo, not {client!r}; nothing was done")
+        raise BadArguments(f"client must be a synod or kazoo client, got {client!r}")
     if not session_id:
-        raise UserError("this client has no session; nothing was done: start it first")
+        raise UserError("this client has no session. Connect it first.")
     return session_id
