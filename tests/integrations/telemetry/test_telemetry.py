@@ -6,7 +6,6 @@ import asyncio
 import re
 import subprocess
 import sys
-from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
@@ -18,12 +17,13 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 import synod
+from _docs import example, page, printed
 from client.client_systems import wait_until
 from synod.base import find_telemetry, hook, measure, span
 from synod.framework.service.transport._tracing import failed_attempt, observed
 from synod.integrations.telemetry import METRICS, OpenTelemetry, _opentelemetry
 
-PAGE = Path(__file__).parents[3] / "docs" / "reference" / "telemetry.md"
+PAGE = page("reference/telemetry")
 
 
 class Seen:
@@ -151,23 +151,21 @@ def test_many_values_do_not_cost_memory(seen, monkeypatch):
 
 def test_the_page_has_the_table_of_the_code():
     """Name, type, attributes and meaning of each metric."""
-    rows = re.findall(
-        r"^\| `([\w.]+)` \| (counter|histogram) \| (.*?)\| (.*) \|$", PAGE.read_text(), flags=re.MULTILINE
-    )
+    rows = re.findall(r"^\| `([\w.]+)` \| (counter|histogram) \| (.*?)\| (.*) \|$", PAGE, flags=re.MULTILINE)
     said = {name: (kind, tuple(re.findall("`(.*?)`", names)), what) for name, kind, names, what in rows}
     assert said == {name: (metric.kind, metric.attributes, metric.what) for name, metric in METRICS.items()}
 
 
 def test_a_program_without_opentelemetry_loads_nothing():
     """Connecting looks whether the program has imported it. The second connect finds it; the page's example runs."""
-    [example] = re.findall(r"^```python\n(.*?)^```", PAGE.read_text(), flags=re.DOTALL | re.MULTILINE)
+    code = example(PAGE, "telemetry-in-memory")
     before = (
         "import sys, synod\nfrom synod.base import hook\n"
         "with synod.local() as cell: cell.exists('/')\n"
         "print(hook.sink, 'opentelemetry' in sys.modules, 'synod.integrations.telemetry' in sys.modules)\n"
     )
-    done = subprocess.run([sys.executable, "-c", before + example], capture_output=True, text=True, check=False)
-    assert done.stdout.splitlines() == ["None False False", "True"], done.stderr
+    done = subprocess.run([sys.executable, "-c", before + code], capture_output=True, text=True, check=False)
+    assert done.stdout.splitlines() == ["None False False", *printed(code)], done.stderr
 
 
 def test_an_old_opentelemetry_does_not_keep_a_program_from_connecting(monkeypatch):

@@ -6,7 +6,6 @@ import asyncio
 import datetime as dt
 import os
 import queue
-import re
 import subprocess
 import sys
 import textwrap
@@ -19,6 +18,7 @@ import pytest
 from kazoo.client import KazooClient
 
 import synod
+from _docs import example, page
 from client.client_systems import PATIENCE_S, wait_until
 from synod.base import BadArguments, UserError
 from synod.client import SystemClock, set_when_clock_moves
@@ -158,9 +158,9 @@ async def test_a_job_begins_when_the_clock_reaches_its_time(synod_cell: CellFixt
 
 def test_mistakes_are_told(synod_cell: CellFixture) -> None:
     """The message names the argument, or what to do first."""
-    with pytest.raises(BadArguments, match="`client` is a client of synod or kazoo, not 5"):
+    with pytest.raises(BadArguments, match="client must be a synod or kazoo client, got 5"):
         synod_cell.expire(5)
-    with pytest.raises(UserError, match="start it first"):
+    with pytest.raises(UserError, match="Connect it first"):
         synod_cell.cut(KazooClient(synod_cell.hosts))
     with pytest.raises(BadArguments, match="a datetime with a time zone"):
         synod_cell.clock.move_to(dt.datetime(2030, 1, 1))  # noqa: DTZ001 -- the mistake
@@ -233,7 +233,18 @@ def test_tests_do_not_leak_into_each_other(tmp_path: Path) -> None:
     assert "afterwards: local" in done.stdout
 
 
-GUIDE = Path(__file__).parents[3] / "docs" / "guide" / "testing.md"
+GUIDE_EXAMPLES = (
+    "testing-shop",
+    "testing-test-shop",
+    "testing-stock",
+    "testing-test-stock",
+    "testing-concurrent",
+    "testing-schedule",
+    "testing-expire",
+    "testing-cut",
+    "testing-module",
+)
+"""The examples of docs/guide/testing.md. Each starts with a comment that has its file name."""
 
 PROBE = """
 import sys
@@ -277,7 +288,7 @@ def test_the_plugin_leaves_other_tests_alone(options: list[str], tmp_path: Path)
     pytest does not compile synod's modules in its own way, which would take seconds in each run. The examples of
     docs/guide/testing.md pass as well: two of them are the programs that they test, and the probe has two tests.
     """
-    examples = re.findall(r"```python\n# (\w+\.py)\n(.*?)```", GUIDE.read_text(), flags=re.DOTALL)
+    examples = [example(page("guide/testing"), name).removeprefix("# ").split("\n", 1) for name in GUIDE_EXAMPLES]
     for name, text in (*examples, ("test_probe.py", PROBE)):
         (tmp_path / name).write_text(text)
     (tmp_path / "conftest.py").write_text(INSTALLED)
