@@ -41,7 +41,7 @@ async def test_a_running_instance_tries_a_value_before_it_is_published(tmp_path)
         assert "nothing was published" in refused["error"].lower()
         assert "discount" in refused["error"]
         late = await running.operate("settings", path=PATH, values={"discount": 20}, seen=0)
-        assert "no longer at 0" in late["error"]
+        assert "has changed from version 0" in late["error"]
         misspelled = await running.operate("settings", path=PATH, typed={"discont": "5"})
         assert "no field 'discont' (did you mean 'discount'?)" in misspelled["error"]
         unknown = await running.operate("settings", path=PATH, values={"colour": "red"}, force=True)

@@ -138,7 +138,7 @@ def test_a_bad_file_keeps_the_old_schedule(run: Run, app: str, tmp_path: Path) -
     file = tmp_path / "crontab"
     file.write_text(f"@hourly if grep -qx bad {file}; then kill $PPID; else echo bad > {file}; kill -HUP $PPID; fi\n")
     code, _, err = run("cron", "--file", str(file), "--app", app)
-    assert (code, err.count(" begins") > 1) == (0, True)
+    assert (code, err.count("starting the run") > 1) == (0, True)
     assert f"the old schedule stays in effect: {file}: line 1" in err
 
 
@@ -210,7 +210,7 @@ def test_the_commands_work_with_the_local_cell(run: Run) -> None:
     code, out, err = run("once", "--cell", "local", "--revision", "a", "--", "echo", "ran")
     assert (code, out, "runs every time" in sentence(err)) == (0, "ran\n", True)
     code, _, err = run("cron", "--cell", "local/team", "@hourly", "--", "sh", "-c", "kill $PPID")
-    assert (code, "a cell inside this process" in err) == (0, True)
+    assert (code, "an in-process cell" in err) == (0, True)
 
 
 def test_a_crontab_may_set_the_environment(run: Run, app: str, tmp_path: Path) -> None:

@@ -107,8 +107,8 @@ def test_a_command_that_cannot_be_run_leaves_the_turn_to_others(run: Run, app: s
         ("cron", "needs a SCHEDULE and a COMMAND"),
         ("cron @daily", "COMMAND is missing"),
         ("cron @reboot -- true", "from the host's own crontab"),
-        ("cron @never -- true", "'@never' is no schedule"),
-        ("cron @daily --tz Mars -- true", "tz='Mars' is no time zone"),
+        ("cron @never -- true", "'@never' is not a valid schedule"),
+        ("cron @daily --tz Mars -- true", "tz='Mars' is not a time zone"),
         ("cron @daily --file x -- true", "--file cannot be combined"),
         ("cron --file /no/file", "/no/file cannot be read: No such file"),
         ("jobs --app a forget b", "put the options after `synod jobs forget`"),
@@ -237,7 +237,7 @@ def test_hosts_that_waited_do_not_repeat_a_failure(hosts: str, app: str) -> None
             assert "web-1 runs echo ran for revision a" in process.stderr.readline().decode()
             run.end("failed", error="no such table")
             assert process.wait(PATIENCE_S) == 1
-            assert "failed at web-1: no such table" in sentence(process.stderr.read().decode())
+            assert "failed in web-1: no such table" in sentence(process.stderr.read().decode())
 
 
 # -- synod lock --at-least ---------------------------------------------------------------------------------------------
@@ -278,7 +278,7 @@ def test_cron_runs_a_command_until_sigterm(run: Run, hosts: str, app: str) -> No
     code, out, err = run("cron", "* * * * * *", "--tz", "Asia/Tokyo", "--app", app, "--", "sh", "-c", command)
     assert code == 0
     assert out.strip().endswith("+09:00")
-    assert "the run of" in err
+    assert "the run scheduled for" in err
     with BlockingCell(hosts) as cell:
         [job] = (name for name in cell.children(f"/jobs/{app}") if not name.startswith("."))
         record = json.loads(cell.get(f"/jobs/{app}/{job}")[0])
@@ -294,7 +294,7 @@ def test_cron_runs_the_commands_of_a_crontab(
     crontab.write_text("WORD=hello\n@hourly trap '' INT; kill -INT $PPID; echo $WORD; exit 7\n")
     code, out, err = run("cron", "--file", str(crontab), "--app", app)
     assert (code, out) == (130, "hello\n")
-    assert "was interrupted, as the process stops" in err
+    assert "was interrupted by the shutdown" in err
 
 
 def test_a_crontab_is_read_as_cron_reads_it() -> None:
