@@ -38,6 +38,7 @@ class Discovery:
     """Keep an up-to-date list of the registered instances of a service.
 
     Use it with your own HTTP client or proxy. While the cell is unreachable, the last known list remains available.
+    It lists the instances that have a `Registration`, and does not find those of a `synod.Service`.
 
     Args:
         cell: A started client of the cell.
