@@ -496,10 +496,10 @@ class BlockingCell:
                 work may be incomplete.
             LocalProtocolError: on entering the block, if this lock object is already in use, or if the same thread
                 already holds the lock and there is no `timeout`. With a `timeout`, that raises `LockNotAcquired`.
-            NotApplied: on entering the block, if the cell rejects the request, for example with `NoAuth` because of an
-                ACL. You hold nothing.
+            NotApplied: on entering the block, if the client is closed, or if the cell rejects the request, for example
+                with `NoAuth` because of an ACL. You hold nothing.
             BadArguments: from this call, if `path`, `identifier` or `timeout` is invalid.
-            UserError: from this call, if the client is read-only. On entering the block, if the client is closed.
+            UserError: from this call, if the client is read-only.
 
         Example:
             ```python
