@@ -186,7 +186,7 @@ async def test_wrong_arguments_are_refused_at_the_call(local_hosts, client, root
     cell = await client(local_hosts)
     for wrong, said in (
         ({"rate": 0}, "rate must be more than 0"),
-        ({"rate": "50"}, "rate is a number"),
+        ({"rate": "50"}, "rate must be a number"),
         ({"rate": float("nan")}, "rate"),
         ({"rate": 5, "burst": 0.5}, "burst must be at least one"),
         ({"rate": 5, "without_cell": "deny"}, "without_cell must be 'share', 'refuse' or 'allow'"),
@@ -209,7 +209,7 @@ async def test_wrong_arguments_are_refused_at_the_call(local_hosts, client, root
 async def test_a_path_that_holds_something_else_is_reported(local_hosts, client, root):
     one = await client(local_hosts)
     await one.create(f"{root}-other", b"settings")
-    with pytest.raises(BadArguments, match="holds b'settings', which is no limit"):
+    with pytest.raises(BadArguments, match="holds b'settings', which is not a rate limit"):
         await one.limit(f"{root}-other", rate=50).take()
     assert (await one.get(f"{root}-other"))[0] == b"settings"
 

@@ -686,10 +686,10 @@ def limit_of(cell: Cell, path: str, *, rate: float, burst: float | None, without
         BadArguments: a wrong argument, or a `without_cell` that differs from an earlier call for the same path; nothing was done.
     """
     validate_path(path)
-    rate = _number(rate, "a limit's rate")
+    rate = _number(rate, "rate")
     if not 0 < rate < math.inf:
         raise BadArguments(f"Rate limit {path}: rate must be more than 0 permits per second and finite, got {rate:g}")
-    burst = max(1.0, rate) if burst is None else _number(burst, "a limit's burst")
+    burst = max(1.0, rate) if burst is None else _number(burst, "burst")
     if not 1 <= burst < math.inf:
         raise BadArguments(f"Rate limit {path}: burst must be at least one permit and finite, got {burst:g}")
     if without_cell not in get_args(WithoutCell):

@@ -55,7 +55,7 @@ def test_a_thread_does_not_wait_for_itself(cells, root, pool):
     places = [BlockingLock(cell, Semaphore(cell.cell, f"{root}/s", 1)) for _ in range(2)]
     with cell.lock(root), places[0]:
         for again in (cell.lock(root), cell.elect(root), places[1]):
-            with pytest.raises(LocalProtocolError, match="this thread holds"):
+            with pytest.raises(LocalProtocolError, match="This thread already holds"):
                 again.acquire()
         with pytest.raises(LockNotAcquired), cell.lock(root, timeout=0.05):
             pass
@@ -76,7 +76,7 @@ def test_a_coroutine_does_not_wait_for_the_thread_that_waits_for_it(cells, root,
         async with again:
             pytest.fail("the thread holds the lock")
 
-    with cell.lock(root), pytest.raises(LocalProtocolError, match="this thread holds"):
+    with cell.lock(root), pytest.raises(LocalProtocolError, match="This thread already holds"):
         cell.run(work() if way == "run" else again.__aenter__())
 
 
@@ -217,7 +217,7 @@ def test_tasks_that_share_a_thread_do_not_block_each_other(local_hosts, root):
         is_held, may_end = asyncio.Event(), asyncio.Event()
         holding = asyncio.create_task(hold(cell, is_held, may_end))
         await is_held.wait()
-        with pytest.raises(LocalProtocolError, match="this thread holds"):
+        with pytest.raises(LocalProtocolError, match="This thread already holds"):
             cell.lock(root).acquire()
         may_end.set()
         await holding

@@ -685,7 +685,7 @@ async def test_a_task_does_not_wait_for_a_lock_that_only_it_can_release(local_ho
             with pytest.raises(LocalProtocolError, match="reentrant"):
                 await again.acquire()
             assert not await again.acquire(timeout=1_000)
-        with pytest.raises(LockNotAcquired, match="this task holds"):
+        with pytest.raises(LockNotAcquired, match="This task already holds"):
             await cell.lock(root, timeout=1_000).__aenter__()
         async with shared.read(), Semaphore(cell, f"{root}/s", 2):
             pass
@@ -731,7 +731,7 @@ async def test_a_task_that_has_acquired_a_lock_does_not_wait_for_itself(local_ho
     await lock.acquire()
     await shared.read().acquire()
     for again in (cell.lock(root), cell.elect(root), shared.write()):
-        with pytest.raises(LocalProtocolError, match="this task holds"):
+        with pytest.raises(LocalProtocolError, match="This task already holds"):
             await again.acquire()
     waiting = asyncio.create_task(cell.lock(root).acquire())  # another task may release it
     await wait_for_children(cell, root, 3)

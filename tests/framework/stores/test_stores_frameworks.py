@@ -98,7 +98,7 @@ def test_another_database_is_named(sqlite: str) -> None:
     """The error says which ones are known."""
     engine = sa.create_engine(f"sqlite:///{sqlite}")
     engine.dialect.name = "mysql"
-    with engine.connect() as connection, pytest.raises(synod.UserError, match="SQLite and PostgreSQL, and not mysql"):
+    with engine.connect() as connection, pytest.raises(synod.UserError, match="SQLite and PostgreSQL, not mysql"):
         synod.fenced(connection, key="a", token=1)
     engine.dispose()
 

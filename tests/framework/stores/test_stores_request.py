@@ -320,9 +320,9 @@ def test_without_a_request_the_error_says_both_ways(connection: sqlite3.Connecti
 @pytest.mark.parametrize("wrong", ["", "a\0b", "\ud800", 1025 * "a", 5, b"a"], ids=ascii)
 def test_a_key_that_a_database_cannot_hold_is_refused(connection: sqlite3.Connection, wrong: Any) -> None:
     """Decoded paths and headers can hold anything. Each database would fail in its own way, or store another text."""
-    with pytest.raises(synod.UserError, match="the key has to be a text of 1 to 1,024 bytes"):
+    with pytest.raises(synod.UserError, match="The key must be a string of 1 to 1,024 bytes"):
         synod.fenced(connection, key=wrong, token=1)
-    with pytest.raises(synod.UserError, match="the idempotency key has to be"):
+    with pytest.raises(synod.UserError, match="The idempotency key must be"):
         synod.fenced(connection, key="a", token=1, idempotency_key=wrong)
 
 
@@ -551,7 +551,7 @@ def test_a_write_that_is_always_overtaken_gives_up(
         pass
     monkeypatch.setattr(_transaction, "failure_of", lambda _: _transaction.Failure.OVERTAKEN)
     with (
-        pytest.raises(synod.NotApplied, match="others have written to a 100 times"),
+        pytest.raises(synod.NotApplied, match="Other transactions wrote to a 100 times"),
         synod.fenced(connection, key="a", token=4),
     ):
         pytest.fail("the body ran")
