@@ -90,6 +90,31 @@ def test_another_worker_of_the_readme_takes_over(terminal: Terminal, lines: queu
     assert lines.get(timeout=PATIENCE_S) == f"report sent by process {other}"
 
 
+@pytest.mark.slow
+def test_the_lock_of_the_tutorial_excludes_another_process(terminal: Terminal, lines: queue.Queue[str]) -> None:
+    code = example(TUTORIAL, "system-lock")
+    terminal(code.replace("sleep(10)", "sleep(3600)"))
+    assert lines.get(timeout=PATIENCE_S).startswith("counting the stock with fencing token")
+    terminal(code)
+    assert lines.get(timeout=PATIENCE_S) == "another process has the lock"
+
+
+@pytest.mark.usefixtures("synod_cell")
+def test_the_tutorial_releases_its_lock(capsys: pytest.CaptureFixture[str]) -> None:
+    for _ in range(2):
+        exec(example(TUTORIAL, "system-lock").replace("sleep(10)", "sleep(0)"), {})
+        assert capsys.readouterr().out.startswith("counting the stock")
+
+
+def test_the_lock_of_the_readme_has_a_token(
+    hosts: str, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
+) -> None:
+    [code] = [block for block in blocks("python") if "cell.lock(" in block]
+    monkeypatch.setenv("SYNOD_CELL", hosts)
+    paste("async def write_report(token):\n    print(token)\n" + code, hosts)
+    assert int(capsys.readouterr().out) > 0
+
+
 @pytest.mark.usefixtures("synod_cell")
 def test_the_tutorial_sends_one_write_to_each_server(capsys: pytest.CaptureFixture[str]) -> None:
     names = {}
