@@ -77,7 +77,7 @@ def test_a_removed_member_returns_with_a_higher_incarnation() -> None:
         (lambda: FIRST.replaced(2, "127.0.0.1:7003"), "two replicas cannot share an address"),
         (lambda: FIRST.moved(9, "127.0.0.1:7009"), "no replica 9 in this cell"),
         (lambda: FIRST.moved(2, "127.0.0.1:7003"), "two replicas cannot share an address"),
-        (lambda: FIRST.moved(2, "127.0.0.1:7002"), "replica 2 is at 127.0.0.1:7002 already"),
+        (lambda: FIRST.moved(2, "127.0.0.1:7002"), "replica 2 is already at 127.0.0.1:7002"),
         (lambda: FIRST.removed(1).removed(2).removed(3), "the only voter"),
         (lambda: FIRST.removed(1).removed(2).replaced(3, "127.0.0.1:7003"), "the only voter"),
     ],
@@ -93,7 +93,7 @@ def test_a_cell_has_seven_voters_at_most() -> None:
     grown = FIRST
     for id_ in range(4, 8):
         grown = grown.added(id_, f"127.0.0.1:{7000 + id_}").promoted(id_, DISK)
-    with pytest.raises(ConfigError, match="7 voters already"):
+    with pytest.raises(ConfigError, match="already has 7 voters"):
         grown.added(8, "127.0.0.1:7008").promoted(8, DISK)
 
 

@@ -215,7 +215,7 @@ def test_an_error_number_finds_its_class() -> None:
     assert str(error_for_code(-101, "/a")) == "/a"
     assert isinstance(error_for_code(-112), SessionExpired)
     assert isinstance(error_for_code(-4), ConnectionLoss)
-    assert str(error_for_code(-101)) == "There is no znode at that path."
+    assert str(error_for_code(-101)) == "The znode does not exist, or its parent is missing when you create it."
 
 
 def test_an_unknown_error_number_is_indefinite() -> None:

@@ -112,7 +112,9 @@ def test_secrets_that_every_user_can_read_are_refused(login: Path, monkeypatch: 
     for path, inline in secrets.items():
         write(login, cell=PROD, ca="ca.pem", cert="app.pem", **{"key": "app.key", **inline})
         path.chmod(0o644)
-        with pytest.raises(ConfigError, match=rf"every user can read {path}: run `chmod 600 {path}`"):
+        with pytest.raises(
+            ConfigError, match=rf"every user can read {path}, which contains a secret. Run `chmod 600 {path}`"
+        ):
             find_credentials()
         path.chmod(0o600)
     token = login.parent / "token"
@@ -158,7 +160,7 @@ def test_a_cell_on_this_machine_that_the_login_does_not_name_is_another_one(logi
 @pytest.mark.parametrize(
     ("text", "sentence"),
     [
-        ('sell = "x"', "unknown key sell; known are cell, ca, cert, key, user, token"),
+        ('sell = "x"', "unknown key sell. Valid keys are cell, ca, cert, key, user, token"),
         ("cell = 3", "cell must be a string, got 3"),
         ("cell", "is not valid TOML"),
         ('ca = "ca.pem"\ncert = "app.pem"', "`cert` in .*client.toml is set, but `key` is missing"),

@@ -807,7 +807,7 @@ def test_an_answer_that_is_too_long_fails_its_own_request_only(monkeypatch):
     answers = world.answers()
     assert answers.pop("write") == STAT
     assert isinstance(answers["long"], QuotaExceeded)
-    assert "the answer has 100016 bytes" in str(answers["long"])
+    assert "the response has 100016 bytes" in str(answers["long"])
     assert world.session.state == "connected"
     assert world.session.watches.abandoned == 1
 

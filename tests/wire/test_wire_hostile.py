@@ -138,8 +138,8 @@ def test_paths_that_name_znodes(path):
 
 @in_one_test("path", BAD)
 def test_paths_that_name_nothing(path):
-    """Paths that `PathUtils.validatePath` refuses raise an error, which says that Nothing was sent."""
-    with pytest.raises(BadArguments, match="Nothing was sent"):
+    """Paths that `PathUtils.validatePath` refuses raise an error, which says what a path must look like."""
+    with pytest.raises(BadArguments, match="a path must"):
         wire.validate_path(path)
 
 

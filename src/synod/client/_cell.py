@@ -1291,9 +1291,9 @@ class Cell:
         The signature is `cell.lock(path, *, identifier="", timeout=None)`. The call itself sends nothing to the cell.
         Waiting clients get the lock in the order in which they asked for it. The lock is not reentrant.
 
-        If the client is disconnected for longer than its lease (15/16 of the session timeout, 9.4 s by default), the
-        lock is lost. The block is then canceled before another client can acquire the lock, and `async with` raises
-        `LockLost`.
+        The lock is lost if the client stays disconnected until its lease ends: 15/16 of the session timeout (9.4 s by
+        default) after the last acknowledged ping. The block is then canceled before another client can acquire the
+        lock, and `async with` raises `LockLost`.
 
         Args:
             path: the lock's name, an absolute znode path such as `/locks/report`. The znode and its parents are created

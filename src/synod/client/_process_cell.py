@@ -82,7 +82,7 @@ def close_process_cell() -> None:
 
 
 def forget_in_process_cell() -> None:
-    """Stop the cell of `SYNOD_CELL=local` and discard its data, such as between two tests.
+    """Stop the in-process cell of `SYNOD_CELL=local` and discard its data, for example between two tests.
 
     This closes the client of `process_cell()` if it uses that cell. If another client is still open, the cell stops when
     its last client is closed. The next client starts an empty cell.

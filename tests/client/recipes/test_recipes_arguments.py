@@ -129,7 +129,7 @@ async def test_a_path_and_an_identifier_are_texts(local_hosts, client):
             with pytest.raises(BadArguments, match="a path"):
                 kind(cell, wrong, *more)
         if "identifier" in inspect.signature(kind).parameters and kind is not RWLock:
-            with pytest.raises(BadArguments, match="an identifier is a str"):
+            with pytest.raises(BadArguments, match="identifier must be a str"):
                 kind(cell, "/x", *more, identifier=5)
 
 
