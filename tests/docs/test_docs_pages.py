@@ -65,7 +65,9 @@ def test_every_command_exists(document: Path) -> None:
     for words in commands_in(document.read_text()):
         command: click.Command = app
         while isinstance(command, click.Group):
-            if command.invoke_without_command and (not words or words[0].startswith("-")):
+            if words[:1] == ["--version"] or (
+                command.invoke_without_command and (not words or words[0].startswith("-"))
+            ):
                 break
             command = command.commands[words.pop(0)]
         known = {name for parameter in command.params for name in parameter.opts}
