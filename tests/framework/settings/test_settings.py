@@ -605,7 +605,7 @@ async def test_a_running_instance_tries_what_a_command_proposes(cell):
 
     code, _, said = await asyncio.to_thread(typed, "set", PATH, "discount=10")
     assert code == 0
-    assert said.startswith("synod: no instance is running: nothing has checked the values.")
+    assert said.startswith("synod: no instance is running, so the values were not validated.")
     assert f"the path ({PATH}) and the chroot (none)" in said
     async with Settings(Shop, PATH, cell=cell) as shop:
         code, printed, said = await asyncio.to_thread(typed, "set", PATH, "discount=60")
@@ -619,7 +619,7 @@ async def test_a_running_instance_tries_what_a_command_proposes(cell):
         await until(lambda: shop.version == 2)
         assert (shop.now.discount, shop.now.banner) == (20, "Hello")
         _, _, said = await asyncio.to_thread(typed, "set", PATH, "discuont=5", "--force")
-        assert "does not know discuont, which only another build could use" in said
+        assert "does not know discuont; only a different version" in said
         assert (await asyncio.to_thread(typed, "back", PATH, "1"))[0] == 0
         assert (await asyncio.to_thread(typed, "back", PATH, "77"))[0] == 1, "the cell is there, the version is not"
         await until(lambda: shop.now.discount == 10)

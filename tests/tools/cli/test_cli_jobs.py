@@ -234,7 +234,7 @@ def test_hosts_that_waited_do_not_repeat_a_failure(hosts: str, app: str) -> None
         assert run is not None
         with run, Hosts(hosts, 1, "once", "--app", app, "--revision", "a", "--", "echo", "ran") as [process]:
             assert process.stderr is not None
-            assert "web-1 runs echo ran for revision a" in process.stderr.readline().decode()
+            assert "web-1 is running echo ran for revision a" in process.stderr.readline().decode()
             run.end("failed", error="no such table")
             assert process.wait(PATIENCE_S) == 1
             assert "failed in web-1: no such table" in sentence(process.stderr.read().decode())
