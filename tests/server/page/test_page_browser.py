@@ -2,20 +2,33 @@
 
 from __future__ import annotations
 
+import base64
 import contextlib
+import json
 import os
 import socket
 import sys
 import threading
+import time
 from pathlib import Path
 
 import pytest
 
 import synod
 from _cells import STEADY, RealCell, wait_for
+from synod.base import CALLERS_PATH
 from synod.client import ACL, PERM_ALL
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("chromium")]
+
+WINDOWS_CSS = """
+body { margin: 0; padding: 28px; display: grid; grid-template-columns: 1fr 1fr; gap: 20px;
+       background: linear-gradient(135deg, #16325c, #1a56b0 55%, #2a9d9a); }
+div { border-radius: 10px; overflow: hidden; background: #f7f7f5; box-shadow: 0 8px 24px rgb(0 0 0 / .3); }
+div:first-child { grid-column: 1 / 3; }
+img { display: block; width: 100%; }
+"""
+"""Arranges the screenshots of three tabs in one picture."""
 
 
 @pytest.fixture(scope="module")
@@ -35,9 +48,9 @@ def test_a_lock_is_broken_by_keyboard(cell, browser):
         acquiring = threading.Thread(target=waiting.acquire, kwargs={"timeout": 60})
         acquiring.start()
         page = browser(url, viewport={"width": 390, "height": 800}, color_scheme="dark")
-        page.get_by_text("1 lock is held, 1 client waits.").wait_for()
+        page.get_by_text("1 lock held, 1 client waiting.").wait_for()
         page.keyboard.press("3")
-        page.get_by_text("No service runs.").wait_for()
+        page.get_by_text("No services are running.").wait_for()
         page.keyboard.press("2")
         page.get_by_text("/locks/nightly").first.wait_for()
         page.keyboard.press("/")
@@ -62,30 +75,87 @@ def test_a_lock_is_broken_by_keyboard(cell, browser):
 
 
 def test_the_pictures_of_the_guide(cell, browser, tmp_path, monkeypatch):
-    """SYNOD_PICTURES=docs/images makes them again; else they are thrown away."""
-    monkeypatch.setattr(socket, "gethostname", lambda: "app1")
-    monkeypatch.setattr(sys, "argv", ["inventory.py"])
-    url, pictures = f"http://127.0.0.1:{cell.http_ports[0]}/", Path(os.environ.get("SYNOD_PICTURES", tmp_path))
+    """SYNOD_PICTURES=docs/images updates the manual's screenshots of example data; otherwise they are discarded."""
+    url = f"http://127.0.0.1:{cell.http_ports[cell.wait_settled()]}/"
+    pictures = Path(os.environ.get("SYNOD_PICTURES", tmp_path))
     with contextlib.ExitStack() as stack:
-        clients = [stack.enter_context(synod.BlockingCell(cell.hosts)) for _ in range(4)]
-        threads = []
-        for path, names in (
-            ("/locks/nightly", ("./nightly.sh", "", "")),
-            ("/locks/inventory/sku-17", ("", "", "", "")),
-            ("/locks/search/reindex", ("reindex", "reindex")),
-        ):
-            for number, name in enumerate(names):
-                lock = clients[number].lock(path, identifier=name)
-                threads.append(threading.Thread(target=_until_closed, args=(lock,)))
-                threads[-1].start()
-                wait_for(lambda path=path, number=number: _queued(clients[0], path) > number, "its place in the queue")
-        page = browser(url, viewport={"width": 1040, "height": 640})
+        _queue_example_locks(stack, cell, monkeypatch)
+        _add_example_service_and_jobs(stack, cell)
+        page = browser(url, viewport={"width": 1080, "height": 1000}, device_scale_factor=2)
+        page.get_by_role("heading", name="The cell is healthy").wait_for()
         page.get_by_text("/locks/search/reindex").first.wait_for()
         page.locator("details.lock summary", has_text="sku-17").click()
-        page.screenshot(path=pictures / "page-now.png")
+        page.mouse.move(0, 0)
+        overview = _screenshot(page, down_to=".sheet:has(details.lock)")
+        page.set_viewport_size({"width": 760, "height": 1000})
+        page.keyboard.press("3")
+        page.get_by_text("10.0.0.13:8000").wait_for()
+        services = _screenshot(page, down_to=".sheet")
+        page.keyboard.press("4")
+        page.get_by_text("shop/send_report").wait_for()
+        jobs = _screenshot(page, down_to=".sheet")
         page.close()
-    for thread in threads:
-        thread.join()
+    windows = "".join(
+        f'<div><img src="data:image/png;base64,{base64.b64encode(png).decode()}"></div>'
+        for png in (overview, services, jobs)
+    )
+    page = browser("about:blank", viewport={"width": 1136, "height": 400}, device_scale_factor=1.5)
+    page.set_content(f"<!doctype html><style>{WINDOWS_CSS}</style>{windows}")
+    page.screenshot(path=pictures / "dashboard.png", full_page=True)
+
+
+def _screenshot(page, *, down_to: str) -> bytes:
+    """Take a screenshot from the top of the page to just below an element."""
+    page.evaluate("document.activeElement.blur()")
+    page.evaluate("document.querySelector('.tools').style.visibility = 'hidden'")  # it needs a Chinese font
+    box = page.locator(down_to).bounding_box()
+    clip = {"x": 0, "y": 0, "width": page.viewport_size["width"], "height": box["y"] + box["height"] + 24}
+    return page.screenshot(clip=clip, animations="disabled")
+
+
+def _queue_example_locks(stack: contextlib.ExitStack, cell: RealCell, monkeypatch: pytest.MonkeyPatch) -> None:
+    """Queue clients for three locks, as if each client ran on another machine."""
+    threads: list[threading.Thread] = []
+    stack.callback(lambda: [thread.join() for thread in threads])  # after the clients are closed
+    clients = [stack.enter_context(synod.BlockingCell(cell.hosts)) for _ in range(3)]
+    for path, program, order in (
+        ("/locks/search/reindex", "indexer.py", (1, 2)),
+        ("/locks/billing/invoice-2041", "billing.py", (2, 0)),
+        ("/locks/inventory/sku-17", "inventory.py", (0, 1, 2)),
+    ):
+        monkeypatch.setattr(sys, "argv", [program])
+        for position, number in enumerate(order):
+            monkeypatch.setattr(socket, "gethostname", lambda number=number: f"app{number + 1}")
+            threads.append(threading.Thread(target=_until_closed, args=(clients[number].lock(path),)))
+            threads[-1].start()
+            wait_for(lambda path=path, at=position: _queued(clients[0], path) > at, "its place in the queue")
+            if "SYNOD_PICTURES" in os.environ:
+                time.sleep(2)  # so that the picture shows different ages
+
+
+def _add_example_service_and_jobs(stack: contextlib.ExitStack, cell: RealCell) -> None:
+    """Write the znodes of a service with three instances, and of four jobs."""
+    client = stack.enter_context(synod.BlockingCell(cell.hosts))
+    names = ["app1", "app2", "app3"]
+    documents = {"/shards/inventory/table": {"instances": names, "owners": [shard % 3 for shard in range(256)]}}
+    for number, name in enumerate(names):
+        documents[f"/shards/inventory/instances/{name}"] = {"address": f"10.0.0.{11 + number}:8000"}
+    in_flight = {"app1": [12, 0], "app2": [9, 0], "app3": [11, 0]}
+    documents[f"{CALLERS_PATH}/inventory"] = {"share": 1.0}
+    documents[f"{CALLERS_PATH}/inventory/gateway"] = {"instances": in_flight}
+    for name, schedule, state, age_s in (
+        ("expire_carts", "*/5 * * * *", "done", 130),
+        ("migrate", "", "done", 200_000),
+        ("send_report", "0 3 * * *", "done", 22_000),
+        ("sync_prices", "* * * * *", "running", 4),
+    ):
+        record = {"schedule": schedule, "state": state, "began": time.time() - age_s}
+        documents[f"/jobs/shop/{name}"] = record if schedule else {**record, "revision": "42"}
+    documents["/jobs/shop/sync_prices/run"] = {}
+    for path, document in documents.items():
+        client.create(path, json.dumps(document).encode(), makepath=True)
+    for path in ("/shards", "/jobs", CALLERS_PATH):
+        stack.callback(client.delete, path, recursive=True)
 
 
 def test_a_question_says_what_happens_to_whom(cell, browser):
@@ -105,8 +175,8 @@ def test_a_question_says_what_happens_to_whom(cell, browser):
         assert row.locator("summary i.holds").count() == 2
         row.get_by_role("button", name="Break the lock").click()
         asked = page.get_by_role("dialog").inner_text()
-        assert "Clients that hold it as well, and keep it: 1." in asked
-        assert "is told at once" not in asked, "this client is none of synod's"
+        assert "Other holders that keep the lock: 1." in asked
+        assert "is notified immediately" not in asked, "this client is none of synod's"
         page.keyboard.press("Escape")
         page.keyboard.press("5")
         page.get_by_role("button", name="Change…").click()
@@ -130,11 +200,11 @@ def test_overwritten_settings_come_back_and_a_text_keeps_its_lines(cell, browser
         page.get_by_role("button", name="Change…").click()
         assert page.get_by_role("dialog").get_by_label("Value, as JSON or text").input_value() == '"one\\ntwo"'
         page.keyboard.press("Escape")
-        page.get_by_text("Another program has overwritten").wait_for()
+        page.get_by_text("Another client has overwritten").wait_for()
         page.get_by_text("History", exact=True).click()
-        for name in ("Back to this…", "Try it", "Publish"):
+        for name in ("Roll back…", "Validate", "Publish"):
             page.get_by_role("button", name=name).click()
-        page.get_by_text("Another program has overwritten").wait_for(state="detached")
+        page.get_by_text("Another client has overwritten").wait_for(state="detached")
         client.delete("/settings", recursive=True)
 
 
@@ -142,11 +212,11 @@ def test_only_one_replica_is_said_to_lead(cell, browser):
     """Also after it has handed over, which the page asks for with one question."""
     leader = cell.wait_leader()
     page = browser(f"http://127.0.0.1:{cell.http_ports[leader]}/")
-    page.get_by_role("button", name="Hand over…").click()
-    page.get_by_role("dialog").get_by_role("button", name="Hand over").click()
+    page.get_by_role("button", name="Transfer…").click()
+    page.get_by_role("dialog").get_by_role("button", name="Transfer leadership").click()
     page.get_by_role("dialog").wait_for(state="detached")
-    page.locator(".replica", has_text="this one").get_by_text("follows").wait_for()
-    assert page.locator(".replica").get_by_text("leads").count() == 1
+    page.locator(".replica", has_text="this replica").get_by_text("follower").wait_for()
+    assert page.locator(".replica").get_by_text("leader").count() == 1
 
 
 def test_a_long_value_can_be_read(cell, browser):
@@ -199,7 +269,7 @@ def _until_closed(lock) -> None:
 def test_every_page_works_in_both_languages(cell, browser):
     """No page has an error, in light and dark."""
     url = f"http://127.0.0.1:{cell.http_ports[0]}/"
-    for language, first in (("en", "Nothing is stuck"), ("zh", "没有卡住")):
+    for language, first in (("en", "The cell is healthy"), ("zh", "集群运行正常")):
         page = browser(f"{url}?lang={language}")
         page.get_by_role("heading", name=first).wait_for()
         for key in "23456":
@@ -215,7 +285,7 @@ def test_a_replica_that_hangs_or_is_far_away_is_no_calm_one(cell, browser):
         client.create("/others", b"", acl=[ACL(PERM_ALL, "digest", "anna:" + "x" * 28)])
     page = browser(f"{url}#tree")
     page.get_by_text("others").click()
-    page.get_by_role("alert").get_by_text("your login may not read it").wait_for()
+    page.get_by_role("alert").get_by_text("you do not have permission to read it").wait_for()
     page.get_by_role("button", name="/", exact=True).click()
     page.get_by_role("alert").wait_for(state="detached")
     assert all("404" in line for line in browser.said), "the browser itself notes the refusal"
@@ -225,7 +295,7 @@ def test_a_replica_that_hangs_or_is_far_away_is_no_calm_one(cell, browser):
     far = {"offline": False, "latency": 700, "downloadThroughput": -1, "uploadThroughput": -1}
     network.send("Network.emulateNetworkConditions", far)
     page.keyboard.press("2")
-    page.get_by_text("No client waits for a lock.").wait_for()
+    page.get_by_text("No clients are waiting for a lock.").wait_for()
     page.close()
 
     def impatient(route):
@@ -236,7 +306,7 @@ def test_a_replica_that_hangs_or_is_far_away_is_no_calm_one(cell, browser):
     page = browser(url)
     page.route("**/page.js", impatient)
     page.reload()
-    page.get_by_role("heading", name="Nothing is stuck").wait_for()
+    page.get_by_role("heading", name="The cell is healthy").wait_for()
     page.route("**/page/now", lambda _: None)  # no answer ever comes
-    page.get_by_text("Replica 1 does not answer.").wait_for()
+    page.get_by_text("Replica 1 is not responding.").wait_for()
     browser.said.clear()

@@ -79,7 +79,7 @@ def test_a_lock_shows_its_holder_and_waiters_and_can_be_broken(cell):
 def waits(cell: RealCell) -> list[list[str]]:
     """Return the titles of the troubles about tasks that wait for each other."""
     titles = [one["title"] for one in page(cell, "now")["troubles"]]
-    return [title for title in titles if title[0] == "The holders of {0} and {1} wait for each other"]
+    return [title for title in titles if title[0] == "Deadlock between the holders of {0} and {1}"]
 
 
 async def test_two_tasks_that_wait_for_each_other_are_named(cell):

@@ -26,7 +26,7 @@ async def test_an_instance_is_drained_until_that_is_taken_back(tmp_path):
             instance = (await running.page("services"))["services"][0]["instances"][0]
             assert (instance["weight"], instance["drained"]["why"]) == (0, "<b>new disk</b>")
             titles = await running.until("now", lambda found: [one["title"] for one in found["troubles"]])
-            assert ["All instances of {0} drain", "shop"] in titles, "they still get its requests"
+            assert ["All instances of {0} are draining", "shop"] in titles, "they still get its requests"
             both = await asyncio.gather(*(running.operate("drain", **asked, undo=True) for _ in range(2)))
             assert {**asked, "drained": False} in both
             for late in both:  # two operators at once: the second one is told what has happened

@@ -44,9 +44,11 @@ def trouble(kind: str, id_: str, title: list[Any], why: list[list[Any]], **more:
 def _cell(view: AuthorizedView) -> Iterator[Document]:
     status = view.status
     if not status["readable"]:
-        yield trouble("act", "cell", ["This replica hears no majority of the cell"], [["It shows what it last knew."]])
+        yield trouble(
+            "act", "cell", ["This replica cannot reach a majority of the cell"], [["The data shown here may be stale."]]
+        )
     elif status["read_only"]:
-        yield trouble("act", "full", ["The cell only reads"], [["A majority of its replicas has no room on the disk."]])
+        yield trouble("act", "full", ["The cell is read-only"], [["A majority of its replicas are out of disk space."]])
     for number, warning in enumerate((*status["dangers"], *status["damage"])):
         yield trouble("look", f"danger-{number}", ["{0}", warning], [])
     for peer in status["peers"]:
@@ -54,12 +56,12 @@ def _cell(view: AuthorizedView) -> Iterator[Document]:
             yield trouble(
                 "look",
                 f"replica-{peer['id']}",
-                ["Replica {0} is not heard", peer["id"]],
-                [["Until it is back, the cell survives one failure less."]],
+                ["Replica {0} is unreachable", peer["id"]],
+                [["Until it is back, the cell can tolerate one less failure."]],
             )
         elif (peer["lag"] or 0) > LAG_SLOTS_MAX:
             yield trouble(
-                "look", f"replica-{peer['id']}", ["Replica {0} is {1} changes behind", peer["id"], peer["lag"]], []
+                "look", f"replica-{peer['id']}", ["Replica {0} is {1} log slots behind", peer["id"], peer["lag"]], []
             )
 
 
@@ -77,17 +79,17 @@ def deadlocks(view: AuthorizedView, visible: VisibleLocks) -> Iterator[Document]
             "act" if is_certain else "look",
             "deadlock:" + " ".join(paths),
             [
-                "The holders of {0} and {1} wait for each other"
+                "Deadlock between the holders of {0} and {1}"
                 if is_certain
-                else "The holders of {0} and {1} may wait for each other",
+                else "Possible deadlock between the holders of {0} and {1}",
                 ", ".join(paths[:-1]),
                 paths[-1],
             ],
             [
-                ["{0} holds {1} and waits for another one.", _named(one, view), text(path)]
+                ["{0} holds {1} and is waiting for another lock.", _named(one, view), text(path)]
                 for one, path in zip(cycle, held, strict=True)
             ]
-            + [["None of them can go on by itself."]] * is_certain,
+            + [["None of them can continue until you break one of the locks."]] * is_certain,
             at_ms=max(one.since_ms for one in cycle),
             locks=paths,
         )
@@ -109,12 +111,12 @@ def _waits(view: AuthorizedView, visible: VisibleLocks) -> Iterator[Document]:
         yield trouble(
             "look",
             f"wait:{text(queue.path)}",
-            ["1 client waits for {0}", text(queue.path)]
+            ["1 client is waiting for {0}", text(queue.path)]
             if count == 1
-            else ["{0} clients wait for {1}", count, text(queue.path)],
+            else ["{0} clients are waiting for {1}", count, text(queue.path)],
             [
-                ["{0} holds it.", _named(holder, view)],
-                *([["The cell has heard nothing of this client for {0} s.", silent // 1_000]] * bool(silent)),
+                ["{0} holds the lock.", _named(holder, view)],
+                *([["The holder has sent no heartbeat for {0} s.", silent // 1_000]] * bool(silent)),
             ],
             at_ms=since,
             locks=[text(queue.path)],
@@ -131,11 +133,9 @@ def _jobs(jobs: list[Document]) -> Iterator[Document]:
     failed = [job for job in jobs if job["state"] == "failed"]
     for job in failed[:FAILED_MAX]:
         name = f"{job['app']}/{job['name']}"
-        yield trouble(
-            "look", f"job:{name}", ["The job {0} has failed", name], [["{0}", job["error"]]], at_ms=job["began_ms"]
-        )
+        yield trouble("look", f"job:{name}", ["Job {0} failed", name], [["{0}", job["error"]]], at_ms=job["began_ms"])
     if len(failed) > FAILED_MAX:
-        yield trouble("look", "jobs", ["{0} more jobs have failed", len(failed) - FAILED_MAX], [])
+        yield trouble("look", "jobs", ["{0} more jobs failed", len(failed) - FAILED_MAX], [])
 
 
 def _services(services: list[Document]) -> Iterator[Document]:
@@ -145,6 +145,6 @@ def _services(services: list[Document]) -> Iterator[Document]:
             yield trouble(
                 "look",
                 f"service:{name}",
-                ["All instances of {0} drain", name],
-                [["They still get its requests, until another instance takes them."]],
+                ["All instances of {0} are draining", name],
+                [["They keep receiving requests until another instance is available."]],
             )

@@ -118,92 +118,92 @@ const lockRow = l => h("details.lock", { id: "lock:" + l.path },
   h("summary", { "data-key": "open" }, h("code.cut", { title: l.path }, l.path), h("span.cut", {}, who(l.queue[0])),
     h("span.right" + (l.queue[0].silent_ms ? ".look" : ".quiet"), {}, since(l.since_ms)),
     h("span.right", {}, l.waiting ? since(l.waiting_since_ms) : "–"),
-    h("span.right", {}, marks(l), h("span.unseen", {}, t(l.waiting === 1 ? "1 client waits" : "{0} clients wait", l.waiting)))),
+    h("span.right", {}, marks(l), h("span.unseen", {}, t(l.waiting === 1 ? "1 client waiting" : "{0} clients waiting", l.waiting)))),
   h(".inside", {},
-    h("div", {}, h("h3", {}, t("The holder, then the clients that wait, in order")),
+    h("div", {}, h("h3", {}, t("Holder and waiters, in queue order")),
       h("ol.queues", {}, l.queue.map((p, i) => h("li.line" + (i < l.holders ? ".holds" : "") + (i < l.holders && p.silent_ms ? ".look" : ""), {},
-        h("span", {}, who(p), i < l.holders && p.silent_ms > 0 && h("p.small.look", {}, t("not heard for {0} s; the lock passes on in {1} s", Math.round(p.silent_ms / 1000), Math.round(p.passes_in_ms / 1000)))),
-        h("span.small.quiet.right", {}, i < l.holders ? t("holds") : since(p.since_ms)))),
+        h("span", {}, who(p), i < l.holders && p.silent_ms > 0 && h("p.small.look", {}, t("last seen {0} s ago; the lock will be released in {1} s", Math.round(p.silent_ms / 1000), Math.round(p.passes_in_ms / 1000)))),
+        h("span.small.quiet.right", {}, i < l.holders ? t("holder") : since(p.since_ms)))),
         l.holders + l.waiting > l.queue.length && h("li.line.small.quiet", {}, t("{0} more", l.holders + l.waiting - l.queue.length))),
-      l.before.map(b => h("p.small.quiet", {}, b.reason === "operator" ? t("{0} lost it {1} ago: taken by {2}", who(b), since(b.lost_ms), b.by || t("an operator"))
-        : b.reason === "client" ? t("{0} lost it {1} ago: deleted by the client of session {2}", who(b), since(b.lost_ms), b.by) : t("{0} lost it {1} ago: not heard for {2} s", who(b), since(b.lost_ms), Math.round(b.silent_ms / 1000)), b.why && ": " + b.why))),
+      l.before.map(b => h("p.small.quiet", {}, b.reason === "operator" ? t("{0} lost the lock {1} ago: broken by {2}", who(b), since(b.lost_ms), b.by || t("an operator"))
+        : b.reason === "client" ? t("{0} lost the lock {1} ago: deleted by the client of session {2}", who(b), since(b.lost_ms), b.by) : t("{0} lost the lock {1} ago: unresponsive for {2} s", who(b), since(b.lost_ms), Math.round(b.silent_ms / 1000)), b.why && ": " + b.why))),
     h("div", {}, h("p.small.quiet", {}, t("Fencing token {0}", code(l.token))), h("p.small.quiet", {}, code("synod locks " + quoted(l.path))),
       h(".doing", {}, button("Break the lock…", () => breakLock(l), "break")))));
-const lockHead = () => columns("lock", "lock", "held by", "here for", "longest wait", "queue");
+const lockHead = () => columns("lock", "lock", "held by", "age", "longest wait", "queue");
 
 /* ---- the pages: `draw` makes the frame once, and returns what fills it after each poll ---- */
 const pages = {
-  now: { name: "Now", draw(main) {
+  now: { name: "Overview", draw(main) {
     const [verdict, troubles, replicas, waiting, note, events] = [h("div"), h(".sheet"), h(".replicas"), h("div"), h("p.none"), h("ul")];
     main.append(verdict, troubles, h("section", {}, h("h2", {}, t("Replicas")), replicas),
-      h("section", {}, h("h2", {}, t("Longest waits"), h("a", { href: "#locks" }, t("All locks"))), h(".sheet", {}, lockHead(), waiting, note)));
-    const past = h("section", { hidden: true }, h("h2", {}, t("Latest lines of the log")), h(".sheet.events", {}, events));
+      h("section", {}, h("h2", {}, t("Longest lock waits"), h("a", { href: "#locks" }, t("All locks"))), h(".sheet", {}, lockHead(), waiting, note)));
+    const past = h("section", { hidden: true }, h("h2", {}, t("Recent log lines")), h(".sheet.events", {}, events));
     main.append(past);
     return c => {
       const stuck = c.troubles.filter(x => x.kind === "act").length, look = c.troubles.length - stuck;
       keep(verdict, [[stuck, look, c.leader, c.held, c.waiting]], () => 0, () => heading(
-        stuck ? t(stuck === 1 ? "1 thing is stuck" : "{0} things are stuck", stuck) : t(look ? "Nothing is stuck, look at this" : "Nothing is stuck"),
-        t("{0}, {1}. Replica {2} leads.", t(c.held === 1 ? "1 lock is held" : "{0} locks are held", c.held), t(c.waiting === 1 ? "1 client waits" : "{0} clients wait", c.waiting), c.leader ?? "–"),
-        h("span.unseen", { role: "status" }, t("{0} stuck, {1} to look at", stuck, look))));
+        stuck ? t(stuck === 1 ? "1 problem needs action" : "{0} problems need action", stuck) : t(look ? "Running, with warnings" : "The cell is healthy"),
+        t("{0}, {1}. Replica {2} is the leader.", t(c.held === 1 ? "1 lock held" : "{0} locks held", c.held), t(c.waiting === 1 ? "1 client waiting" : "{0} clients waiting", c.waiting), c.leader ?? "–"),
+        h("span.unseen", { role: "status" }, t("{0} critical, {1} to check", stuck, look))));
       troubles.hidden = !c.troubles.length;
-      keep(troubles, c.troubles, x => x.id, x => h(".trouble", {}, h("span.badge." + x.kind, {}, t(x.kind === "act" ? "stuck" : "check")),
+      keep(troubles, c.troubles, x => x.id, x => h(".trouble", {}, h("span.badge." + x.kind, {}, t(x.kind === "act" ? "critical" : "warning")),
         h("div", {}, h("h3", {}, t(x.title[0], ...x.title.slice(1).map(marked)), " ", x.at_ms && h("span.quiet.small", {}, since(x.at_ms))),
           x.why.map(w => h("p.why", {}, t(w[0], ...w.slice(1).map(marked))))),
         h(".doing", {}, x.locks && h("a.button", { href: "#locks:" + encodeURIComponent(x.locks[0]) }, t("Show")))));
       keep(replicas, c.replicas.map(r => ({ ...r, leads: r.id === c.leader, follows: c.leader !== null })), r => r.id, r => h("article.replica" + (r.connected ? "" : ".look"), {},
-        h("header", {}, h("h3", {}, t("Replica {0}", r.id), " ", h("span.quiet.small", {}, r.is_here ? t("this one") : r.host)),
-          h("span.small" + (r.connected ? ".quiet" : ".look"), {}, t(!r.connected ? "not heard" : r.leads ? "leads" : r.follows ? "follows" : "no leader"),
-            r.leads && r.is_here && c.replicas.length > 1 && [" · ", h("button.link", { type: "button", onclick: handOver, disabled: frozen(), "data-key": "hand" }, t("Hand over…"))])),
-        h("dl", {}, r.lag !== null && [h("dt", {}, t("behind")), h("dd", {}, r.lag ? t("{0} changes", r.lag.toLocaleString("en")) : t("no"))],
+        h("header", {}, h("h3", {}, t("Replica {0}", r.id), " ", h("span.quiet.small", {}, r.is_here ? t("this replica") : r.host)),
+          h("span.small" + (r.connected ? ".quiet" : ".look"), {}, t(!r.connected ? "unreachable" : r.leads ? "leader" : r.follows ? "follower" : "no leader"),
+            r.leads && r.is_here && c.replicas.length > 1 && [" · ", h("button.link", { type: "button", onclick: handOver, disabled: frozen(), "data-key": "hand" }, t("Transfer…"))])),
+        h("dl", {}, r.lag !== null && [h("dt", {}, t("lag")), h("dd", {}, r.lag ? t("{0} log slots", r.lag.toLocaleString("en")) : t("none"))],
           r.is_here && [h("dt", {}, t("clients")), h("dd", {}, String(c.clients))],
-          r.is_here && c.certificate_ms && [h("dt", {}, t("certificate until")), h("dd", {}, moment(c.certificate_ms).slice(0, 10))])));
+          r.is_here && c.certificate_ms && [h("dt", {}, t("certificate expires")), h("dd", {}, moment(c.certificate_ms).slice(0, 10))])));
       keep(waiting, c.locks, l => l.path, lockRow);
       note.hidden = c.locks.length > 0;
-      note.textContent = t("No client waits for a lock.");
+      note.textContent = t("No clients are waiting for a lock.");
       past.hidden = !c.events.length;
       keep(events, c.events, e => e.at_ms + e.text, e => h("li", {}, h("span.small.quiet", {}, since(e.at_ms, true)), h("span" + (e.is_bad ? ".look" : ""), {}, e.text)));
     };
   } },
   locks: { name: "Locks", ask: () => filter ? "?find=" + encodeURIComponent(filter) : "", draw(main) {
     const rows = h("div"), note = h("p.none", { hidden: true }), more = h("p.pad.small.quiet");
-    main.append(heading(t("Locks"), t("Longest wait first. Locks without waiters are found by their path."), search("Path, process or host")), h(".sheet", {}, lockHead(), rows, note, more));
+    main.append(heading(t("Locks"), t("Sorted by longest wait. To see a lock without waiters, search for its path."), search("Path, process or host")), h(".sheet", {}, lockHead(), rows, note, more));
     return d => {
       keep(rows, d.locks, l => l.path, lockRow);
       note.hidden = d.locks.length > 0;
-      note.textContent = filter ? t("No lock matches.") : t("No client waits for a lock.");
+      note.textContent = filter ? t("No lock matches.") : t("No clients are waiting for a lock.");
       more.hidden = !d.more && (filter || !d.idle);
-      more.textContent = filter ? t("{0} more match: type more of the path.", d.more)
-        : [d.more && t("Clients wait for {0} more locks. Type a path to see them.", d.more), d.idle && t(d.idle === 1 ? "1 more lock is held, and no client waits for it. Type its path to see it." : "{0} more locks are held, and no client waits for them. Type a path to see them.", d.idle)].filter(Boolean).join(" ");
+      more.textContent = filter ? t("{0} more locks match. Type more of the path.", d.more)
+        : [d.more && t("Clients are waiting for {0} more locks. Search for a path to see them.", d.more), d.idle && t(d.idle === 1 ? "1 more lock is held with no waiters. Search for its path to see it." : "{0} more locks are held with no waiters. Search for a path to see them.", d.idle)].filter(Boolean).join(" ");
     };
   } },
   services: { name: "Services", draw(main) {
     const all = h(".stack"), note = h("p.none");
-    main.append(heading(t("Services"), t("An instance is here as long as its process lives. Weight 0 means that it drains."), search("Service, address or zone")), all, note);
+    main.append(heading(t("Services"), t("Running instances of each service."), search("Service, address or zone")), all, note);
     const shown = d => {
       const found = d.services.filter(s => matches(s.name, ...s.instances.flatMap(i => [i.address, i.zone])));
       note.hidden = found.length > 0;
-      note.textContent = t(d.services.length ? "No service matches." : "No service runs.");
+      note.textContent = t(d.services.length ? "No service matches." : "No services are running.");
       return found;
     };
     return d => keep(all, shown(d), s => s.name, s => h("section", {},
       h("h2", {}, s.name), h(".sheet", {}, columns("instance", "instance", "state", "weight", "shards", "in flight", ""),
         s.instances.map(i => h(".row.instance", {}, h("span.cut", {}, code(i.address || i.name), " ", h("span.quiet.small", {}, i.zone)),
-          h("span.small" + (i.weight && !i.unreachable_from ? ".quiet" : ".look"), {}, i.drained ? t("drained by {0}", i.drained.by || t("an operator")) : t(i.unreachable_from ? "unreachable" : i.weight ? "serves" : "drains"), i.drained && i.drained.why && ": " + i.drained.why, i.avoided_by > 0 && h("p.look", {}, t("{0} of {1} callers avoid it", i.avoided_by, s.callers))),
+          h("span.small" + (i.weight && !i.unreachable_from ? ".quiet" : ".look"), {}, i.drained ? t("drained by {0}", i.drained.by || t("an operator")) : t(i.unreachable_from ? "unreachable" : i.weight ? "serving" : "draining"), i.drained && i.drained.why && ": " + i.drained.why, i.avoided_by > 0 && h("p.look", {}, t("avoided by {0} of {1} callers", i.avoided_by, s.callers))),
           h("span.right", {}, String(Math.round(i.weight))), h("span.right.quiet", {}, i.shards === null ? "–" : String(i.shards)), h("span.right.quiet", {}, i.in_flight === null ? "–" : String(i.in_flight)),
-          h("span.right", {}, i.drained ? button("Take back…", () => drain(s, i, true), "drain " + i.name) : i.weight > 0 && button("Drain…", () => drain(s, i, false), "drain " + i.name)))),
-        !s.instances.length && h("p.none", {}, t("No instance runs.")),
-        s.callers > 0 && s.share < 1 && h("p.pad.small.quiet", {}, t("In flight counts {0} callers, chosen at random.", s.callers)),
-        s.free > 0 && h("p.pad.small.look", {}, t("{0} of {1} shards have no owner now.", s.free, s.shards)))));
+          h("span.right", {}, i.drained ? button("Resume…", () => drain(s, i, true), "drain " + i.name) : i.weight > 0 && button("Drain…", () => drain(s, i, false), "drain " + i.name)))),
+        !s.instances.length && h("p.none", {}, t("No instances are running.")),
+        s.callers > 0 && s.share < 1 && h("p.pad.small.quiet", {}, t("The in-flight counts come from a random sample of {0} callers.", s.callers)),
+        s.free > 0 && h("p.pad.small.look", {}, t("{0} of {1} shards currently have no owner.", s.free, s.shards)))));
   } },
   jobs: { name: "Jobs", draw(main) {
     const rows = h("div"), note = h("p.none");
-    main.append(heading(t("Jobs"), t("Each tick runs once in the whole cluster."), search("Job or host")), h(".sheet", {}, columns("job", "job", "schedule", "last run", ""), rows, note));
+    main.append(heading(t("Jobs"), t("Each scheduled run executes in only one process."), search("Job or host")), h(".sheet", {}, columns("job", "job", "schedule", "last run", ""), rows, note));
     return d => {
       const found = d.jobs.filter(j => matches(j.app, j.name, j.by));
       note.hidden = found.length > 0;
       note.textContent = t(d.jobs.length ? "No job matches." : "There are no jobs.");
       keep(rows, found, j => j.app + "/" + j.name, j => h("details.job", {},
-        h("summary", { "data-key": "open" }, h("code.cut", {}, j.app + "/" + j.name), h("span.small.quiet", {}, j.schedule || (j.revision ? t("once a revision") : "–")),
+        h("summary", { "data-key": "open" }, h("code.cut", {}, j.app + "/" + j.name), h("span.small.quiet", {}, j.schedule || (j.revision ? t("once per revision") : "–")),
           h("span.small" + (["failed", "interrupted"].includes(j.state) ? ".look" : ""), {}, t(j.state), " ", j.began_ms > 0 && h("span.quiet", {}, since(j.began_ms, true))), h("span")),
         h(".inside", {}, h("div", {}, j.error ? h("p.small.act", {}, j.error) : h("p.small.quiet", {}, t("no error"))),
           h("div", {}, h("p.small.quiet", {}, t("by {0}", j.by || "–")), j.took_s > 0 && h("p.small.quiet", {}, t("took {0} s", Math.round(j.took_s * 10) / 10)), j.revision && h("p.small.quiet", {}, t("revision {0}", code(j.revision)))))));
@@ -211,31 +211,31 @@ const pages = {
   } },
   settings: { name: "Settings", draw(main) {
     const all = h(".stack"), note = h("p.none");
-    main.append(heading(t("Settings"), t("What differs from the defaults of the code.")), all, note);
+    main.append(heading(t("Settings"), t("Published values that override the defaults in your code.")), all, note);
     return d => {
       note.hidden = d.settings.length > 0;
       note.textContent = t("No settings are published.");
       keep(all, d.settings, s => s.path, s => h("section", {},
         h("h2", {}, code(s.path), h("span.small.quiet", {}, t("version {0}", s.now.version), s.now.by && [" · ", s.now.by])),
-        s.is_overwritten && h("p.notice", {}, t("Another program has overwritten these settings. This is their last version: publish it again from the history.")),
-        s.instances.filter(i => i.refused).map(i => h("p.notice", {}, t("{0} stays at version {1}: {2}", code(i.name), i.version, i.refused))),
+        s.is_overwritten && h("p.notice", {}, t("Another client has overwritten these settings. Their last version is shown here. To restore it, roll back to it under History.")),
+        s.instances.filter(i => i.refused).map(i => h("p.notice", {}, t("{0} rejected the update and stays at version {1}: {2}", code(i.name), i.version, i.refused))),
         h(".sheet", {}, valuesOf(s.now).map(([name, value, where]) => h(".row.setting", {}, code(name), code(value), h("span.small.quiet", {}, where || t("all environments")),
           button("Change…", () => changeSetting(s, name, value, where), "change " + where + " " + name))),
-          !valuesOf(s.now).length && h("p.none", {}, t("Everything has its default."))),
+          !valuesOf(s.now).length && h("p.none", {}, t("All settings have their default values."))),
         h(".doing", {}, h("span.small.quiet", {}, code("synod settings set " + quoted(s.path) + " NAME=VALUE")), button("Set another value…", () => changeSetting(s, "", "", ""), "set")),
         h("details", {}, h("summary", { "data-key": "past" }, t("History")), h("ol.sheet.events", {}, s.history.map(v => h("li", {}, h("span.small.quiet", {}, String(v.version)),
-          h("span", {}, v.by, " ", h("span.quiet", {}, v.why, " ", v.at), differences(v), (s.is_overwritten || v.version !== s.now.version) && button("Back to this…", () => backTo(s, v), "back " + v.version))))))));
+          h("span", {}, v.by, " ", h("span.quiet", {}, v.why, " ", v.at), differences(v), (s.is_overwritten || v.version !== s.now.version) && button("Roll back…", () => backTo(s, v), "back " + v.version))))))));
     };
   } },
   tree: { name: "Tree", ask: () => filter ? "?find=" + encodeURIComponent(filter) : "?path=" + encodeURIComponent(at), draw(main) {
     const list = h(".sheet"), value = h(".sheet"), up = h("p.small"), more = h("p.pad.small.quiet"), none = h("p.none", { hidden: true }, t("no children"));
-    main.append(heading(t("Tree"), t("Search looks at every path; the first 100 are shown."), search("Any part of a path")), up, h(".tree", {}, h("div", {}, list, none, more), value));
+    main.append(heading(t("Tree"), t("Browse the znodes, or search all paths. A search shows the first 100 matches."), search("Any part of a path")), up, h(".tree", {}, h("div", {}, list, none, more), value));
     const go = path => { at = path; filter = ""; document.getElementById("search").value = ""; refresh(); };
     const row = (path, text, count) => h("button.row", { type: "button", onclick: () => go(path), "data-key": path }, code(text), h("span.small.quiet", {}, count ? t(count === 1 ? "1 child" : "{0} children", count.toLocaleString("en")) : ""));
     return d => {
       value.hidden = up.hidden = none.hidden = Boolean(d.paths);
       more.hidden = !d.more;
-      more.textContent = d.paths ? t("There are more: type more of the path.") : t("{0} more children: search for their names.", d.more);
+      more.textContent = d.paths ? t("There are more results. Type more of the path.") : t("{0} more children. Search to find them by name.", d.more);
       if (d.paths) { keep(list, d.paths, p => "f" + p, p => row(p, p, 0)); return; }
       const parts = d.path.split("/").slice(1).filter(Boolean);
       keep(up, ["", ...parts].map((p, i) => [i, p, "/" + parts.slice(0, i).join("/")]), x => x[2], ([i, p, path]) =>
@@ -243,7 +243,7 @@ const pages = {
       keep(list, d.children, c => d.path + "/" + c.name, c => row((d.path === "/" ? "" : d.path) + "/" + c.name, c.name, c.children));
       none.hidden = d.children.length > 0;
       keep(value, [["about", d.path, d.version, d.bytes, d.is_ephemeral], ["value", d.path, d.value, d.hex]], x => x[0], ([part, path, ...x]) => part === "value" ? h("pre", { tabindex: "0" }, pretty(d) || t("(empty)"))
-        : h(".pad", {}, h("h3", {}, code(path)), h("p.small.quiet", {}, t("version {0}, {1} bytes, {2}", x[0], x[1].toLocaleString("en"), t(x[2] ? "gone with its session" : "stays")))));
+        : h(".pad", {}, h("h3", {}, code(path)), h("p.small.quiet", {}, t("version {0}, {1} bytes, {2}", x[0], x[1].toLocaleString("en"), t(x[2] ? "ephemeral" : "persistent")))));
     };
   } },
 };
@@ -263,7 +263,7 @@ const pretty = d => {
 
 /* ---- questions before anything is changed; `attempt` tries first what is asked for, and returns what to say about it ---- */
 const ask = (title, lines, verb, run, fields = [], attempt = null) => {
-  const wrong = h("p.small.act", { role: "alert" }), said = h("ul.small", { role: "status" }), yes = h("button.sure", { value: "yes" }, attempt ? t("Try it") : t(verb));
+  const wrong = h("p.small.act", { role: "alert" }), said = h("ul.small", { role: "status" }), yes = h("button.sure", { value: "yes" }, attempt ? t("Validate") : t(verb));
   let tried = !attempt;
   const d = h("dialog", { "aria-labelledby": "asked", onclose: () => d.remove() }, h("form", { method: "dialog", onsubmit: async e => {
     e.preventDefault();
@@ -278,23 +278,23 @@ const ask = (title, lines, verb, run, fields = [], attempt = null) => {
     } catch (failed) { wrong.textContent = failed.message; }
     yes.disabled = false;
   } }, h("h2", { id: "asked" }, title), h("ul.small", {}, lines.filter(Boolean).map(l => h("li", {}, l))),
-    h("div", { oninput: () => { if (attempt) { tried = false; yes.textContent = t("Try it"); said.replaceChildren(); } } }, fields),
-    h("label.small", {}, t("Why? It goes into the log."), h("input", { name: "why", maxlength: 200 })), said, wrong,
+    h("div", { oninput: () => { if (attempt) { tried = false; yes.textContent = t("Validate"); said.replaceChildren(); } } }, fields),
+    h("label.small", {}, t("Reason (written to the log)"), h("input", { name: "why", maxlength: 200 })), said, wrong,
     h(".doing", {}, h("button", { type: "button", onclick: () => d.close() }, t("Cancel")), yes)));
   document.body.append(d);
   d.showModal();
 };
 const breakLock = l => ask(t("Break {0}?", code(l.path)), [
-  l.queue[0].host ? t("{0} is told at once, and its work is cancelled. Work that cannot be cancelled goes on: only a store that checks tokens refuses it.", who(l.queue[0]))
-    : t("{0} may go on as if it held the lock, unless it uses synod's client: end its process first.", who(l.queue[0])),
-  l.holders > 1 ? t("Clients that hold it as well, and keep it: {0}.", l.holders - 1) : l.waiting ? t("Next: {0}", who(l.queue[1])) : t("No other client waits.")],
+  l.queue[0].host ? t("{0} is notified immediately, and its work is cancelled. Work that cannot be cancelled keeps running, and its writes are rejected only if your database checks fencing tokens.", who(l.queue[0]))
+    : t("{0} may keep running as if it still held the lock, unless it uses synod's client. Stop its process first.", who(l.queue[0])),
+  l.holders > 1 ? t("Other holders that keep the lock: {0}.", l.holders - 1) : l.waiting ? t("Next holder: {0}", who(l.queue[1])) : t("No other clients are waiting.")],
 "Break the lock", why => operate("break-lock", { path: l.path, node: l.queue[0].node, why }));
 const differences = v => h("ul.diff.small", {}, v.changes.map(c => h("li", {}, code(c.name), c.environment && [" (", c.environment, ")"], ": ",
   c.before === null ? t("default") : h("del", {}, code(c.before)), " → ", c.after === null ? t("default") : h("ins", {}, code(c.after)))));
 const judged = (s, answer) => [
-  answer.tried_by ? t("{0} has tried it, and accepts it.", code(answer.tried_by)) : t("No instance runs: nothing has checked the values."),
-  answer.unknown.length > 0 && t("It does not know {0}, which only another build could use.", code(answer.unknown.join(", "))),
-  s.instances.length > 0 && (s.instances.length === 1 ? t("1 instance uses it as soon as it is published.") : t("{0} instances use it as soon as it is published.", s.instances.length))];
+  answer.tried_by ? t("{0} validated the change and accepted it.", code(answer.tried_by)) : t("No instances are running, so the values were not validated."),
+  answer.unknown.length > 0 && t("That instance does not know {0}. Only another version of your application could use it.", code(answer.unknown.join(", "))),
+  s.instances.length > 0 && (s.instances.length === 1 ? t("1 instance will use the change as soon as you publish it.") : t("{0} instances will use the change as soon as you publish it.", s.instances.length))];
 const changeSetting = (s, name, value, where) => {
   const field = (label, props) => h("label.small", {}, label, h("input", props));
   const asked = form => {
@@ -302,10 +302,10 @@ const changeSetting = (s, name, value, where) => {
     if (form.get("reset")) return { ...change, reset: [form.get("name")] };
     return { ...change, typed: { [form.get("name")]: form.get("value") } };
   };
-  ask(t("Change {0}?", code(s.path)), [t("A running instance tries the value first. What it refuses is not published.")], "Publish",
+  ask(t("Change {0}?", code(s.path)), [t("A running instance validates the value first. A rejected value is not published.")], "Publish",
     (why, form) => operate("settings", { ...asked(form), why }),
     [field(t("Name"), { name: "name", value: name, required: true, autocomplete: "off" }), field(t("Value, as JSON or text"), { name: "value", value: typedAs(value), autocomplete: "off" }),
-      field(t("Only in this environment"), { name: "environment", value: where, autocomplete: "off" }), h("label.small.check", {}, h("input", { type: "checkbox", name: "reset" }), t("Back to the default")),
+      field(t("Only in this environment"), { name: "environment", value: where, autocomplete: "off" }), h("label.small.check", {}, h("input", { type: "checkbox", name: "reset" }), t("Reset to the default")),
       h("label.small.check", {}, h("input", { type: "checkbox", name: "force" }), t("Force: allow a name that no instance knows"))],
     async form => judged(s, await operate("settings", { ...asked(form), only_try: true })));
 };
@@ -313,21 +313,21 @@ const typedAs = json => json.startsWith('"') && !isJson(JSON.parse(json)) && !/[
 const isJson = text => { try { JSON.parse(text); return true; } catch { return false; } };
 const backTo = (s, v) => {
   const asked = { path: s.path, back: v.version, seen: s.now.version };
-  ask(t("Go back to version {0} of {1}?", v.version, code(s.path)), [t("Its values are published again, as a new version.")], "Publish", why => operate("settings", { ...asked, why }), [],
+  ask(t("Roll back {1} to version {0}?", v.version, code(s.path)), [t("The values of that version are published again as a new version.")], "Publish", why => operate("settings", { ...asked, why }), [],
     async () => judged(s, await operate("settings", { ...asked, only_try: true })));
 };
 const drain = (service, i, undo) => {
   const others = service.instances.filter(o => o !== i && o.weight > 0).length, name = code(i.address || i.name);
   const asked = { service: service.name, instance: i.address || i.name, undo }; // it may have an entry for callers and one for keys
-  if (undo) ask(t("Let {0} take requests again?", name), [t("It gets new requests at once, with the weight that its program has set."), i.shards !== null && t("It gets a share of the keys again.")], "Take back", why => operate("drain", { ...asked, why }));
+  if (undo) ask(t("Resume {0}?", name), [t("The instance receives new requests immediately, with its configured weight."), i.shards !== null && t("It owns a share of the keys again.")], "Resume", why => operate("drain", { ...asked, why }));
   else ask(t("Drain {0}?", name), [
-    t("Its callers send new requests to the others. Requests under way end as usual."), i.in_flight > 0 && t("Callers report that {0} are under way.", i.in_flight),
-    others ? t(others === 1 ? "1 other instance takes requests." : "{0} other instances take requests.", others) : t("No other instance takes requests, so it gets them until another one starts."),
-    i.shards !== null && t("The others take over its {0} shards, each as soon as its runs have ended.", i.shards),
-    t("It stays drained until you take this back, or until its program starts again.")],
+    t("Callers send new requests to other instances. Requests in flight finish normally."), i.in_flight > 0 && t("Requests in flight, as reported by callers: {0}.", i.in_flight),
+    others ? t(others === 1 ? "1 other instance is serving." : "{0} other instances are serving.", others) : t("No other instance is serving, so this instance keeps receiving requests until another one starts."),
+    i.shards !== null && t("Other instances take over its {0} shards as the requests in flight finish.", i.shards),
+    t("The instance stays drained until you resume it or restart it.")],
   "Drain", why => operate("drain", { ...asked, why }));
 };
-const handOver = () => ask(t("Let another replica lead?"), [t("Writes wait for about a tenth of a second. Locks and sessions stay.")], "Hand over", why => operate("transfer-leader", { why }));
+const handOver = () => ask(t("Transfer leadership to another replica?"), [t("Writes pause for about 0.1 s. Clients keep their locks and sessions.")], "Transfer leadership", why => operate("transfer-leader", { why }));
 
 /* ---- frame ---- */
 const here = () => { const id = (location.hash.slice(1) || "now").split(":")[0]; return Object.hasOwn(pages, id) ? id : "now"; };
@@ -339,8 +339,8 @@ const menu = () => {
 };
 const notice = () => {
   const old = document.getElementById("notice");
-  const text = lost ? t("Replica {0} does not answer. Trying again every second; this is how it was {1} ago.", cell.id ?? "", since(lost))
-    : refused ? refused : !cell.readable && cell.id ? t("Replica {0} hears no majority. It shows what it last knew; nothing can be changed here.", cell.id) : null;
+  const text = lost ? t("Replica {0} is not responding. Retrying every second. The data shown is {1} old.", cell.id ?? "", since(lost))
+    : refused ? refused : !cell.readable && cell.id ? t("Replica {0} cannot reach a majority. The data shown may be stale, and you cannot make changes here.", cell.id) : null;
   if (!text) { old?.remove(); return; }
   const made = h("p.notice" + (lost ? ".act" : ""), { id: "notice", role: "alert" }, text);
   if (old) { if (old.textContent !== made.textContent) old.replaceWith(made); } else document.querySelector("main").prepend(made);
@@ -373,14 +373,14 @@ const heard = first => {
   lost = 0;
   seenAt = now();
   document.querySelector(".name span").textContent = cell.cell_id.slice(0, 8);
-  document.querySelector("footer span").textContent = t("Seen by replica {0}", cell.id) + (cell.looked_ms ? " · " + t("all locks were last read {0} ago", span(now() - cell.looked_ms)) : "");
+  document.querySelector("footer span").textContent = t("Data from replica {0}", cell.id) + (cell.looked_ms ? " · " + t("locks last scanned {0} ago", span(now() - cell.looked_ms)) : "");
 };
 const show = focus => {
   const main = document.querySelector("main");
   main.replaceChildren();
   document.documentElement.lang = lang === "zh" ? "zh-CN" : "en";
   document.title = t(pages[here()].name) + " – synod";
-  document.querySelector("footer").replaceChildren(h("span", {}, cell.id ? t("Seen by replica {0}", cell.id) : ""), h("span", {}, t("Keys: {0} search, {1} to {2} pages", "/", 1, 6)));
+  document.querySelector("footer").replaceChildren(h("span", {}, cell.id ? t("Data from replica {0}", cell.id) : ""), h("span", {}, t("Shortcuts: {0} to search, {1} to {2} to switch tabs", "/", 1, 6)));
   page = pages[here()].draw(main);
   if (focus) main.querySelector("h1")?.focus({ preventScroll: true });
 };
