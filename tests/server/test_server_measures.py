@@ -55,7 +55,9 @@ def test_alerts_ask_for_metrics_that_there_are() -> None:
     exposed = {"synod_info"}
     for name, (kind, _) in FAMILIES.items():
         exposed |= {"counter": {f"{name}_total"}, "histogram": {f"{name}_bucket"}, "gauge": {name}}[kind]
-    found = set(re.findall(r"\bsynod_\w+", text().split("## Alerts worth having")[1].split("\n## ")[0]))
+    found = set(
+        re.findall(r"\bsynod_\w+", _docs.page("operations/monitoring").split("## Alerts\n")[1].split("\n## ")[0])
+    )
     assert len(found) > 10
     assert found <= exposed
 
