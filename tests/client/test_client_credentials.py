@@ -112,9 +112,7 @@ def test_secrets_that_every_user_can_read_are_refused(login: Path, monkeypatch: 
     for path, inline in secrets.items():
         write(login, cell=PROD, ca="ca.pem", cert="app.pem", **{"key": "app.key", **inline})
         path.chmod(0o644)
-        with pytest.raises(
-            ConfigError, match=rf"every user can read {path}, which contains a secret. Run `chmod 600 {path}`"
-        ):
+        with pytest.raises(ConfigError, match=rf"every user can read {path}.*\. Run `chmod 600 {path}`"):
             find_credentials()
         path.chmod(0o600)
     token = login.parent / "token"

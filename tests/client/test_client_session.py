@@ -105,7 +105,7 @@ def test_a_cell_that_answers_with_another_session_breaks_the_protocol():
 
 
 def test_answers_come_in_order_and_carry_values_or_errors():
-    """An error code becomes an error whose message says that Nothing was changed."""
+    """An error code becomes an error whose message says that nothing was changed."""
     world = World()
     world.connect()
     world.get(sink="g")
