@@ -330,5 +330,5 @@ async def test_unreadable_ca_certificates_affect_only_https(content, http, cell,
             answer = await transport.handle_async_request(http.Request("GET", f"synod://{unique}/"))
             await answer.aclose()
         async with AsyncDistributedSystem(["https://127.0.0.1:1"], cell, http=http) as system:
-            with pytest.raises(UserError, match=f"nothing was sent: .*SSL_CERT_FILE={file}"):
+            with pytest.raises(UserError, match=f"Nothing was sent.*SSL_CERT_FILE={file}"):
                 await system.process_request(Request("write", unique))

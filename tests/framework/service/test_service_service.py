@@ -905,7 +905,7 @@ async def test_a_distributed_system_leaves_the_locks_to_the_owners(launch, local
 
     def use() -> list[object]:
         with synod.DistributedSystem(unique, local_hosts, owned=True) as system:
-            with pytest.raises(synod.UserError, match="run the writes to a key one at a time"):
+            with pytest.raises(synod.UserError, match="locks are not available with owned=True"):
                 system.get_lock("1")
             outcomes = [
                 system.process_request(Item(kind, str(sku), method=method, path=f"/items/{sku}"))
