@@ -178,14 +178,15 @@ def test_the_table_has_a_row_per_replica_and_names_the_silent_one() -> None:
             "sessions",
             "connections",
             "version",
+            "feature",
             "level",
-            "age",
+            "staleness",
             "last",
             "election",
         ]
     ]
     assert lines[1].split()[:7] == ["1", "127.0.0.1:2181", "leader", "12345", "0", "4", "2"]
-    assert lines[1].endswith("1.2.3    1 of 2  -    1 min ago: replica 3 was silent")
+    assert lines[1].endswith("1.2.3    1 of 2         -          1 min ago: replica 3 was silent")
     assert lines[2].split()[4] == "7"
     assert lines[3].split() == ["-", "127.0.0.1:2183", "unreachable"]
     assert lines[4] == "replica 3 (peer address 127.0.0.1:7103) did not respond; no replica is connected to it"

@@ -43,9 +43,9 @@ async def test_a_lost_lock_names_its_last_holders(tmp_path):
         )
         said = (await asyncio.to_thread(typed, "locks", path, cell=running.hosts)).stdout.splitlines()
         assert said[0] == "no client holds this lock"
-        assert said[1].startswith("before: the next ")
-        assert said[1].endswith(" ago, taken by an operator: hangs")
-        assert said[2].endswith(" ago, not heard for 1 s")
+        assert said[1].startswith("previously: the next ")
+        assert said[1].endswith(" ago, broken by an operator: hangs")
+        assert said[2].endswith(" ago, unresponsive for 1 s")
 
 
 @pytest.mark.parametrize("way", ["name", "directory", "deleted"])
@@ -109,4 +109,4 @@ def test_the_place_of_a_command_is_shown_once():
     """The identifier of `synod lock` has host and pid for other clients, and `synod locks` does not repeat them."""
     former = {"name": "app1:7 sleep", "host": "app1", "pid": 7, "lost_ms": 0, "silent_ms": 0, "reason": "silent"}
     found = {"now_ms": 0, "locks": [], "deadlocks": [], "suspected": [], "before": [former]}
-    assert "before: sleep app1:7 lost it" in locks_text(found, "/locks/a")
+    assert "previously: sleep app1:7 lost it" in locks_text(found, "/locks/a")

@@ -17,6 +17,6 @@ async def test_an_instance_that_others_suspect_is_shown_as_unreachable(tmp_path)
         found = await running.until("services", lambda found: found["services"] and found)
     assert [one["unreachable_from"] for one in found["services"][0]["instances"]] == [0, 0, 2]
     _, a, _, c, cure = services_text(found, "").splitlines()
-    assert a.endswith("serves")
+    assert a.endswith("serving")
     assert c.endswith("unreachable from 2 instances")
     assert "firewall" in cure

@@ -109,8 +109,8 @@ def test_the_service_of_the_served_application_is_chosen():
         ("forgetful", "must return the application"),
         ("demanding", "a factory takes no arguments"),
         ("asynchronous", "lifespan"),
-        ("settings", "its type is dict"),
-        ("synod", "its type is module"),
+        ("settings", "Its type is dict"),
+        ("synod", "Its type is module"),
         ("api()", "cannot be used as an application factory"),
     ],
 )

@@ -229,7 +229,7 @@ def test_a_restore_prints_the_command_that_runs_its_cell(good, tmp_path):
     """`synod up` refuses a directory unless it is given the same number of replicas and the same port."""
     path, new, port = written(tmp_path / "good", good), tmp_path / "new cell", free_ports(1)[0]
     done = synod("restore", path, "--data-dir", str(new), "--replicas", "1", "--client-port", str(port))
-    assert f"; synod up --data-dir '{new}' --replicas 1 --client-port {port} runs it" in done.stderr
+    assert f"with: synod up --data-dir '{new}' --replicas 1 --client-port {port}\n" in done.stderr
 
 
 @pytest.mark.slow

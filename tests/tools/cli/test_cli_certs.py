@@ -219,7 +219,7 @@ def test_certs_find_the_directory_of_the_cell(run: Run, tmp_path: Path, monkeypa
     assert {entry["expires"][:10] for entry in found} == {f"{datetime.now(UTC) + timedelta(days=90):%Y-%m-%d}"}
     shutil.copytree(tmp_path / "prod", tmp_path / "test")
     for command in (("user", "other"), ("replica", 1, "db1"), ("shared",), ("renew",), ("new-ca",)):
-        assert "prod and test are cells" in (told := sentence(run("certs", *command)[2]))
+        assert "found several cells: prod and test" in (told := sentence(run("certs", *command)[2]))
         assert "--bundle DIR" in told
         code, out, err = run("certs", *command, "--bundle", "test")
         assert (code, out.startswith("test/")) == (0, True), err
@@ -652,7 +652,7 @@ def test_install_says_that_a_replica_begins_a_cell(tmp_path: Path, capsys: pytes
     bundle = Bundle.create(tmp_path / "prod", ["127.0.0.1"])
     config = load_config(str(machine(bundle.directory, tmp_path)))
     _install._print_result(config, tmp_path, is_new=True, has_data=False, runs=True)
-    assert capsys.readouterr().out == "replica 1 runs as synod.service and begins a new cell.\n"
+    assert capsys.readouterr().out == "replica 1 runs as synod.service and starts a new cell.\n"
 
 
 def test_a_renewal_leaves_the_service_as_it_is(made: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -1041,7 +1041,7 @@ def test_install_reports_why_the_service_does_not_start(tmp_path: Path, monkeypa
         (tmp_path / name).write_text(f"#!/bin/sh\n{script}\n")
         (tmp_path / name).chmod(0o755)
     monkeypatch.setenv("PATH", f"{tmp_path}:/usr/bin:/bin")
-    told = r"does not start: the address 0.0.0.0:2181 is in use\. `journalctl -u synod.service` has more"
+    told = r"does not start: the address 0.0.0.0:2181 is in use\. See `journalctl -u synod.service` for details"
     with pytest.raises(UserError, match=told):
         _install._start("synod.service", 1, is_new=True)
     (tmp_path / "journalctl").write_text("#!/bin/sh\n")
@@ -1369,7 +1369,7 @@ def test_a_restore_does_not_take_the_directory_of_a_cell_that_runs(
             admin.rename(tmp_path / "admin")
         file, before = backup_of(bundle, tmp_path / "b"), contents(bundle.directory)
         code, _, err = run("restore", file, "--bundle", bundle.directory)
-        assert (code, f"the cell prod runs at {bundle.clients}" in sentence(err)) == (1, True)
+        assert (code, f"the cell prod is still running at {bundle.clients}" in sentence(err)) == (1, True)
         assert contents(bundle.directory) == before
     (tmp_path / "admin").rename(admin)
     assert run("restore", file, "--bundle", bundle.directory, "--force")[0] == 0
@@ -1377,7 +1377,7 @@ def test_a_restore_does_not_take_the_directory_of_a_cell_that_runs(
 
     # The old cell still runs, and the way back to it stays.
     code, _, err = run("restore", file, "--bundle", bundle.directory)
-    assert (code, f"the cell prod runs at {bundle.clients}" in sentence(err)) == (1, True)
+    assert (code, f"the cell prod is still running at {bundle.clients}" in sentence(err)) == (1, True)
     assert run("restore", file, "--bundle", bundle.directory, "--force")[0] == 0
 
     (bundle.directory / "ca/cell.toml.old").rename(bundle.directory / "ca/cell.toml")
@@ -1432,7 +1432,7 @@ def test_a_removed_replica_leaves_the_directory_of_its_cell(
 
     for id_, named in ((2, ("--bundle", made)), (3, ())):
         code, _, err = run("member", "remove", id_, *named)
-        assert (code, f"127.0.0.{id_}.tar is deleted" in err) == (0, True)
+        assert (code, f"127.0.0.{id_}.tar; new client config files" in err) == (0, True)
         assert not (made / f"127.0.0.{id_}.tar").exists()
     assert left() == [1, 4, 5]
     monkeypatch.chdir("/")
@@ -1455,7 +1455,7 @@ def test_a_member_that_an_older_copy_lacks_is_named(
 
     monkeypatch.setattr(_certs, "_configuration", configuration)
     code, out, err = run("certs", "renew", made)
-    told = re.search(r"replica 4 at 127.0.0.4 is not in .* `synod (.*)` issues its certificate", err)
+    told = re.search(r"replica 4 at 127.0.0.4 is not in .* To issue its certificate, run `synod (.*)`", err)
     assert (code, told is not None, "127.0.0.4" in out) == (0, True, False), err
     assert told is not None
     assert run(*told[1].split())[0] == 0
@@ -1477,7 +1477,7 @@ def test_a_new_ca_waits_for_renewed_token_logins(
     before = contents(bundle.directory)
     new_ca = bundle.authorities.partition("-----END CERTIFICATE-----\n")[2]
     code, _, err = run("certs", "new-ca")
-    assert (code, "the logins of app do not know the new CA" in sentence(err)) == (2, True)
+    assert (code, "the credentials of app do not trust the new CA" in sentence(err)) == (2, True)
     assert contents(bundle.directory) == before
     code, out, _ = run("certs", "check", "app.toml")
     assert (code, "does not trust the current CA" in out) == (1, True)

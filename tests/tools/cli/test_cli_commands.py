@@ -423,10 +423,10 @@ def test_an_ephemeral_that_goes_with_its_session_ends_its_command(synod_cell):
     """It would else wait for Ctrl-C, as if the znode were still there."""
     arguments = [*SYNOD, "create", "-e", "/mine", "--cell", synod_cell.hosts]
     with started(arguments, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=clean_environment()) as command:
-        assert command.stderr.readline() == b"it lives until Ctrl-C\n"
+        assert command.stderr.readline() == b"this ephemeral znode exists until you press Ctrl-C\n"
         synod_cell.local.expire(synod_cell.connect_blocking().exists("/mine").ephemeral_owner)
         assert command.wait(timeout=PATIENCE_S) == 1
-        assert b"/mine is gone" in command.stderr.read()
+        assert b"/mine was deleted" in command.stderr.read()
 
 
 def test_an_ephemeral_lives_until_ctrl_c(hosts, root):
@@ -440,7 +440,7 @@ def test_an_ephemeral_lives_until_ctrl_c(hosts, root):
     with command, BlockingCell(hosts) as cell:
         assert command.stdout.readline() == f"{root}/mine\n".encode()
         assert cell.exists(f"{root}/mine").ephemeral_owner != 0
-        assert command.stderr.readline() == b"it lives until Ctrl-C\n"
+        assert command.stderr.readline() == b"this ephemeral znode exists until you press Ctrl-C\n"
         command.send_signal(signal.SIGINT)
         assert command.wait(timeout=PATIENCE_S) == 130
         # Much earlier than the session timeout. On a busy machine, this may be just after the command has ended.
@@ -483,8 +483,8 @@ def test_what_the_cell_refuses_ends_with_1(run, root, arguments, why):
         (["rm", "/"], "the root znode cannot be deleted"),
         (["get", "/a", "--timeout", "-1"], "--timeout"),
         (["lock", "/a", "--session-timeout", "-1", "--", "true"], "--session-timeout"),
-        (["member", "add", "4", "nowhere"], "the address is HOST:PORT, not 'nowhere'"),
-        (["member", "add", "4", "127.0.0.1:1", "--client", "2181"], "--client is HOST:PORT, not '2181'"),
+        (["member", "add", "4", "nowhere"], "the address must be HOST:PORT, got 'nowhere'"),
+        (["member", "add", "4", "127.0.0.1:1", "--client", "2181"], "--client must be HOST:PORT, got '2181'"),
         (["set", "/a"], "set needs a VALUE, - for standard input, or --file. Nothing was changed"),
         (["set", "/a", "-5"], "put `--` before it"),
         (["set", "/a", "x", "--file", "y"], "pass either a VALUE or --file, not both"),

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import contextlib
 import json
+import re
 import signal
 import subprocess
 import sys
@@ -355,6 +356,16 @@ def test_a_leader_that_works_is_not_forgotten(run: Run, hosts: str, app: str) ->
         assert json.loads(run("jobs", "--app", app, "--json")[1])["jobs"][0]["outcome"] == "interrupted"
         assert run("jobs", "forget", "consume") == (0, "", "")
         assert cell.exists(path) is None
+
+
+@pytest.mark.parametrize(("schedule", "count"), [("*/5 * * * * *", 2), ("* * * * *", 0)])
+def test_jobs_shows_seconds_only_for_a_frequent_job(run: Run, hosts: str, app: str, schedule: str, count: int) -> None:
+    """Without seconds, the last and the next run of such a job would look the same."""
+    with BlockingCell(hosts) as cell:
+        claim = cell.claim(f"/jobs/{app}/tick", due=1e9, schedule=f"CRON_TZ=UTC {schedule}")
+        assert claim is not None
+        with claim:
+            assert len(re.findall(r" \d\d:\d\d:\d\d ", run("jobs", "--app", app)[1])) == count
 
 
 def test_jobs_are_listed_and_forgotten(run: Run, hosts: str, app: str) -> None:

@@ -360,7 +360,7 @@ def test_deleting_the_contender_ends_the_command(cell, path):
             client.delete(f"{path}/{name}")
         code, err = holder.wait()
         assert code == 3
-        assert f"the command is stopped: the lock {path} was lost: " in err
+        assert f"the command is being stopped: the lock {path} was lost: " in err
 
 
 ANOTHER_USER = ("setpriv", "--reuid=65534", "--clear-groups")
@@ -379,13 +379,13 @@ def test_a_command_that_cannot_be_stopped_is_not_reported_as_stopped(cell, path)
         env=clean_environment(SYNOD_CELL=cell.hosts),
     ) as holder:
         assert holder.stdout.readline() == b"held\n"
-        assert b"the command would run on if the lock were lost" in holder.stderr.readline()
+        assert b"the command cannot be stopped if the lock is lost" in holder.stderr.readline()
         holder.terminate()
         assert b"SIGTERM did not reach the command" in holder.stderr.readline()
         assert not is_free(cell, path)
         with BlockingCell(cell.hosts) as client:
             client.delete(f"{path}/{client.children(path)[0]}")
-        assert b"the command runs on without the lock" in holder.stderr.readline()
+        assert b"the command keeps running without the lock" in holder.stderr.readline()
         assert holder.poll() is None
         holder.stdin.close()
         assert holder.wait(PATIENCE_S) == 3

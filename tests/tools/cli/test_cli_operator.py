@@ -93,7 +93,7 @@ async def test_locks_are_shown_to_every_login_and_broken_by_operators(tmp_path) 
                 assert done.returncode == 1
                 assert "nothing was changed" in sentence(done.stderr).lower()
             said = (await machine.types("admin", "locks", "/locks/own", "--break")).stdout
-            assert said.startswith("no client holds this lock\nbefore: ")
+            assert said.startswith("no client holds this lock\npreviously: ")
 
 
 async def test_a_login_that_does_not_fit_is_named(tmp_path) -> None:
@@ -127,7 +127,7 @@ def test_a_new_member_whose_answer_was_lost_can_still_get_its_config(tmp_path, m
     monkeypatch.setattr(_member, "change", lost)
     asked = {"id": 2, "address": "127.0.0.2:7101"}
     for action, again in (("member-add", "member replace 2 --bundle"), ("member-move", "member move 2 127.0.0.2:7101")):
-        with pytest.raises(OutcomeUnknown, match=f"shows the change, `synod {again}"):
+        with pytest.raises(OutcomeUnknown, match=f"shows the change, run `synod {again}"):
             _member.for_machine("127.0.0.1:1", str(bundle.directory), action, asked, 1.0)
     assert not (bundle.directory / "127.0.0.2.tar").exists()
     assert Bundle.open(bundle.directory) == bundle

@@ -17,7 +17,7 @@ def test_a_plan_is_printed_and_as_json_has_the_same_figures():
     typed = ["plan", "--sites", "A,B,C", "--rtt", "A-B=10,A-C=40,B-C=36", "--machine-fails", "30d", "--repair", "30m"]
     said = synod(*typed)
     assert said.returncode == 0, said.stderr
-    assert "46 seconds a year" in said.stdout
+    assert "46 seconds per year" in said.stdout
     document = json.loads(synod(*typed, "--json").stdout)
     assert document["leader"] == "B"
     assert [site["write_ms"] for site in document["sites"]] == [20, 10, 46]
@@ -31,8 +31,8 @@ def test_a_plan_is_printed_and_as_json_has_the_same_figures():
         (["--sites", "A,B", "--rtt", "A-B"], "SITE-SITE=MILLISECONDS"),
         (["--sites", "A,B", "--rtt", "A-B=fast"], "milliseconds after the `=`"),
         (["--hold", "1s"], "both --hold and --wanted"),
-        (["--survive", "9"], "survive 0 to 3"),
-        (["--repair", "5x"], "'5x' is no time"),
+        (["--survive", "9"], "survive must be 0 to 3"),
+        (["--repair", "5x"], "'5x' is not a duration"),
         (["--repair", "20ms"], "0.02 is not in the range"),
     ],
 )

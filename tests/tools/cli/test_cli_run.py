@@ -245,7 +245,7 @@ def test_an_instance_that_another_process_tells_to_leave_is_replaced_at_once(run
     long = running.post_in_background("busy")
     try:
         os.kill(old, signal.SIGTERM)
-        running.wait_said(f"instance {old} was told to leave")
+        running.wait_said(f"instance {old} was told to stop")
         wait_for(lambda: len(running.children()) == 2, "another instance beside it")
     finally:
         busy.unlink()
@@ -282,7 +282,7 @@ def test_the_keys_of_a_killed_instance_go_to_the_others(run):
     running = run(2)
     owner = running.post("1")[1]["pid"]
     os.kill(owner, signal.SIGKILL)
-    running.wait_said(f"instance {owner} has ended (SIGKILL)")
+    running.wait_said(f"instance {owner} exited (SIGKILL)")
 
     def other_owner() -> bool:
         status, answer = running.post("1")
@@ -317,7 +317,7 @@ def test_subprocesses_of_a_dead_instance_keep_nothing(run):
     stays, *others = (int((running.directory / name).read_text()) for name in ("stays", "detached", "forked"))
     try:
         os.kill(old, signal.SIGKILL)
-        running.wait_said(f"instance {old} has ended")
+        running.wait_said(f"instance {old} exited")
         wait_for(lambda: not Path(f"/proc/{stays}").exists(), "the end of the subprocess")
         assert running.end() == 0
         stays = int((running.directory / "stays").read_text())  # of an instance that has ended in order

@@ -159,12 +159,14 @@ def test_a_user_is_added_renewed_and_removed(cell, tmp_path):
     kazoo.stop()
     kazoo.close()
 
-    assert "there is a user app" in sentence(synod("user", "add", "app", "--out", "again.toml").stderr)
+    assert "the user app already exists" in sentence(synod("user", "add", "app", "--out", "again.toml").stderr)
     assert not (tmp_path / "again.toml").exists()
     assert "app.toml exists" in sentence(synod("user", "renew", "app").stderr)
     for other in (first, config):  # the only copy of another user's token, and the operator's own login
         held = Path(other).read_bytes()
-        assert "is not a login of web" in sentence(synod("user", "add", "web", "--out", str(other)).stderr)
+        assert "does not hold the credentials of web" in sentence(
+            synod("user", "add", "web", "--out", str(other)).stderr
+        )
         assert Path(other).read_bytes() == held
     assert synod("user", "list").stdout == "app\n"
     for renewed in ("second.toml", "third.toml"):

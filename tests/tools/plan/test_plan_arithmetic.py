@@ -153,7 +153,7 @@ def test_distance_costs_throughput_only_with_few_open_requests():
         ({"value_bytes": 2_000_000}, "Keep larger data in a database"),
         ({"sessions": SESSIONS_MAX + 1}, f"at most {SESSIONS_MAX:,} sessions"),
         ({"repaired_in_s": 0.0}, "must both be greater than 0"),
-        ({"writes_per_s": math.nan}, "writes_per_s is a number from 0 on"),
+        ({"writes_per_s": math.nan}, "writes_per_s must be a non-negative number"),
     ],
 )
 def test_needs_that_make_no_sense_are_refused_with_the_reason(needs, sentence):

@@ -95,7 +95,7 @@ def test_a_file_that_is_not_a_history_is_refused(tmp_path, content: str | None, 
 @pytest.mark.parametrize(
     ("arguments", "says"),
     [
-        (("--faults", "kill,earthquake"), "there is no fault 'earthquake'; there are kill, pause"),
+        (("--faults", "kill,earthquake"), "unknown fault 'earthquake'. The faults are: kill, pause"),
         (("--faults", ","), "--faults is empty"),
         (("--network", "namespaces", "--faults", "delay"), "--network namespaces is not available here"),
         (("--network", "namespaces", "--cell", "127.0.0.1:1"), "cannot be combined with --cell"),

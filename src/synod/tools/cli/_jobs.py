@@ -205,10 +205,15 @@ def _row(job: JobStatus, now: float) -> tuple[str, ...]:
     has_run = record.state != "new"
     outcome = f"failed: {record.error[:ERROR_CHARS_MAX]}" if job.outcome == "failed" else job.outcome
     took = f"{now - record.began:.0f} s" if job.is_running else f"{record.took:g} s"
+    due = job.next_due(now)
+    is_frequent = (
+        due is not None and (job.next_due(due) or math.inf) - due < 60
+    )  # minutes would not tell its runs apart
+    pattern = "%Y-%m-%d %H:%M:%S" if is_frequent else "%Y-%m-%d %H:%M"
     return (
         record.schedule,
-        _local(job.next_due(now)),
-        _local(record.due) if has_run else "",
+        _local(due, pattern),
+        _local(record.due, pattern) if has_run else "",
         outcome,
         took if has_run and job.outcome != "interrupted" else "",
         record.by,
@@ -216,8 +221,8 @@ def _row(job: JobStatus, now: float) -> tuple[str, ...]:
     )
 
 
-def _local(moment: float | None) -> str:
-    return "" if moment is None else datetime.fromtimestamp(moment).astimezone().strftime("%Y-%m-%d %H:%M")
+def _local(moment: float | None, pattern: str) -> str:
+    return "" if moment is None else datetime.fromtimestamp(moment).astimezone().strftime(pattern)
 
 
 def _document(job: JobStatus, now: float) -> dict[str, Any]:

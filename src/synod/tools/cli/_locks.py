@@ -122,7 +122,7 @@ def locks_text(found: dict[str, Any], path: str, *, finds: bool = False) -> str:
         for lock in found["locks"]
     ]
     if rows:
-        lines += escaped_table([("lock", "held by", "age", "waiting", "longest wait", ""), *rows])
+        lines += escaped_table([("lock", "held by", "held or queued for", "waiting", "longest wait", ""), *rows])
     if found["more"]:
         lines.append(
             f"{counted(found['more'], 'more lock')} {'matches' if found['more'] == 1 else 'match'}; use a longer "

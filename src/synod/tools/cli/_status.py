@@ -27,12 +27,12 @@ COLUMNS: Final = (
     "sessions",
     "connections",
     "version",
-    "level",
+    "feature level",
     "staleness",
     "last election",
 )
 
-NARROW: Final = ("version", "level", "last election")
+NARROW: Final = ("version", "feature level", "last election")
 """Columns that get lines of their own when the terminal is too narrow for the whole table."""
 
 DETAILS: Final = (
