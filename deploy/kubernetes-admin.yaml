@@ -1,4 +1,4 @@
-# A pod for operators' commands in a cell of kubernetes.yaml. Before, on your own machine:
+# A pod for running operator commands against the cell in kubernetes.yaml. First run this on your own machine:
 #
 #   kubectl create secret generic synod-admin --from-file=prod/admin/client.toml
 #
@@ -30,4 +30,4 @@ spec:
         - {name: login, mountPath: /login}
   volumes:
     - name: login
-      secret: {secretName: synod-admin, defaultMode: 0440}  # a login that every user can read is refused
+      secret: {secretName: synod-admin, defaultMode: 0440}  # synod rejects world-readable credentials

@@ -1,10 +1,10 @@
-# A cell of three replicas. Before, on your own machine:
+# A cell of three replicas. First run this on your own machine:
 #
 #   synod init prod synod-0.synod synod-1.synod synod-2.synod
 #   synod certs shared && kubectl create secret generic synod-tls --from-file=prod/shared
 #
-# and copy `cell_id` from prod/ca/cell.toml into the config below. If the cell is not called prod, put its name into `auth` there, too.
-# The config serves all pods: id = "hostname" is the last number of the pod's name plus 1.
+# Then copy `cell_id` from prod/ca/cell.toml into the config below. If the cell is not named prod, change `auth` too.
+# All pods share the config: id = "hostname" makes synod-0 replica 1, and so on. See docs/operations/containers.md.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -12,13 +12,13 @@ metadata:
 data:
   replica.toml: |
     id = "hostname"
-    cell_id = "00000000000000000000000000000000"  # as in the config of `synod init`
+    cell_id = "00000000000000000000000000000000"  # copy it from prod/ca/cell.toml
     data_dir = "/var/lib/synod/data"
     log = "json"
     tls = { ca = "/etc/synod-tls/ca.pem", cert = "/etc/synod-tls/replica.pem", key = "/etc/synod-tls/replica.key" }
-    auth = { operators = ["CN=admin,O=prod"] }  # O is the name that `synod init` was given
+    auth = { operators = ["CN=admin,O=prod"] }  # O is the name that you passed to `synod init`
     listen = { client = "[::]:2181", peer = "[::]:7101", http = "[::]:8101" }
-    began_with = { clock = true }  # so that fencing tokens are higher than those of any cell before
+    began_with = { clock = true }  # keeps fencing tokens higher than any earlier cell's
 
     [[peers]]
     id = 1
@@ -38,7 +38,7 @@ metadata:
   name: synod
 spec:
   clusterIP: None
-  publishNotReadyAddresses: true  # replicas find each other before they are ready
+  publishNotReadyAddresses: true  # replicas must find each other before they are ready
   selector:
     app: synod
   ports:
@@ -63,7 +63,7 @@ metadata:
 spec:
   serviceName: synod
   replicas: 3
-  podManagementPolicy: Parallel  # the first one waits for the others
+  podManagementPolicy: Parallel  # a new cell starts only once all of its pods are running
   selector:
     matchLabels:
       app: synod
@@ -72,14 +72,14 @@ spec:
       labels:
         app: synod
     spec:
-      terminationGracePeriodSeconds: 660  # longer than preStop waits
+      terminationGracePeriodSeconds: 660  # must be longer than the preStop hook's wait
       automountServiceAccountToken: false
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
         runAsGroup: 10001
         fsGroup: 10001
-        seccompProfile: {type: RuntimeDefault}  # many forbid io_uring; the log is then written by a thread
+        seccompProfile: {type: RuntimeDefault}  # often blocks io_uring; a thread then writes the log
       affinity:
         podAntiAffinity:
           preferredDuringSchedulingIgnoredDuringExecution:
@@ -96,7 +96,7 @@ spec:
             - {name: client, containerPort: 2181}
             - {name: peer, containerPort: 7101}
             - {name: http, containerPort: 8101}
-          startupProbe:  # a replica reads its log before it answers
+          startupProbe:  # a replica responds only after it has read its log
             httpGet: {path: /healthz, port: http, scheme: HTTPS}
             periodSeconds: 5
             failureThreshold: 720

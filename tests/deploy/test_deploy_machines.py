@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import re
 import sys
+import textwrap
 import time
 from collections.abc import Iterator, Mapping
 from datetime import UTC, datetime, timedelta
@@ -15,6 +16,7 @@ import yaml
 from deploy_machines import ROOT, Machines
 
 from _cells import SYNOD, wait_for
+from _docs import page
 from synod.certs import Bundle, Pair, Request, issue, replica_uri
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("machines")]
@@ -22,6 +24,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.requires("machines")]
 PODS = [f"synod-{number}.synod" for number in range(3)]
 HOSTS = [f"db{number}.example.com" for number in range(1, 5)]
 ALONE = "db5.example.com"
+SPARE = "db9.example.com"
 START_S = 90.0
 """Longest wait until three replicas have started and elected a leader, on a busy machine."""
 
@@ -39,7 +42,8 @@ except OSError as failure:
 
 @pytest.fixture(scope="module")
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
-    with Machines(tmp_path_factory.mktemp("machines"), [*PODS, *HOSTS, ALONE, "app1.example.com"]) as machines:
+    names = [*PODS, *HOSTS, ALONE, SPARE, "app1.example.com"]
+    with Machines(tmp_path_factory.mktemp("machines"), names) as machines:
         machines.build()
         yield machines
 
@@ -138,9 +142,10 @@ while [ $# -gt 1 ]; do podman cp "$1" "${last%%:*}:/var/tmp/${last#*:}"; shift; 
 
 
 class Guide:
-    """Follows docs/operations/deploy.md: runs each command on the machine of its prompt, and compares the output.
+    """Follows procedures of docs/operations: runs each command on the machine of its prompt, and compares the output.
 
-    Numbers may differ, and so may the leader, times and connections.
+    Numbers may differ, and so may the leader, times and connections. A command with the comment `# likewise on db2 and
+    db3` also runs there, and a last line `...` stands for the rest of the output.
     """
 
     def __init__(self, machines: Machines, laptop: Path) -> None:
@@ -152,17 +157,19 @@ class Guide:
         (programs / "scp").chmod(0o755)
         self._exports = {"laptop": [f"export PATH={programs}:{Path(sys.executable).parent}:$PATH"]}
 
-    def follow(self, section: str) -> None:
-        """Run the commands of a section."""
-        text = (ROOT / "docs" / "operations" / "deploy.md").read_text().partition(f"\n## {section}\n")[2]
-        console = text.partition("```console\n")[2].partition("```")[0]
+    def follow(self, name: str, section: str) -> None:
+        """Run the commands in the `console` blocks of a page's section."""
+        text = page(f"operations/{name}").partition(f"\n## {section}\n")[2].partition("\n## ")[0]
+        blocks = re.findall(r"^ *```console\n(.*?)^ *```", text, flags=re.DOTALL | re.MULTILINE)
+        console = "".join(map(textwrap.dedent, blocks))
         steps = re.findall(r"^(\w+)\$ (.*)\n((?:(?!\w+\$ ).*\n)*)", console, flags=re.MULTILINE)
-        assert steps, f"the guide has no section {section!r}"
+        assert steps, f"{name}.md has no section {section!r}"
         for where, command, expected in steps:
             if command.startswith("export "):
                 self._exports.setdefault(where, []).append(command)
-            else:
-                self._do(where, command, expected)
+                continue
+            for machine in (where, *re.findall(r"db\d", command.partition("# likewise on ")[2])):
+                self._do(machine, command, expected)
 
     def _do(self, where: str, command: str, expected: str) -> None:
         """Run a command, and repeat it after a temporary failure: an election, or a replica that is behind."""
@@ -173,7 +180,10 @@ class Guide:
                 done = self._machines.here("bash", "-c", script, cwd=self._laptop, check=False)
             else:
                 done = self._machines.on(f"{where}.example.com", "bash", "-c", f"cd /var/tmp\n{script}", check=False)
-            if essence(done.stdout) == essence(expected):
+            printed, shown = done.stdout, expected.removesuffix("...\n")
+            if shown != expected:
+                printed = "\n".join(printed.splitlines()[: shown.count("\n")])
+            if done.returncode == 0 and essence(printed) == essence(shown):
                 return
             may_repeat = done.returncode != 0 or command == "synod status"
             assert may_repeat, f"{where}$ {command}\n{done.stdout}\nand the guide has:\n{expected}"
@@ -182,12 +192,13 @@ class Guide:
 
 def essence(printed: str) -> list[str]:
     """Remove the parts of an output that differ from run to run."""
-    text = re.sub(r"replica \d+ leads in place of .*\n| \(pure\)|, leads| \d+ \w+ ago: .*|(?<=:7101)  .*", "", printed)
-    return sorted(" ".join(re.sub(r"\d+", "N", line).split()) for line in text.splitlines())
+    varying = r"replica \d+ took over as leader .*\n|synod: .*; retrying for .*\n| \(pure\)| \d+ \w+ ago: .*"
+    text = re.sub(rf"{varying}|(?<=voter), leader|(?<=:7101)  .*", "", printed)
+    return sorted(" ".join(re.sub(r"[\da-f]{32}|\d[\d,]*\d|\d", "N", line).split()) for line in text.splitlines())
 
 
 def test_the_guide_leads_to_a_cell_that_systemd_runs(machines: Machines, tmp_path: Path) -> None:
-    """It leads from `synod init` to a lock held by a fourth machine, a renewal, and a change of the members.
+    """It leads from `synod init` to a lock held by a fourth machine, renewals, restores, and membership changes.
 
     The service reports when it listens, can reload, and is restarted after a failure, but not after an error in its
     config or its removal from the cell.
@@ -203,12 +214,25 @@ def test_the_guide_leads_to_a_cell_that_systemd_runs(machines: Machines, tmp_pat
 
     guide = Guide(machines, tmp_path)
     first, second, third, _ = HOSTS
-    for name in HOSTS:
+    for name in (*HOSTS, SPARE):
         machines.start_machine(name)
     machines.start("app1.example.com", "synod", "--user=0", "--entrypoint=sleep", command=["infinity"])
-    guide.follow("Form the cell")
-    guide.follow("Take a lock from a fourth machine")
-    guide.follow("Renew the certificates")
+    guide.follow("deploy", "Create the cell")
+    guide.follow("deploy", "Connect an application")
+    for section in ("Add a user", "Rotate a token", "Remove a user"):
+        guide.follow("users", section)
+
+    login = {"SYNOD_CONFIG": str(tmp_path / "prod" / "admin" / "client.toml")}
+    machines.here(*SYNOD, "create", "-p", "/app/flag", "on", environment=login)
+    guide.follow("backup", "Take a backup")
+    guide.follow("backup", "Restore the whole cell")
+    machines.here(*SYNOD, "rm", "-r", "/app", environment=login)
+    guide.follow("backup", "Restore data into a running cell")
+    assert machines.here(*SYNOD, "get", "/app/flag", environment=login).stdout == "on\n"
+
+    guide.follow("upgrading", "Restart a replica")
+    guide.follow("tls", "Renew certificates")
+    guide.follow("tls", "Find out when certificates expire")
     machines.on(first, "systemctl", "reload", "synod")
     wait_for(lambda: logged(first, "a new certificate is in use"), "the new certificate")
 
@@ -220,13 +244,16 @@ def test_the_guide_leads_to_a_cell_that_systemd_runs(machines: Machines, tmp_pat
     machines.on(second, "sed", "-i", "1d", "/etc/synod/replica.toml")
     machines.on(second, "systemctl", "restart", "synod")
 
-    guide.follow("Add a replica")
+    machines.here("podman", "rm", "--force", "--time=0", third)
+    guide.follow("membership", "Replace a machine that is gone for good")
+    guide.follow("membership", "Add a replica")
+    guide.follow("membership", "Remove a replica")
     ended = ["failed", "1", "1"]
     wait_for(
         lambda: unit(first, "ExecMainStatus", "NRestarts") == ended, "the end of a replica that was removed", START_S
     )
-    machines.on(third, "systemctl", "stop", "synod")
-    assert unit(third, "Result") == ["inactive", "success"]
+    machines.on(SPARE, "systemctl", "stop", "synod")
+    assert unit(SPARE, "Result") == ["inactive", "success"]
 
 
 def test_a_service_recovers_by_itself_or_with_the_printed_commands(machines: Machines, tmp_path: Path) -> None:
