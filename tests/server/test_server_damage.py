@@ -96,7 +96,7 @@ def test_the_damage_of_a_majority_stops_the_cell_and_is_reported(tmp_path):
         for number, (path, _) in damaged.items():
             cell.processes.start(number)
             reason = wait_for(lambda n=number: unready(cell, n), "an answer")
-            assert "damaged" in reason
+            assert "corrupted" in reason
             assert f"{path}: the value of slot {slot} at offset" in reason
             assert cell.status(number)["damage"] == [reason.splitlines()[1]]
         wait_for(

@@ -231,11 +231,11 @@ def test_refused_calls_are_refused_again(tmp_path: Path) -> None:
     assert done.tree.slot == replica.tree.slot
     assert done.tree.configuration == grown.encode()
     texts = [text for _, text in done.events]
-    assert [text.partition(" is refused")[0] for text in texts if " is refused" in text] == [
-        "a change of the members",
-        "a peer",
-        "a change of the members",
-        "a peer",
+    assert [text.partition(":")[0] for text in texts if text.startswith("rejected ")] == [
+        "rejected a membership change",
+        "rejected a peer",
+        "rejected a membership change",
+        "rejected a peer",
     ]
     assert "members: the members of the cell are 1, 2 (learner)" in texts
 

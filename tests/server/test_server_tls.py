@@ -378,5 +378,5 @@ async def test_an_operator_is_warned_before_a_certificate_ends(tmp_path) -> None
         said = [" ".join(current_warnings(config, security, end - timedelta(days=days))) for days in (9, 7, -1)]
         assert all("accept_plain: peers may use plaintext" in one for one in said)
         assert "expire" not in said[0]
-        assert f"replica.pem expires {end:%Y-%m-%d}. Run `synod certs renew`" in said[1]
+        assert f"replica.pem expires on {end:%Y-%m-%d}. Run `synod certs renew`" in said[1]
         assert "it expired on" in said[2]

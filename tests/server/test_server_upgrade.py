@@ -207,7 +207,7 @@ def test_rolled_back_until_the_level_is_raised_and_refused_afterwards(version, n
             restart(cell, number, next_one)
         wait_for(lambda: levels(cell) == [(after, after)] * 3, "the next level")
         progressed([writer], 10)
-        assert f"level: the cell runs at feature level {after} from now on" in cell.whole_output(0)
+        assert f"level: the cell now runs at feature level {after}" in cell.whole_output(0)
         # An operator starts the previous version nevertheless.
         stop(cell, 0)
         choose(cell, 0, previous)

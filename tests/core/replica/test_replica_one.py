@@ -133,7 +133,7 @@ def test_an_empty_disk_that_was_alone_first_waits_for_a_call() -> None:
     one = One(formatted(), first_wait=2 * SECOND)
     one.run(SECOND)
     assert not one.replica.paxos.serving
-    assert "another member calls" in why_not_ready(one.replica)
+    assert "a member of an existing cell connects" in why_not_ready(one.replica)
     one.run(2 * SECOND)
     assert one.replica.paxos.serving
     again = One(one.fs.copy(), first_wait=2 * SECOND)
@@ -152,7 +152,7 @@ def test_an_emptied_disk_begins_no_cell_beside_the_one_that_has_grown_from_it() 
     one.run(60 * SECOND)
     assert not one.replica.paxos.serving
     assert one.replica.paxos.ballot == Ballot(0, 0)
-    assert "Replace the replica" in why_not_ready(one.replica)
+    assert "must be replaced" in why_not_ready(one.replica)
     assert one.replica.next_deadline() > one.now, "it waits, and does not spin"
 
 
@@ -172,7 +172,7 @@ def test_an_emptied_disk_begins_no_cell_after_a_restart_either(told: str) -> Non
         one = One(one.fs, first_wait=2 * SECOND)
         one.run(60 * SECOND)
         assert not one.replica.paxos.serving
-        assert "Replace the replica" in why_not_ready(one.replica)
+        assert "must be replaced" in why_not_ready(one.replica)
 
 
 def test_an_only_voter_waits_as_long_beside_a_learner() -> None:

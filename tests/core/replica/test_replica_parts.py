@@ -23,7 +23,7 @@ def test_a_replica_that_a_quorum_contradicts_stops():
     odd = DigestBoard(1, (1, 2, 3))
     assert odd.report(1, 1024, A) is None
     assert odd.report(2, 1024, B) is None
-    assert "must be replaced" in (odd.report(3, 1024, B) or "")
+    assert "Replace the replica" in (odd.report(3, 1024, B) or "")
     even = DigestBoard(2, (1, 2, 3))
     assert even.report(1, 1024, A) is None
     assert even.report(2, 1024, B) is None
@@ -35,7 +35,7 @@ def test_without_a_quorum_for_any_digest_all_stop():
     board = DigestBoard(1, (1, 2, 3))
     assert board.report(1, 1024, A) is None
     assert board.report(2, 1024, B) is None
-    assert "restore" in (board.report(3, 1024, C) or "")
+    assert "Restore the cell" in (board.report(3, 1024, C) or "")
 
 
 def test_digests_of_different_slots_are_not_compared():

@@ -463,7 +463,7 @@ def test_a_directory_whose_log_was_deleted_is_refused(left: tuple[str, ...], is_
     store.close()
     for name in set(fs.list_dir(DIRECTORY)) - {*left}:
         fs.unlink(f"{DIRECTORY}/{name}")
-    advice = "[Rr]estore the cell from a backup" if is_alone else "Replace the replica with"
+    advice = "Restore the cell from a backup" if is_alone else "Replace the replica with"
     with pytest.raises(Corruption, match=f"the log with this replica's promises is gone. {advice}"):
         Store.open(fs, DIRECTORY, cell_id=CELL, replica_id=1)
     assert verify_directory(fs, DIRECTORY, list).damage
@@ -515,7 +515,7 @@ def test_the_only_replica_of_a_cell_with_damaged_snapshots_is_refused(peers: byt
     fs.rot(path_of(fs, "snapshot-"), 60)
     with pytest.raises(Corruption, match=r"snapshot-0000000000000004\.snap.*no older snapshot is complete") as refusal:
         Store.open(fs, DIRECTORY, cell_id=CELL, replica_id=1)
-    assert "[Rr]estore the cell from a backup" in str(refusal.value)
+    assert "restore the cell from a backup" in str(refusal.value).lower()
     assert ("Replace the replica with" in str(refusal.value)) == bool(peers)
 
 
@@ -610,12 +610,12 @@ def test_every_damaged_byte_of_a_small_file_is_refused_by_name(name: str) -> Non
         found.rot(path, offset, 0x02)
         if offset == len(data) - 1:
             continue  # the newline after the checksum
-        with pytest.raises(DataDirError, match=rf"{name} is damaged"):
+        with pytest.raises(DataDirError, match=rf"{name} is corrupted"):
             open_store(found)
     for size in (0, 1, len(data) // 2, len(data) - 2):
         found = fs.copy()
         _replace(found, path, data[:size])
-        with pytest.raises(DataDirError, match=rf"{name} is damaged"):
+        with pytest.raises(DataDirError, match=rf"{name} is corrupted"):
             open_store(found)
 
 

@@ -62,13 +62,13 @@ def test_a_setting_is_changed_and_an_instance_drained(tmp_path, browser):
             dialog = page.get_by_role("dialog")
             dialog.get_by_label("Name", exact=True).fill("discount")
             dialog.get_by_label("Value").fill("much")
-            dialog.get_by_role("button", name="Try it").click()
-            dialog.get_by_role("alert").get_by_text("nothing was published").wait_for()
+            dialog.get_by_role("button", name="Validate").click()
+            dialog.get_by_role("alert").get_by_text("Nothing was published").wait_for()
             assert all("400" in line for line in browser.said), "the browser itself notes the refusal"
             browser.said.clear()
             dialog.get_by_label("Value").fill("10")
-            dialog.get_by_role("button", name="Try it").click()
-            dialog.get_by_text("has tried it, and accepts it").wait_for()
+            dialog.get_by_role("button", name="Validate").click()
+            dialog.get_by_text("validated the change and accepted it").wait_for()
             assert shop.now.discount == 0
             dialog.get_by_role("button", name="Publish").click()
             dialog.wait_for(state="detached")
@@ -79,12 +79,12 @@ def test_a_setting_is_changed_and_an_instance_drained(tmp_path, browser):
             )
             page.keyboard.press("3")
             page.get_by_role("button", name="Drain").click()
-            dialog.get_by_text("No other instance takes requests").wait_for()
+            dialog.get_by_text("No other instance is serving").wait_for()
             dialog.get_by_label("Why").fill("<b>new disk</b>")
             dialog.get_by_role("button", name="Drain").click()
             page.get_by_text("drained by an operator: <b>new disk</b>").wait_for()
-            page.get_by_role("button", name="Take back").click()
-            dialog.get_by_role("button", name="Take back").click()
+            page.get_by_role("button", name="Resume").click()
+            dialog.get_by_role("button", name="Resume").click()
             page.get_by_role("button", name="Drain").wait_for()
             assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), (
                 "nothing is wider than the screen"

@@ -69,4 +69,4 @@ def test_restore_names_its_own_way_to_select_an_environment():
 def test_a_command_cannot_reach_the_in_process_cell(words):
     """It says so, instead of looking for a host of that name or working on an empty cell of its own."""
     done = typed(*words.split(), cell="local")
-    assert (done.returncode, "run `synod up`" in done.stderr) == (2, True), done.stderr
+    assert (done.returncode, "Run `synod up`" in done.stderr) == (2, True), done.stderr

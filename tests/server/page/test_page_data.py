@@ -215,7 +215,7 @@ def test_services_are_listed(cell):
     assert addresses[0] == "http://10.0.0.1:8000"
     assert json.loads(typed("services", "other", "--json", cell=cell.hosts).stdout)["services"] == []
     assert (
-        "shop     http://10.0.0.1:8000  a        ?[2J  0                          drains"
+        "shop     http://10.0.0.1:8000  a        ?[2J  0                          draining"
         in typed("services", cell=cell.hosts).stdout
     )
     with synod.BlockingCell(cell.hosts) as client:
