@@ -79,7 +79,7 @@ def test_a_peer_whose_name_is_not_known_is_reported(tmp_path) -> None:
     peers = [*document["peers"], {"id": 2, "address": "db2.invalid:7101"}]
     config = write_config(tmp_path / "replica.toml", document | {"peers": peers, "insecure": True})
     assert synod("format", str(config)).returncode == 0
-    told, hosts = "cannot resolve db2.invalid on this machine", document["listen"]["client"]
+    told, hosts = "cannot resolve the peer's host name db2.invalid", document["listen"]["client"]
     with (tmp_path / "log").open("w") as log:
         serving = subprocess.Popen([*SYNOD, "serve", str(config)], stderr=log)
     try:
@@ -88,7 +88,7 @@ def test_a_peer_whose_name_is_not_known_is_reported(tmp_path) -> None:
     finally:
         serving.send_signal(signal.SIGTERM)
         serving.wait(timeout=PATIENCE_S)
-    assert told in synod("status", "--cell", "db2.invalid:2181").stdout
+    assert "cannot resolve db2.invalid on this machine" in synod("status", "--cell", "db2.invalid:2181").stdout
 
 
 # -- configs -------------------------------------------------------------------------------------------------
@@ -156,7 +156,7 @@ def test_an_id_may_be_that_of_the_host(tmp_path, monkeypatch) -> None:
         ),
         (TLS, 'client = "db1:2181", peer = "0.0.0.0:7101"', "db1:7101", "listen.client = db1:2181 is a host name"),
         (TLS, EVERYWHERE, "0.0.0.0:7101", "cannot connect to peers.address = 0.0.0.0:7101. Use"),
-        (TLS, EVERYWHERE, "10.0.0:7101", "peers.address is HOST:PORT, not '10.0.0:7101'"),
+        (TLS, EVERYWHERE, "10.0.0:7101", "peers.address must be HOST:PORT, got '10.0.0:7101'"),
         (
             "",
             'client = "127.0.0.1:1", peer = "127.0.0.1:2"',

@@ -329,7 +329,7 @@ def test_a_follower_that_hangs_is_reported_as_silent(cell) -> None:
         assert found[f"synod_peer_connected{{{hung + 1}}}"] == 1
         hosts = f"127.0.0.1:{cell.ports[leader]}"
         said = synod("member", "list", cell=hosts).stdout.splitlines()[1 + hung]
-        assert re.search(r"  silent for \d+ s  ", said), said
+        assert re.search(r"  unresponsive for \d+ s  ", said), said
         answer = json.loads(synod("member", "list", "--json", cell=hosts).stdout)
         assert {m["id"]: m["silent_ms"] is not None for m in answer["members"]} == {
             n + 1: n != leader for n in range(3)

@@ -224,7 +224,7 @@ def test_unknown_addresses_are_left_to_be_filled_in(
     made = tmp_path / "replica-2.toml"
     made.write_text(text)
     if missing:
-        with pytest.raises(ConfigError, match=f"listen.{missing[0]} is HOST:PORT, not '127.0.0.1:PORT'"):
+        with pytest.raises(ConfigError, match=f"listen.{missing[0]} must be HOST:PORT, got '127.0.0.1:PORT'"):
             load_config(str(made))
     else:
         assert str(load_config(str(made)).client) == client
@@ -268,7 +268,7 @@ def test_three_grow_to_five_the_leader_goes_and_a_wiped_replica_is_replaced(cell
     assert answer["incarnation"] == 2
     assert 'client = "127.0.0.1:PORT"' in answer["config"]
     config.write_text(answer["config"])
-    assert "listen.client is HOST:PORT" in sentence(synod("format", str(config)).stderr)
+    assert "listen.client must be HOST:PORT" in sentence(synod("format", str(config)).stderr)
     config.write_text(answer["config"].replace("PORT", str(cell.ports[wiped - 1])))
     assert synod("format", str(config)).returncode == 0
     cell.processes.start(wiped - 1)

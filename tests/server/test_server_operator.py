@@ -62,7 +62,7 @@ def test_the_next_leader_can_be_named(cell):
     )
     refused = synod("transfer-leader", "--to", "9", cell=cell.hosts)
     assert (refused.returncode, refused.stdout) == (1, "")
-    assert "replica 9 is no voter" in refused.stderr
+    assert "replica 9 is not a voter" in refused.stderr
     assert leader(cell) + 1 == wanted
 
 

@@ -24,5 +24,5 @@ def test_ports_are_free_consecutive_and_not_excluded() -> None:
             )
         with pytest.raises(UserError, match=f"no 10 consecutive free ports on 127.0.0.1 from {begin} to {begin + 23}"):
             free_ports(10, but=spoken_for, of=places)
-    with pytest.raises(UserError, match="no 25 free ports"):
+    with pytest.raises(UserError, match="no 25 consecutive free ports"):
         free_ports(25, of=places)

@@ -91,7 +91,7 @@ async def test_a_peer_must_be_the_replica_that_its_certificate_names(tmp_path, m
         port = server.config.peer.port
         second = load(replica_files(tmp_path / "2", 2)).client
         told = await answer_to(port, second, framed(_peers.MAIN + hello(server, 3)))
-        assert told[4:] == b"Rreplica 3 shows the certificate of replica 2: install each machine's own file"
+        assert told[4:] == b"Rreplica 3 presented the certificate of replica 2. Install each machine's own file"
         assert judged == []
         reader, writer = await call(port, second)
         writer.write(framed(_peers.MAIN + hello(server, 2)))
@@ -105,7 +105,7 @@ async def test_a_peer_must_be_the_replica_that_its_certificate_names(tmp_path, m
     [
         (
             {"cell_id": OTHER_CELL},
-            f"shows a certificate of synod://{OTHER_CELL}/replica/2, which does not belong to this cell",
+            f"presented a certificate of synod://{OTHER_CELL}/replica/2, which does not belong to this cell",
         ),
         ({"signer": "another"}, "has a certificate that ca.pem did not sign"),
     ],
@@ -165,7 +165,7 @@ async def impostor(context: ssl.SSLContext | None, answer: bytes) -> AsyncIterat
 async def test_an_impostor_at_a_peers_address_cannot_stop_a_replica(tmp_path, caplog, id_) -> None:
     """An impostor at a peer's address cannot tell a replica that its disk was rolled back, which would stop it for good."""
     context = None if id_ is None else load(replica_files(tmp_path / "impostor", id_)).peers
-    said = "replica 1 uses plain text" if id_ is None else "is the certificate of replica 3, but this replica is"
+    said = "replica 1 does not use TLS" if id_ is None else "but it presented the certificate of replica 3"
     async with (
         impostor(context, framed(_peers.FORGOTTEN + b"you have forgotten")) as (port, heard),
         serving(tmp_path, 2, peers={1: port}) as server,

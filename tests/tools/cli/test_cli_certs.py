@@ -117,7 +117,7 @@ def test_init_prints_what_to_copy_where(run: Run, tmp_path: Path, monkeypatch: p
         (("db1", "localhost"), "localhost is a loopback address"),
         (("db1", "--client-port", 7101), "listen.client and listen.peer are both port 7101"),
         (("db1", "--client-port", 8101), "listen.client and listen.http are both port 8101"),
-        (("db1.5",), "peers.address is HOST:PORT"),
+        (("db1.5",), "peers.address must be HOST:PORT"),
     ],
 )
 def test_init_refuses_what_no_replica_could_use(run: Run, tmp_path: Path, arguments: tuple, told: str) -> None:

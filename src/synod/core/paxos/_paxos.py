@@ -1069,7 +1069,7 @@ class Paxos:
         if self._leader_state is not None:
             self._note("election", f"replica {self.me} steps down: {why}", "stands down")
         elif self._candidacy is not None:
-            self._note("election", f"ballot {self._candidacy.ballot} failed: {why}", "given up")
+            self._note("election", f"ballot {self._candidacy.ballot} was abandoned: {why}", "given up")
         self._leader_state = None
         self._candidacy = None
         self._read_requests.resend_all()
