@@ -47,7 +47,7 @@ def test_the_reference_leaves_out_hidden_commands() -> None:
 def test_help_cuts_off_no_summary() -> None:
     """On a terminal of 80 columns, each list of commands shows the first sentence of each in full."""
     for group in (app, *(command for command in app.commands.values() if isinstance(command, click.Group))):
-        listed = group.get_help(click.Context(group, terminal_width=78)).partition("Options:")[2]
+        listed = group.get_help(click.Context(group, terminal_width=78)).rpartition("Show this message and exit.")[2]
         assert "..." not in listed
 
 

@@ -161,7 +161,7 @@ def test_a_user_is_added_renewed_and_removed(cell, tmp_path):
 
     assert "the user app already exists" in sentence(synod("user", "add", "app", "--out", "again.toml").stderr)
     assert not (tmp_path / "again.toml").exists()
-    assert "app.toml exists" in sentence(synod("user", "renew", "app").stderr)
+    assert "app.toml already exists" in sentence(synod("user", "renew", "app").stderr)
     for other in (first, config):  # the only copy of another user's token, and the operator's own login
         held = Path(other).read_bytes()
         assert "does not hold the credentials of web" in sentence(

@@ -114,7 +114,7 @@ def test_sessions_are_long_enough_for_the_farthest_site():
 @pytest.mark.parametrize("per_s", [math.nan, math.inf, -1.0])
 def test_a_lock_is_wanted_at_a_rate_that_is_a_number(per_s):
     """Else the plan would hold a wait that is none, and its JSON could not be read."""
-    with pytest.raises(UserError, match="from 0 on"):
+    with pytest.raises(UserError, match="must be non-negative"):
         ContendedLock(hold_s=1.0, per_s=per_s)
 
 
@@ -149,7 +149,7 @@ def test_distance_costs_throughput_only_with_few_open_requests():
         ({"sites": ("A", "B")}, "between these sites is missing: A-B"),
         ({"sites": ("A", "A")}, "a name was given twice"),
         ({"sites": ("A",), "round_trips_ms": {("A", "X"): 1.0}}, "unknown site"),
-        ({"survive": 4}, "survive 0 to 3"),
+        ({"survive": 4}, "survive must be 0 to 3"),
         ({"value_bytes": 2_000_000}, "Keep larger data in a database"),
         ({"sessions": SESSIONS_MAX + 1}, f"at most {SESSIONS_MAX:,} sessions"),
         ({"repaired_in_s": 0.0}, "must both be greater than 0"),

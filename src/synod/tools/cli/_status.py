@@ -32,7 +32,7 @@ COLUMNS: Final = (
     "last election",
 )
 
-NARROW: Final = ("version", "feature level", "last election")
+NARROW: Final = ("version", "feature level", "staleness", "last election")
 """Columns that get lines of their own when the terminal is too narrow for the whole table."""
 
 DETAILS: Final = (
