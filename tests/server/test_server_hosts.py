@@ -88,7 +88,7 @@ def test_a_peer_whose_name_is_not_known_is_reported(tmp_path) -> None:
     finally:
         serving.send_signal(signal.SIGTERM)
         serving.wait(timeout=PATIENCE_S)
-    assert "cannot resolve the peer's host name db2.invalid" in synod("status", "--cell", "db2.invalid:2181").stdout
+    assert "cannot resolve db2.invalid on this machine" in synod("status", "--cell", "db2.invalid:2181").stdout
 
 
 # -- configs -------------------------------------------------------------------------------------------------
