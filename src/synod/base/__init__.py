@@ -63,6 +63,7 @@ from ._paths import (
     SERVICES_PATH,
     SETTINGS_PATH,
     SHARDS_PATH,
+    STATE_PATH,
 )
 from ._telemetry import Attributes, Hook, Sink, Span, find_telemetry, hook, measure, span
 from ._text import counted, printable, read_json, text_of
@@ -99,6 +100,7 @@ __all__ = [
     "SERVICES_PATH",
     "SETTINGS_PATH",
     "SHARDS_PATH",
+    "STATE_PATH",
     "ZXIDS_PER_MILLISECOND",
     "Address",
     "Attributes",

@@ -19,6 +19,8 @@ JOBS_PATH: Final = "/jobs"
 """`/jobs/APPLICATION/JOB`: the record of a job's last run."""
 SETTINGS_PATH: Final = "/settings"
 """The root of dynamic configuration."""
+STATE_PATH: Final = "/state"
+"""`/state/SERVICE`: the data of a service's keys, and its stored responses."""
 
 LOCK_MARK: Final = "__lock__"
 """In the name of a znode that holds or waits for an exclusive lock, before the sequence number. kazoo uses the same markers."""

@@ -531,6 +531,11 @@ class Cell:
         """The path of the znode that this client sees as `/`; empty without a chroot."""
         return self._session.options.chroot
 
+    @property
+    def is_apache_zookeeper(self) -> bool:
+        """Whether the server is Apache ZooKeeper, whose reads may be stale. It is known once a request has returned."""
+        return self._session.is_apache_zookeeper
+
     def now(self) -> Micros:
         """The session's clock in microseconds, which continues while the machine is suspended."""
         return self._clock.monotonic()

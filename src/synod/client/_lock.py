@@ -152,6 +152,17 @@ class Lock:
         return self._hold.fencing_token
 
     @property
+    def holder_path(self) -> str:
+        """The znode by which the lock is held. It has existed since the acquisition, and its name is never reused.
+
+        Raises:
+            LocalProtocolError: The lock is not held.
+        """
+        if self._hold is None or self._contender is None:
+            raise LocalProtocolError(f"The {self._what} is not held, so it has no znode. Acquire it first.")
+        return self._contender.path
+
+    @property
     def acquisition(self) -> object:
         """An object that identifies the current acquisition, from `acquire` until `release`; otherwise None."""
         return self._lease

@@ -613,6 +613,11 @@ class Session:
         proof.done = proof.proves = True
         self._send(proof)
 
+    @property
+    def is_apache_zookeeper(self) -> bool:
+        """Whether `answers_for_itself` was called."""
+        return not self._alive.vouched
+
     def answers_for_itself(self) -> None:
         """Note that the server is Apache ZooKeeper's, so that its responses to pings do not renew the lease."""
         self._alive.vouched = False

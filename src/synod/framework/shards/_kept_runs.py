@@ -56,6 +56,11 @@ class KeptRun:
         """The name of the entry."""
         return self._entry.name
 
+    @property
+    def path(self) -> str:
+        """The znode of the entry."""
+        return self._entry.path
+
     async def write(self) -> None:
         """Create the entry; after that, the shard may be given back.
 

@@ -193,6 +193,7 @@ class KeyTurn:
             fingerprint=self.ids.fingerprint,
             chain=self.ids.chain,
             service=self._ownership.directory.service,
+            fence=partial(shard.fence, self.turn, shard.token),
         )
         if self.turn.busy == "share":
             self._run.chain = self.ids.chain  # no request waits for this one, so it may call its own key

@@ -9,7 +9,7 @@ from __future__ import annotations
 import contextlib
 import sys
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from concurrent.futures import Future
 from contextvars import ContextVar
 from types import AsyncGeneratorType, GeneratorType
@@ -44,6 +44,7 @@ class Run:
     """
 
     __slots__ = (
+        "_fence",
         "_lease_left",
         "_lost",
         "_released",
@@ -57,6 +58,7 @@ class Run:
         "idempotency_key",
         "key",
         "refusal",
+        "saver",
         "service",
         "since",
         "streams",
@@ -74,6 +76,7 @@ class Run:
         fingerprint: str | None = None,
         chain: tuple[str, ...] = (),
         service: str = "",
+        fence: Callable[[], str | None] | None = None,
     ) -> None:
         self.key = key
         self.token = token
@@ -99,6 +102,9 @@ class Run:
         """The unfinished work that the request has started in threads and in other processes: see `_threads`."""
         self.streams: list[AsyncGeneratorType[Any, Any] | GeneratorType[Any, Any, Any]] | None = []
         """The generators of its streamed answer, which the service closes before the run ends; None after that."""
+        self.saver: Callable[[], Awaitable[None]] | None = None
+        """Saves the state of the key; None if the request cannot do that."""
+        self._fence = fence
         self._lease_left = lease_left  # returns the seconds until the lease expires if the cell stops responding
         self._lost = ""
         self._released = ""
@@ -142,6 +148,37 @@ class Run:
                 "be incomplete, and another instance may now write to the key. Stop writing; use synod.fenced to "
                 "have your database reject late writes."
             )
+
+    async def save(self) -> None:
+        """Save the changes to `synod.state()` now, instead of with the response.
+
+        Use this for a change that must stay even if the request then fails, such as a count of failed logins. In a `def`
+        handler, call `asyncio.run(run.save())`.
+
+        Raises:
+            UserError: The request has no state, or the state is too large or is not JSON. Nothing was saved.
+            NotApplied: The key was lost, the state is full, or the store is unreachable. Nothing was saved.
+            OutcomeUnknown: The store did not confirm the write.
+        """
+        if self.saver is None:
+            raise UserError(
+                f"this request cannot save the state of {self.key}. That needs a synod.Service with state=True, and a "
+                'write that has not ended and does not have busy="share".'
+            )
+        await self.saver()
+
+    def fence(self) -> str:
+        """Return the path of a znode that exists only while no other instance can have held the key since this run began.
+
+        A transaction in the cell that checks this znode cannot be applied after the key is lost, whatever the clocks say.
+
+        Raises:
+            LockLost: the key was lost, or the request has ended.
+        """
+        path = None if self._released or self._fence is None else self._fence()
+        if path is None:
+            raise LockLost(f"this request has lost {self.key}: {self._released or 'another instance may own it'}")
+        return path
 
     def check_may_write(self) -> None:
         """Raise an error if a `synod.fenced` block of this run must be refused, whatever its fencing token.

@@ -87,6 +87,7 @@ class Shard:
         self._joined = joined
         self._on_open = on_open
         self._lock: Lock | None = None
+        self._holder_path = ""  # of the lock
         self._lease: Lease | None = None
         self._session_id = 0  # of the lock
         self._wanted = False
@@ -123,6 +124,17 @@ class Shard:
         if self._cell.session_id != session_id or self._cell.state in ("expired", "closed"):
             return 0.0
         return (self._cell.lease_deadline - self._cell.now()) / SECOND
+
+    def fence(self, turn: QueueEntry, token: int) -> str | None:
+        """Return the znode by which a run that started with this token holds its key; None if there is none.
+
+        That is the shard's lock until `_give_back` is done with it. The run's own entry does not count before then: it is
+        written even if the lock is already lost, and the run is only cancelled afterwards.
+        """
+        if self._lock is not None and token == self.token:
+            return self._holder_path
+        kept = self._kept.get(turn)
+        return None if kept is None else kept.path
 
     @property
     def session_id(self) -> int:
@@ -246,6 +258,7 @@ class Shard:
     def _hold(self, lock: Lock) -> None:
         """Note that the lock is held, and have the runs cancelled as soon as its lease expires."""
         self._lock, self.token, self._session_id = lock, lock.fencing_token, self._cell.session_id
+        self._holder_path = lock.holder_path
         self._lease = self._cell.lease(f"the lock {self._lock_path}", session_id=self._session_id)
         self._lease.on_lost(self._lost)
 

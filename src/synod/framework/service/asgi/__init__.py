@@ -16,11 +16,12 @@ from ._layers import OWN_KEYS, check_application, is_django, layer_with, layers,
 from ._lazy_timeout import lazy_timeout
 from ._load import LOAD_HEADER, LoadMeter, LoadReports, format_report, parse_report
 from ._problems import APPLIED_HEADER, UNAPPLIED, Problem, without_applied_header
-from ._types import SAFE_METHODS, App, Message, Receive, Scope, Send, writes_by_method
+from ._types import GENERATED_KEY_PREFIX, SAFE_METHODS, App, Message, Receive, Scope, Send, writes_by_method
 from ._upload import LEFT, STALLED, TOO_LARGE, BodyRejected, Upload
 
 __all__ = [
     "APPLIED_HEADER",
+    "GENERATED_KEY_PREFIX",
     "LEFT",
     "LOAD_HEADER",
     "OWN_KEYS",

@@ -13,10 +13,15 @@ response has the header `synod-applied: no`, and `Transport` may retry the reque
     421     no        another instance owns the key (only at the internal port)
     422     no **     the `Idempotency-Key` was used for a different request
     423     no *      the key did not become free in time
+    409     yes       with state: the request was applied, and its response was not stored
     499     no        the caller disconnected (only logs see this status)
     500     no        no template covers the path of a write, and the service is strict
     503     no        no instance owned the key in time; or, with `fenced=True`, the database rejected the token; or
                       middleware around the service did not let the request through
+    500     no        the state is too large or is not JSON, or a read changed it
+    503     no        the state could not be read or saved
+    507     no        the state is full
+    502     perhaps   it is unknown whether the state was saved
     502     perhaps   the owner was lost while it processed the request
     503     perhaps   the instance lost the key while the request ran, or a token was rejected
     504     perhaps   the run took too long

@@ -17,3 +17,7 @@ SAFE_METHODS: Final = frozenset({"GET", "HEAD", "OPTIONS", "TRACE"})  # RFC 9110
 def writes_by_method(scope: Scope) -> bool:
     """Whether the request's method may change something."""
     return scope["method"] not in SAFE_METHODS
+
+
+GENERATED_KEY_PREFIX: Final = "synod-retry-"
+"""Starts an `Idempotency-Key` that `Transport` has generated. Only its own retries use it, so it can expire soon."""

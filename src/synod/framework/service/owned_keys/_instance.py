@@ -34,10 +34,12 @@ from synod.client import (
 from synod.framework.service.asgi import App
 from synod.framework.service.peers import PeerClient
 from synod.framework.shards import Instance, KeyRules, Ownership, Stalls
+from synod.framework.state import StateOptions, open_store
 
 from ._instance_options import SESSION_TIMEOUT_MS_MAX, internal_ports_of, session_timeout_of
 from ._internal_port import InternalPort
 from ._probe import probe
+from ._stateful import StatefulApp
 from ._supervisor import supervisor
 from ._workers import report_sibling_workers, server_of_worker
 
@@ -78,6 +80,7 @@ class LocalInstance:
         weight: the share of the keys, relative to other instances.
         session_timeout_ms: None uses `SYNOD_SESSION_TIMEOUT_MS`, else `SESSION_MS`.
         internal_ports: a range such as "7200-7210"; None uses `SYNOD_INTERNAL_PORTS`, else any free port.
+        state: where the state of its keys is kept; None if they have none.
 
     Raises:
         UserError: the session timeout or the range of ports is not valid.
@@ -95,6 +98,7 @@ class LocalInstance:
         weight: float,
         session_timeout_ms: int | None = None,
         internal_ports: str | int | range | None = None,
+        state: StateOptions | None = None,
     ) -> None:
         self.name = f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}"
         self.peer_client = PeerClient()
@@ -107,6 +111,9 @@ class LocalInstance:
         self._weight = weight
         self._session_timeout_ms = session_timeout_of(session_timeout_ms)
         self._internal_ports = internal_ports_of(internal_ports)
+        self._state_options = state
+        self.stateful: StatefulApp | None = None
+        """Runs requests with their state, if the service has any."""
         self._cell: Cell | None = None
         self._port: InternalPort | None = None
         self._ownership: Ownership | None = None
@@ -155,6 +162,7 @@ class LocalInstance:
             ownership = self._ownership = make(count=DEVELOPMENT_SHARDS) if is_disposable else make()
             await check_environment(cell, ownership.directory.path, f"the service {self.service}")
             await ownership.agree()
+            await self._open_state(cell)
             host = self._host or os.environ.get(HOST, "")
             if not host:
                 host = await asyncio.to_thread(_own_address, (*parse_hosts(cell.session.address), *cell.hosts))
@@ -173,6 +181,19 @@ class LocalInstance:
             await self.stop()
             raise
         self._has_started = True
+
+    async def _open_state(self, cell: Cell) -> None:
+        options = self._state_options
+        if options is None:
+            return
+        store = await open_store(options, cell, self.service)
+        self.stateful = StatefulApp(self.service, store, cell.session_timeout_ms / 1000)
+        if options.url is None and not is_cell_named(self._hosts):
+            _log.warning(
+                "%s keeps its state in a temporary cell, so the state is lost when the service stops. To keep it, "
+                "start a cell with `synod up`, and set SYNOD_CELL.",
+                self.service,
+            )
 
     def _others(self) -> list[LocalInstance]:
         """Return the other instances of this service in this process, as tests have them."""
@@ -238,6 +259,8 @@ class LocalInstance:
             return True
         if self.loop is None or not self.loop.is_closed():
             return False
+        if self.stateful is not None:  # every request uses the store, whose connections belong to that loop
+            return True
         return self._cell is None or self._cell.lease_deadline <= self._cell.now() or self._has_other_cell
 
     @property
@@ -296,6 +319,8 @@ class LocalInstance:
         if port is not None:
             await port.close(0.0)
         await self.peer_client.aclose()
+        if self.stateful is not None:
+            await self.stateful.store.close()
         cell, self._cell = self._cell, None
         if cell is not None:
             with contextlib.suppress(SynodError):

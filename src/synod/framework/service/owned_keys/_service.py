@@ -14,8 +14,9 @@ keys, and `_lifecycle` starts and stops the instance.
 
 from __future__ import annotations
 
-from asyncio import CancelledError
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+import json
+from asyncio import AbstractEventLoop, CancelledError
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from types import TracebackType
@@ -43,6 +44,7 @@ from synod.framework.service.peers import FORWARD_HEADER, ORIGINAL_PATH
 from synod.framework.service.routes import Creates, Keyed, Mark
 from synod.framework.service.transport import service_path
 from synod.framework.shards import RUN_S, WAIT_S, Busy, KeyTooLong
+from synod.framework.state import Store, options_of, without_state
 
 from ._finalizer import ResponseFinalizer
 from ._functions import FUNCTIONS_PREFIX, KeyedFunction, call_in
@@ -55,6 +57,7 @@ from ._middleware_deadline import DEADLINE_IN_SCOPE, MiddlewareDeadline
 from ._probe import READY_PATH
 from ._response_guard import with_connection_close
 from ._service_keys import RouteKey, ServiceKeys
+from ._stateful import on_loop
 from ._unprotected import UnprotectedWrites, run_without_key
 
 P = ParamSpec("P")
@@ -102,8 +105,11 @@ class Service:
         cell: The addresses of the cell. By default they come from `SYNOD_CELL` or your client config file. If no cell
             is configured, the service logs a warning and uses an in-process cell, which does not protect you against
             writes in other processes.
-        fenced: Set this to `True` if every request makes all of its writes inside `synod.fenced(connection)`, with the
-            request's own key. Writes then continue while the cell is unreachable, failover is faster, and a write
+        state: Where the data of `synod.state()` is kept: `True` for the cell, or a URL such as
+            `"postgresql://host/shop"`. By default, the service has no state. All instances must use the same store.
+        state_ttl_s: How many seconds after its last change a key's state is deleted. By default, it is kept forever.
+        fenced: Set this to `True` if every request makes all of its writes to `synod.state()` or inside
+            `synod.fenced(connection)`, with the request's own key. Writes then continue while the cell is unreachable, failover is faster, and a write
             with an `Idempotency-Key` is retried if its instance fails. Checking `synod.current_run().token` yourself
             is not enough, because the retry would be applied twice. All instances must use the same value.
         strict: Whether to reject a write with 500 if it has no key and is not declared with `synod.unkeyed()`. By
@@ -132,6 +138,8 @@ class Service:
         key: str | tuple[str, ...] | list[str] = (),
         keys: Mapping[str, Mark] | None = None,
         cell: str | None = None,
+        state: bool | str = False,
+        state_ttl_s: float | None = None,
         fenced: bool = False,
         strict: bool = False,
         host: str | None = None,
@@ -152,6 +160,7 @@ class Service:
         self._keys = ServiceKeys(name, self._app, [key] if isinstance(key, str) else key, keys or {})
         self._unprotected = UnprotectedWrites(name, is_strict=strict)
         self._max_body_bytes = checked_limit(max_body_bytes)
+        self._state_options = options_of(state, state_ttl_s)
         self._new_instance = partial(
             LocalInstance,
             hosts=cell,
@@ -160,6 +169,7 @@ class Service:
             weight=weight,
             session_timeout_ms=session_timeout_of(session_timeout_ms),
             internal_ports=internal_ports_of(internal_ports),
+            state=self._state_options,
         )
         self._drain_s = arguments.seconds_or_none(drain_s, "drain_s")
         self._lifecycle = InstanceLifecycle(name, self._make_instance, drain_s=DRAIN_S)
@@ -229,6 +239,70 @@ class Service:
             UserError: The service has no keys, or its keys contradict each other.
         """
         return self._keys.report()
+
+    # -- state ----------------------------------------------------------------------------------------
+
+    async def state_of(self, key: str) -> dict[str, Any]:
+        """Read the state of any key. The result includes every write that was acknowledged before this call.
+
+        Example:
+            ```python
+            item = await app.state_of("/items/sku-17")
+            ```
+
+        Args:
+            key: A key of this service, as `synod routes` shows it, with its parameters filled in.
+
+        Returns:
+            A copy of the state, which is `{}` if the key has none. Changing the copy has no effect.
+
+        Raises:
+            UserError: The service has no state or has not started, or none of its writes has such a key.
+            NotApplied: The store did not respond.
+        """
+        loop, store = await self._store()
+        canonical = self._keys.reads.canonical(key) if isinstance(key, str) else None
+        if canonical is None:
+            raise UserError(f"{key!r} is not a key of the service {self.name}. `synod routes` lists its keys.")
+        state: dict[str, Any] = json.loads(await on_loop(loop, store.read(canonical)))
+        return state
+
+    async def states(self) -> AsyncIterator[tuple[str, dict[str, Any]]]:
+        """Read all keys that have state, in no particular order.
+
+        This is not a snapshot: a key that changes meanwhile appears with its old or its new state.
+
+        Example:
+            ```python
+            stock = {key: item["stock"] async for key, item in app.states()}
+            ```
+
+        Yields:
+            Each key with a copy of its state.
+
+        Raises:
+            UserError: The service has no state, or has not started.
+            NotApplied: The store did not respond.
+        """
+        loop, store = await self._store()
+        pages = store.pages()
+
+        async def next_page() -> list[tuple[str, bytes]] | None:
+            return await anext(pages, None)
+
+        while (page := await on_loop(loop, next_page())) is not None:
+            for key, state in page:
+                yield key, json.loads(state)
+
+    async def _store(self) -> tuple[AbstractEventLoop, Store]:
+        if self._state_options is None:
+            raise UserError(f"the service {self.name} has no state. Pass state=True to synod.Service.")
+        instance = await self._started()
+        if instance.is_stranded:
+            instance = await self._lifecycle.start()
+        assert instance.loop is not None
+        assert instance.stateful is not None
+        return instance.loop, instance.stateful.store
 
     # -- the wrapped application ----------------------------------------------------------------------
 
@@ -435,15 +509,35 @@ class Service:
 
     async def request(self, scope: Scope, body: bytes, send: Send) -> None:
         """Serve a call of a keyed function from this process, on any event loop."""
+        instance = await self._started()
+        await call_in(instance, partial(self._serve, scope, send=send, is_internal=False), body)
+
+    async def _started(self) -> LocalInstance:
+        """Return this instance, and wait for it if the application's lifespan is still starting."""
         if self._instance is None and self._startup is not None:
             await self._startup.wait()
         instance = self._instance
         if instance is None or instance.loop is None:
             raise UserError(
-                f"the service {self.name} has not started, so the function was not called. Start the service with "
+                f"the service {self.name} has not started, so nothing was called or read. Start the service with "
                 "`async with`, or run it in a server."
             )
-        await call_in(instance, partial(self._serve, scope, send=send, is_internal=False), body)
+        return instance
+
+    async def _read_with_state(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Run a request that holds no key. A read of a resource gets the state of the resource's key."""
+        key = None
+        if scope["method"] in ("GET", "HEAD"):
+            key = self._keys.reads.of_request(scope["path"], scope.get("root_path", ""))
+        if key is None:
+            with without_state():
+                await self._app(scope, receive, send)
+            return
+        instance = self._lifecycle.instance
+        if instance is None or instance.is_stranded:
+            instance = await self._lifecycle.joined()
+        assert instance.stateful is not None
+        await instance.stateful.read(key, self._app, scope, receive, send)
 
     async def _serve(self, scope: Scope, receive: Receive, send: Send, *, is_internal: bool) -> None:
         """Find the key of a request. Run a request without a key directly, and any other as a `KeyedWrite`."""
@@ -469,7 +563,8 @@ class Service:
                 respond = without_applied_header(send)
                 if mark is None and writes_by_method(scope):
                     respond = self._unprotected.watch(scope, None if rule is None else rule.route, respond)
-                await run_without_key(self._app, scope, receive, respond)
+                app = self._app if self._state_options is None else self._read_with_state
+                await run_without_key(app, scope, receive, respond)
                 return
             instance = self._lifecycle.instance
             if instance is None or instance.is_stranded:
@@ -483,6 +578,8 @@ class Service:
             ):  # the caller could not know the owner
                 scope["headers"] = [*scope["headers"], (FORWARD_HEADER, b"yes")]
             app = self._keys.functions if path.startswith(FUNCTIONS_PREFIX) else self._app
+            if (stateful := instance.stateful) is not None:
+                app = partial(stateful.share if mark.busy == "share" else stateful.write, app)
             await KeyedWrite(
                 instance,
                 app,

@@ -5,6 +5,7 @@ from __future__ import annotations
 import logging
 import secrets
 from collections.abc import Iterable, Mapping
+from functools import cached_property
 from typing import Final, Literal, NamedTuple
 
 from synod.base import UserError
@@ -16,6 +17,7 @@ from synod.framework.service.routes import (
     Keyed,
     KeyTable,
     Mark,
+    ReadKeys,
     RouteRule,
     Unkeyed,
     declared,
@@ -96,6 +98,11 @@ class ServiceKeys:
                 _log.warning("%s: one resource may have two keys: %s", self._service, warning)
             describe_all(table.rules)
         return self.table
+
+    @cached_property
+    def reads(self) -> ReadKeys:
+        """The keys whose state reads see. Using this decides the keys."""
+        return ReadKeys(self.decide())
 
     @property
     def longest_run_s(self) -> float | None:

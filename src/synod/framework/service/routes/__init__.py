@@ -15,6 +15,7 @@ from ._decorators import Creates, Keyed, Mark, Unkeyed, creates, options_of, unk
 from ._key_plan import Declarations, declared, is_write
 from ._key_table import KeyTable
 from ._openapi import describe, describe_all
+from ._read_keys import ReadKeys
 from ._route import WEBSOCKET, Route, RouteRule
 
 __all__ = [
@@ -24,6 +25,7 @@ __all__ = [
     "KeyTable",
     "Keyed",
     "Mark",
+    "ReadKeys",
     "Route",
     "RouteRule",
     "Unkeyed",

@@ -161,11 +161,18 @@ class KeyTable:
     def _by_route(self, method: str, path: str) -> Found | None:
         for rule in self._by_method.get(method, ()):
             if (found := rule.route.regex.match(path)) is not None:
-                values = found.groupdict()
-                for name, spell in self._spellers.get(rule.route, {}).items():
-                    values[name] = spell(values[name])
-                return rule, _checked(_SLASHES.sub("/", paths.fill(rule.key, values)).rstrip("/")), False
+                return rule, self.key_of(rule, found.groupdict()), False
         return None
+
+    def key_of(self, rule: RouteRule, values: dict[str, str]) -> str:
+        """Return a rule's key for these values of its parameters, in their canonical spelling.
+
+        Raises:
+            KeyTooLong: the key is longer than `KEY_BYTES_MAX`.
+        """
+        for name, spell in self._spellers.get(rule.route, {}).items():
+            values[name] = spell(values[name])
+        return _checked(_SLASHES.sub("/", paths.fill(rule.key, values)).rstrip("/"))
 
     def _exemption(self, path: str) -> Found | None:
         """Return the rule that exempts a path and everything below it."""

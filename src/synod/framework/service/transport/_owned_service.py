@@ -23,7 +23,7 @@ from urllib.parse import unquote
 from synod.base import NoAuth, NoNode
 from synod.client import Cell
 from synod.framework.balance import Balancer, Endpoint, Lease, NoEndpoint, Outcome, View
-from synod.framework.service.asgi import APPLIED_HEADER, SAFE_METHODS, UNAPPLIED, lazy_timeout
+from synod.framework.service.asgi import APPLIED_HEADER, GENERATED_KEY_PREFIX, SAFE_METHODS, UNAPPLIED, lazy_timeout
 from synod.framework.service.peers import (
     CONNECT_S,
     FORWARD_HEADER,
@@ -253,7 +253,7 @@ class _OutgoingRequest:
             if not body and length is None:
                 body = None
             if needs_id:
-                headers.append((b"idempotency-key", secrets.token_hex(16).encode()))
+                headers.append((b"idempotency-key", (GENERATED_KEY_PREFIX + secrets.token_hex(16)).encode()))
         else:
             body = request.stream
             headers.append((FORWARD_HEADER, b"yes"))

@@ -1,0 +1,261 @@
+"""Runs a request with its key's state: loads it before the application, and saves it before the response is sent.
+
+    response of a write                     saved                                 stored for a retry
+    --------------------------------------  ------------------------------------  -----------------------------
+    status below 400, body of up to 4 KiB   before its first byte                 the response
+    status below 400, larger or streamed    before its first byte, and its last   that the request was applied
+    status 400 or above, or an exception    nothing                               nothing
+
+`Run.save` saves earlier. Start with `StatefulApp.write`, then `_SavingResponse.send`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Coroutine
+from typing import Any, Final, TypeVar
+
+from synod.base import NoAuth, OutcomeUnknown, QuotaExceeded, SynodError, UserError
+from synod.framework.service.asgi import GENERATED_KEY_PREFIX, App, Message, Problem, Receive, Scope, Send
+from synod.framework.shards import Run, current_run
+from synod.framework.state import KeyState, RequestId, Store
+
+from . import _stored_response as stored
+
+_log = logging.getLogger("synod.state")
+
+T = TypeVar("T")
+
+RETRY_S: Final = 30.0
+"""How long after a failed instance's session has expired `Transport` may still retry a write."""
+
+_START: Final = "http.response.start"
+_BODY: Final = "http.response.body"
+
+
+class StatefulApp:
+    """Calls an application with the state of each request's key.
+
+    Args:
+        service: the name of the service.
+        store: its state.
+        session_timeout_s: of the instance.
+    """
+
+    def __init__(self, service: str, store: Store, session_timeout_s: float) -> None:
+        self.store = store
+        self._service = service
+        self._retry_window_s = session_timeout_s + RETRY_S
+        self._has_warned = False
+
+    async def write(self, app: App, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve a request that holds its key.
+
+        Raises:
+            Problem: the state could not be loaded or saved, or the request is a retry without a stored response.
+        """
+        run = current_run()
+        request, fingerprint = None, ""
+        if run.idempotency_key is not None:
+            is_generated = run.idempotency_key.startswith(GENERATED_KEY_PREFIX)
+            request = RequestId(run.idempotency_key, self._retry_window_s if is_generated else None)
+            fingerprint = stored.fingerprint_of(run.fingerprint or "", scope)
+        try:
+            entry = await self.store.load(run.key, run, request)
+        except SynodError as error:  # an earlier attempt is not this attempt's concern: see `KeyedWrite.run`
+            raise self._problem_of(error, is_applied=False) from None
+        if entry.response is not None:
+            run.blocks += 1
+            await stored.replay(entry.response, fingerprint, send)
+            return
+        state = KeyState(run.key, entry)
+        response = _SavingResponse(state, send, run, fingerprint)
+        run.saver = response.save_now
+        try:
+            await self._call(app, scope, receive, response)
+        finally:
+            run.saver = None
+            run.blocks += state.is_used  # with `fenced=True`, state counts as a checked write
+        if response.is_saved and not self._has_warned and state.is_changed:
+            self._has_warned = True
+            _log.warning(
+                "%s: the state of %s was changed after the response to %s %s, so that change was not saved. Change "
+                "state in the handler, not in a background task or after the `yield` of a dependency.",
+                self._service,
+                run.key,
+                scope["method"],
+                scope["path"],
+            )
+
+    async def read(self, key: str, app: App, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve a request that does not hold a key exclusively. It gets a copy of the state.
+
+        Raises:
+            Problem: the state could not be read, or the application changed it.
+        """
+        try:
+            state = KeyState(key, await self.store.read(key))
+        except SynodError as error:
+            raise self._problem_of(error, is_applied=False) from None
+        await self._call(app, scope, receive, _SavingResponse(state, send, None, ""))
+
+    async def share(self, app: App, scope: Scope, receive: Receive, send: Send) -> None:
+        """Serve a request with `busy="share"`. Another request may be writing to its key, so it cannot save."""
+        run = current_run()
+        run.blocks += 1
+        await self.read(run.key, app, scope, receive, send)
+
+    async def _call(self, app: App, scope: Scope, receive: Receive, response: _SavingResponse) -> None:
+        """Call the application, and turn a failed save into the service's own response, whatever the framework did."""
+        state = response.state
+        try:
+            with state.as_current():
+                await app(scope, receive, response.send)
+        except Exception:
+            if state.failure is None or response.is_begun:
+                raise
+        if state.failure is not None and not response.is_begun:
+            raise self._problem_of(state.failure, is_applied=response.has_applied) from None
+        if response.is_aborted and state.failure is not None:
+            raise state.failure  # the server then closes the connection, so the caller sees an incomplete response
+
+    def _problem_of(self, error: SynodError, *, is_applied: bool) -> Problem:
+        if isinstance(error, OutcomeUnknown):
+            return Problem(502, str(error), applied=True)
+        detail = f"{error} An earlier part of this request was saved." if is_applied else str(error)
+        if isinstance(error, QuotaExceeded):
+            return Problem(507, detail, applied=is_applied)
+        if isinstance(error, UserError | NoAuth):
+            _log.error("%s: %s", self._service, error)
+            return Problem(500, detail, applied=is_applied)
+        return Problem(503, detail, applied=is_applied, retry_after_s=1)
+
+
+class _SavingResponse:
+    """Wraps the server's `send`, and holds a response back until its state is saved.
+
+    Args:
+        state: of the request.
+        send: receives the response.
+        run: the request's hold on its key; None for a read, for which saving only checks that nothing has changed.
+        fingerprint: of a request with an `Idempotency-Key`, else empty.
+    """
+
+    __slots__ = (
+        "_fingerprint",
+        "_held",
+        "_is_sized",
+        "_loop",
+        "_run",
+        "_send",
+        "_status",
+        "is_aborted",
+        "is_begun",
+        "is_saved",
+        "state",
+    )
+
+    def __init__(self, state: KeyState, send: Send, run: Run | None, fingerprint: str) -> None:
+        self.state = state
+        self.is_begun = False
+        """Whether a part of the response has been passed on."""
+        self.is_aborted = False
+        """Whether the rest of the response is dropped, because a save has failed."""
+        self.is_saved = False
+        """Whether the save at the end of the response has succeeded."""
+        self._send = send
+        self._run = run
+        self._fingerprint = fingerprint
+        self._loop = asyncio.get_running_loop()
+        self._held: list[Message] = []
+        self._status = 0
+        self._is_sized = False
+
+    @property
+    def has_applied(self) -> bool:
+        """Whether the request has saved state, or has written to a database."""
+        return self.state.is_saved or (self._run is not None and self._run.has_written)
+
+    async def save_now(self) -> None:
+        """Save the state before the response is complete. A retry must not apply these changes again."""
+        await on_loop(self._loop, self._save(None))
+
+    async def send(self, message: Message) -> None:
+        """Take a message from the application.
+
+        Raises:
+            SynodError: the state was not saved. That stops the application before its stream or its background tasks.
+        """
+        if self.is_aborted:
+            return
+        kind = message["type"]
+        is_last = kind == _BODY and not message.get("more_body")
+        if self.is_begun or (kind != _START and not self._held):
+            if is_last and self._run is not None and self._status < 400 and not self._run.loss:
+                await self._save_or_abort(None, is_last=True)
+            await self._send(message)
+            return
+        self._held.append(message)
+        if kind == _START and self._waits_for_body(message):
+            return
+        if kind == _BODY and not is_last and self._is_sized:  # middleware turns small responses into streams
+            return
+        held, self._held = self._held, []
+        if self._status == 500 and self.state.failure is not None:  # the framework's response to `Run.save`'s error
+            self.is_aborted = True
+            return
+        whole = held if is_last else None
+        if self._status < 400:
+            await self._save_or_abort(whole, is_last=is_last)
+        elif whole is not None and self._fingerprint and self.state.is_saved:
+            await self._store_error(whole)
+        self.is_begun = True
+        for one in held:
+            await self._send(one)
+
+    def _waits_for_body(self, start: Message) -> bool:
+        """Return whether the body may be small enough to be stored. Without a length, its first part decides."""
+        self._status = start["status"]
+        for name, value in start.get("headers", ()):
+            lower = name.lower()
+            if lower == b"content-length":
+                self._is_sized = value.isdigit() and int(value) <= stored.BODY_BYTES_MAX
+                return self._is_sized
+            if lower == b"content-type" and value.startswith(b"text/event-stream"):
+                return False  # its first event may take long
+        return True
+
+    async def _save_or_abort(self, whole: list[Message] | None, *, is_last: bool) -> None:
+        try:
+            await self._save(whole)
+        except SynodError:
+            self.is_aborted = True
+            raise
+        self.is_saved = is_last and self._run is not None
+
+    async def _save(self, whole: list[Message] | None) -> None:
+        """Save the state. The first save of a request with an `Idempotency-Key` also records that it was applied."""
+        record = None
+        if self._fingerprint and whole is not None:
+            record = self._record_of(whole)
+        elif self._fingerprint and not self.state.is_saved:
+            record = stored.without_response(self._fingerprint)
+        await self.state.save(record)
+
+    async def _store_error(self, whole: list[Message]) -> None:
+        """Store an error response that follows `Run.save`, so that a retry gets it too. Later changes are not saved."""
+        try:
+            await self.state.save(self._record_of(whole), with_changes=False)
+        except SynodError as error:
+            _log.info("a retry will get 409 instead of this request's response: %s", error)
+
+    def _record_of(self, whole: list[Message]) -> bytes:
+        return stored.record_of(self._fingerprint, whole[0], b"".join([part.get("body", b"") for part in whole[1:]]))
+
+
+async def on_loop(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
+    """Run a coroutine on the instance's event loop. A `def` handler may be calling through `asyncio.run`."""
+    if loop is asyncio.get_running_loop():
+        return await work
+    return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, loop))

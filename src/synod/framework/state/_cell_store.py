@@ -1,0 +1,389 @@
+"""State in the cell.
+
+A write loads its key with one read, and saves it with one transaction:
+
+    check    the znode by which the request holds its key (the fence)
+    set      the key's znode, at the version that was loaded; or create it, or delete it
+    create   the stored response, if the request has an idempotency key
+
+The saved writes of a key form one sequence, in which each write has read the one before it. The argument needs no clock.
+The fence is an ephemeral, sequential znode, so its name never comes back. If it exists when the transaction is applied,
+it has existed since before the load, and no other process can have held the key in between.
+
+The version alone would not be enough: a key that is deleted and created again starts at version 0 again. The version
+serves another purpose. When the response to a transaction is lost, the same transaction is sent again, and the version
+lets at most one attempt succeed. If the later attempt is rejected, the random id in the znode tells whose write is there.
+
+Start with `_CellEntry.save`. `_layout` describes the znodes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import secrets
+from collections.abc import AsyncIterator
+from typing import Final
+
+from synod.base import (
+    BadVersion,
+    LockLost,
+    NoAuth,
+    NodeExists,
+    NoNode,
+    NotApplied,
+    OutcomeUnknown,
+    QuotaExceeded,
+    SynodError,
+    Unimplemented,
+    UserError,
+)
+from synod.client import Cell, Unavailable
+from synod.wire import CREATE_TTL, Change, Check, Create, Delete, SetData
+
+from ._layout import BUCKETS, ID_DIGITS, Layout, StateValue
+from ._quotas import COUNT_DEFAULT, KEY_BYTES_DEFAULT, RESPONSE_BYTES_DEFAULT, WARNING_PERCENT, Quotas
+from ._reaper import GRACE_S, ResponseReaper
+from ._store import EMPTY, RESPONSE_KEPT_S, Holder, RequestId
+
+_log = logging.getLogger("synod.state")
+
+REQUEST_S: Final = 3.0
+"""Maximum wait for one response of the cell: longer than an election, and shorter than the lease of an instance."""
+
+SAVE_ATTEMPTS: Final = 3
+"""How often a transaction is sent while its outcome is unknown."""
+
+_REAP_S: Final = 1.0
+_REAPS_PER_QUOTA_CHECK: Final = 30
+_READS_MAX: Final = 100
+"""Maximum number of keys in a page, which are read concurrently."""
+
+Found = tuple[bytes, int] | None
+"""The value and the version of a znode, or None if it does not exist."""
+
+
+class CellStore:
+    """The states of one service or system, in the cell. Call `open` first.
+
+    Args:
+        cell: a started client.
+        name: of the service, or `system:NAMESPACE`.
+        ttl_s: how long after its last change a key is deleted; None keeps it.
+    """
+
+    def __init__(self, cell: Cell, name: str, ttl_s: float | None = None) -> None:
+        self.cell = cell
+        self.layout = Layout(name)
+        self.quotas = Quotas(cell)
+        self.reaper = ResponseReaper(cell)
+        self.ttl_ms = None if ttl_s is None else round(ttl_s * 1000)
+        self.can_expire = True
+        """Whether the server has znodes with a time to live."""
+        self._maintenance: asyncio.Task[None] | None = None
+
+    async def open(self) -> None:
+        """Create what is missing in the cell, and start the background work.
+
+        Raises:
+            UserError: keys should expire, but the server cannot do that.
+            SynodError: the cell did not respond.
+        """
+        await self.prepare()
+        await self._check_expiry()
+        self._maintenance = self.cell.run_in_background(self._maintain())
+
+    async def close(self) -> None:
+        """Stop the background work."""
+        if self._maintenance is not None:
+            self._maintenance.cancel()
+
+    async def prepare(self) -> None:
+        """Create the directories and their quotas, unless they exist."""
+        layout = self.layout
+        await self.cell.ensure_path(layout.root)
+        existing = await self.cell.children(layout.root)
+        for directory, size_max in (
+            (layout.keys, KEY_BYTES_DEFAULT),
+            (layout.answers, RESPONSE_BYTES_DEFAULT),
+            (
+                layout.retries,
+                None,
+            ),  # the rate of requests limits these, and they must not displace a caller's responses
+        ):
+            if directory.rpartition("/")[2] not in existing:
+                with contextlib.suppress(NodeExists):
+                    await self.cell.multi([Create(directory), *(Create(f"{directory}/{one}") for one in BUCKETS)])
+            if size_max is not None:
+                await self._ensure_quota(directory, size_max)
+
+    async def _ensure_quota(self, directory: str, size_max: int) -> None:
+        try:
+            if await self.quotas.usage(directory) is None:
+                await self.quotas.create(directory, entries_max=COUNT_DEFAULT, size_max=size_max)
+        except Unavailable:
+            raise
+        except NotApplied as error:
+            _log.warning(
+                "%s has no quota, so it can fill the memory of the replicas: %s. Have an operator run `synod state %s "
+                "--limit-keys N`.",
+                directory,
+                error,
+                self.layout.name,
+            )
+
+    async def _check_expiry(self) -> None:
+        try:
+            with contextlib.suppress(NodeExists):
+                await self.cell.create(f"{self.layout.root}/can-expire", b"", ttl_ms=round(GRACE_S * 1000))
+        except Unimplemented:
+            cure = "Start ZooKeeper with extendedTypesEnabled=true, or finish the upgrade of a synod cell."
+            if self.ttl_ms is not None:
+                raise UserError(
+                    f"state_ttl_s needs znodes with a time to live, which the server lacks. {cure}"
+                ) from None
+            self.can_expire = False
+            _log.warning(
+                "the server has no znodes with a time to live, so the responses that an instance of %s has stored "
+                "remain below %s when it stops. %s",
+                self.layout.name,
+                self.layout.root,
+                cure,
+            )
+
+    async def _maintain(self) -> None:
+        """Delete expired responses, and warn once whenever a quota becomes almost full."""
+        full: set[str] = set()
+        while True:
+            for directory in (self.layout.keys, self.layout.answers):
+                percent, used = await self.fullness(directory)
+                if percent < WARNING_PERCENT:
+                    full.discard(directory)
+                elif directory not in full:
+                    full.add(directory)
+                    _log.warning(
+                        "the state of %s is almost full: it has %s. At the limit, writes fail. Raise the limit: see "
+                        "`synod state --help`.",
+                        self.layout.name,
+                        used,
+                    )
+            for _ in range(_REAPS_PER_QUOTA_CHECK):
+                await asyncio.sleep(_REAP_S)
+                await self.reaper.reap()
+
+    async def fullness(self, directory: str) -> tuple[float, str]:
+        """Return how full a directory is, in percent and in words; 0 if that is unknown."""
+        what = "keys" if directory == self.layout.keys else "stored responses"
+        try:
+            usage = await self.quotas.usage(directory)
+        except SynodError:
+            usage = None
+        return (0.0, f"too many {what}") if usage is None else usage.fullest(what)
+
+    async def read(self, key: str) -> bytes:
+        """Return the current state of a key."""
+        path = self.layout.key_path(key)
+        [found] = await self._get_all(key, [path], sync=True)
+        return EMPTY if found is None else StateValue.of(path, found[0]).state
+
+    async def load(self, key: str, holder: Holder, request: RequestId | None) -> _CellEntry:
+        """Load a key for a write."""
+        paths = [self.layout.key_path(key)]
+        if request is not None:
+            # In this order: a transaction between the two reads is either found, or fails the version check.
+            paths.append(self.layout.response_path(key, request))
+        # This session has acquired the key after all earlier writes to it, so every replica shows it those writes.
+        found = await self._get_all(key, paths, sync=self.cell.is_apache_zookeeper)
+        return _CellEntry(self, key, holder, request, paths, found)
+
+    async def pages(self) -> AsyncIterator[list[tuple[str, bytes]]]:
+        """Yield all keys with their states."""
+        await self.cell.sync()
+        directories = [f"{self.layout.keys}/{bucket}" for bucket in BUCKETS]
+        for first in range(0, len(directories), _READS_MAX // 4):
+            some = directories[first : first + _READS_MAX // 4]
+            listed = await asyncio.gather(*map(self.cell.children, some))
+            paths = [f"{one}/{name}" for one, names in zip(some, listed, strict=True) for name in sorted(names)]
+            for start in range(0, len(paths), _READS_MAX):
+                page = paths[start : start + _READS_MAX]
+                found = await self._get_all(self.layout.name, page, sync=False)
+                yield [
+                    (Layout.key_of(path.rpartition("/")[2]), StateValue.of(path, one[0]).state)
+                    for path, one in zip(page, found, strict=True)
+                    if one is not None
+                ]
+
+    async def _get_all(self, key: str, paths: list[str], *, sync: bool) -> list[Found]:
+        """Read znodes in one round trip. With `sync`, even a server that serves stale reads returns current values."""
+        try:
+            if len(paths) == 1 and not sync:
+                return [await self.get(paths[0])]
+            first = [self.cell.sync(timeout=REQUEST_S)] if sync else []
+            return (await asyncio.gather(*first, *map(self.get, paths)))[len(first) :]
+        except (UserError, NoAuth):
+            raise
+        except SynodError as error:
+            raise Unavailable(
+                f"the state of {key} could not be read, because the cell is not responding. Nothing was changed. "
+                f"Try again later. ({error})"
+            ) from error
+
+    async def get(self, path: str) -> Found:
+        """Read one znode."""
+        try:
+            data, stat = await self.cell.get(path, timeout=REQUEST_S)
+        except NoNode:
+            return None
+        return data, stat.version
+
+
+class _CellEntry:
+    """A key as one write has loaded it, with the versions that its transaction expects."""
+
+    __slots__ = (
+        "_holder",
+        "_key",
+        "_paths",
+        "_request",
+        "_response_version",
+        "_store",
+        "_ttl_ms",
+        "_version",
+        "response",
+        "state",
+    )
+
+    def __init__(
+        self,
+        store: CellStore,
+        key: str,
+        holder: Holder,
+        request: RequestId | None,
+        paths: list[str],
+        found: list[Found],
+    ) -> None:
+        self._store = store
+        self._key = key
+        self._holder = holder
+        self._request = request
+        self._paths = paths
+        self.state = EMPTY
+        self._version: int | None = None
+        self._ttl_ms: int | None = None
+        if found[0] is not None:
+            _, self._ttl_ms, self.state = StateValue.of(paths[0], found[0][0])
+            self._version = found[0][1]
+        self.response = None if request is None or found[1] is None else found[1][0][ID_DIGITS:]
+        self._response_version: int | None = None
+
+    async def save(self, state: bytes | None, response: bytes | None) -> None:
+        """Store the state and the response in one transaction."""
+        write = secrets.token_hex(ID_DIGITS // 2).encode()
+        changes = [] if state is None else self._state_changes(write, state)
+        if response is not None:
+            changes.append(self._response_change(write + response))
+        await self._commit(changes)
+        if state is not None:
+            self._version = _version_after(changes[-1 if response is None else -2])
+            self._ttl_ms = self._store.ttl_ms
+        if response is not None:
+            if self._response_version is None:
+                self._store.reaper.add(self._paths[1], self._response_kept_s)
+            self._response_version = _version_after(changes[-1])
+
+    def _state_changes(self, write: bytes, state: bytes) -> list[Change]:
+        path, version, ttl_ms = self._paths[0], self._version, self._store.ttl_ms
+        value = StateValue(write, ttl_ms, state).encoded()
+        if version is None:
+            return [_create(path, value, ttl_ms)]
+        if state == EMPTY:
+            return [Delete(path, version)]
+        if ttl_ms != self._ttl_ms:  # a znode keeps the time to live that it was created with
+            return [Delete(path, version), _create(path, value, ttl_ms)]
+        return [SetData(path, value, version)]
+
+    def _response_change(self, value: bytes) -> Change:
+        if self._response_version is not None:
+            return SetData(self._paths[1], value, self._response_version)
+        ttl_ms = round((self._response_kept_s + GRACE_S) * 1000) if self._store.can_expire else None
+        return _create(self._paths[1], value, ttl_ms)
+
+    @property
+    def _response_kept_s(self) -> float:
+        assert self._request is not None, "only a request with an idempotency key stores a response"
+        return self._request.retry_window_s or RESPONSE_KEPT_S
+
+    async def _commit(self, changes: list[Change]) -> None:
+        """Send a transaction until its outcome is known."""
+        is_uncertain = False
+        for _ in range(SAVE_ATTEMPTS):
+            try:
+                await self._store.cell.multi([Check(self._holder.fence()), *changes], timeout=REQUEST_S)
+            except (LockLost, NotApplied) as error:
+                if not is_uncertain:
+                    raise await self._explained(error, changes) from error
+                if isinstance(error, Unavailable):
+                    continue
+                if await self._was_applied(changes[-1]):
+                    return
+                break
+            except OutcomeUnknown:
+                is_uncertain = True
+            else:
+                return
+        raise OutcomeUnknown(
+            f"the cell did not confirm whether the state of {self._key} was saved. Retry the request with the same "
+            "Idempotency-Key, or read the key to find out."
+        )
+
+    async def _was_applied(self, last: Change) -> bool:
+        """Return whether it is certain that an earlier attempt of a transaction has succeeded."""
+        try:
+            found = await self._store.get(last.path)
+            if isinstance(last, Create | SetData):
+                return found is not None and found[0] == last.data  # the value contains this transaction's random id
+            return found is None and await self._is_held()  # no other process can have deleted it
+        except SynodError:
+            return False
+
+    async def _is_held(self) -> bool:
+        try:
+            return await self._store.get(self._holder.fence()) is not None
+        except LockLost:
+            return False
+
+    async def _explained(self, error: SynodError, changes: list[Change]) -> NotApplied:
+        """Return the error for a transaction that was certainly not applied, in terms of the key."""
+        store, key = self._store, self._key
+        if isinstance(error, QuotaExceeded):
+            directories = [one for one in (store.layout.keys, store.layout.answers) if _writes_below(one, changes)]
+            _, used = max([await store.fullness(directory) for directory in directories])
+            return QuotaExceeded(
+                f"the state of {store.layout.name} is full: it has {used}. Nothing was saved. Delete keys that you no "
+                "longer need, or raise the limit: see `synod state --help`."
+            )
+        if not isinstance(error, LockLost | NoNode | NodeExists | BadVersion):
+            kind = UserError if isinstance(error, UserError) else NotApplied
+            return kind(f"the state of {key} could not be saved: {error}")
+        with contextlib.suppress(SynodError):
+            if await self._is_held():
+                await store.prepare()  # an operator may have deleted all state
+                return NotApplied(
+                    f"the state of {key} expired or was replaced while this request ran. Nothing was saved. Retry the "
+                    "request."
+                )
+        return NotApplied(f"another process has taken over {key}. Nothing was saved. Retry the request.")
+
+
+def _create(path: str, value: bytes, ttl_ms: int | None) -> Create:
+    return Create(path, value) if ttl_ms is None else Create(path, value, flags=CREATE_TTL, ttl_ms=ttl_ms)
+
+
+def _version_after(change: Change) -> int | None:
+    """Return the version of a znode after a change; None if it was deleted."""
+    return change.version + 1 if isinstance(change, SetData) else 0 if isinstance(change, Create) else None
+
+
+def _writes_below(directory: str, changes: list[Change]) -> bool:
+    return any(change.path.startswith(f"{directory}/") for change in changes)

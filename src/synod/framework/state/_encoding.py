@@ -1,0 +1,64 @@
+"""Encodes a state as JSON, and rejects one that would not come back as it was saved."""
+
+from __future__ import annotations
+
+import json
+import math
+from typing import Any, Final
+
+from synod.base import UserError
+
+STATE_BYTES_MAX: Final = 65_536
+"""Maximum size of one encoded state. Every write sends all of it, and 60 KB cost almost three times as much as a counter."""
+
+_DEPTH_MAX: Final = 100
+"""Where the search for an invalid value gives up, which also ends it in a state that contains itself."""
+
+to_text: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":")).encode
+"""Return compact JSON, without checking the size or the types of the keys."""
+
+
+def encode(key: str, state: dict[str, Any]) -> bytes:
+    """Return the bytes to store for a state.
+
+    Raises:
+        UserError: the state is too large, or is not JSON.
+    """
+    try:
+        text = to_text(state)
+        encoded = text.encode()
+        # The encoder silently turns the key 1 into "1", which the next request would not find. Tuples may become lists.
+        fault = None if len(encoded) > STATE_BYTES_MAX or json.loads(text) == state else _fault_in(state, "", 0)
+    except (TypeError, ValueError, RecursionError) as error:
+        fault = _fault_in(state, "", 0) or str(error)
+    if fault is not None:
+        raise UserError(
+            f"the state of {key} is not JSON: {fault}. Nothing was saved. Use only dicts with string keys, lists, "
+            "strings, finite numbers, booleans and None."
+        )
+    if len(encoded) > STATE_BYTES_MAX:
+        raise UserError(
+            f"the state of {key} has {len(encoded):,} bytes, and the limit is {STATE_BYTES_MAX:,}. Nothing was saved. "
+            "Keep large data in a database or an object store."
+        )
+    return encoded
+
+
+def _fault_in(value: object, place: str, depth: int) -> str | None:
+    """Describe the first part of a value that JSON cannot represent, such as `["due"] is a datetime`."""
+    if depth > _DEPTH_MAX:
+        return f"{place[:60]}... contains itself or is nested too deeply"
+    if isinstance(value, dict):
+        for name in value:
+            if not isinstance(name, str):
+                return f"{place or 'it'} has the key {name!r:.60}, which is not a string"
+        parts = [(f"{place}[{json.dumps(name)}]", part) for name, part in value.items()]
+    elif isinstance(value, list | tuple):
+        parts = [(f"{place}[{index}]", part) for index, part in enumerate(value)]
+    elif isinstance(value, float) and not math.isfinite(value):
+        return f"{place} is {value}"
+    elif value is None or isinstance(value, str | int | float):
+        return None
+    else:
+        return f"{place} is of type {type(value).__name__}"
+    return next(filter(None, (_fault_in(part, inner, depth + 1) for inner, part in parts)), None)

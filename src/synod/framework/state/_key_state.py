@@ -1,0 +1,172 @@
+"""The state of one key during one request, and `synod.state()`, which returns it to the handler."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from contextvars import ContextVar
+from typing import Any, Final
+
+from synod.base import OutcomeUnknown, SynodError, UserError
+from synod.framework.shards import Run, is_creation_key, run_if_any
+
+from ._encoding import encode, to_text
+from ._store import Entry
+
+_current: Final[ContextVar[tuple[KeyState | None, Run | None]]] = ContextVar("synod_state", default=(None, None))
+"""The current state, and the run in which it was set. A function of another service may be called in this context."""
+
+
+class KeyState:
+    """One request's copy of a key's state.
+
+    Args:
+        key: the key.
+        loaded: the entry for a write, or only the encoded state for a read.
+
+    Attributes:
+        is_saved: whether this request has stored anything.
+        failure: why the latest `save` failed. Frameworks respond to the exception and may not pass it on.
+    """
+
+    __slots__ = ("_data", "_entry", "_saving", "_stored", "failure", "is_saved", "key")
+
+    def __init__(self, key: str, loaded: Entry | bytes) -> None:
+        self.key = key
+        self.is_saved = False
+        self.failure: SynodError | None = None
+        self._entry = None if isinstance(loaded, bytes) else loaded
+        self._stored = loaded if isinstance(loaded, bytes) else loaded.state
+        self._data: dict[str, Any] | None = None
+        self._saving = asyncio.Lock()
+
+    @property
+    def data(self) -> dict[str, Any]:
+        """The dict that the handler reads and changes."""
+        if self._data is None:
+            self._data = json.loads(self._stored)
+        return self._data
+
+    @property
+    def is_used(self) -> bool:
+        """Whether the handler has asked for the state."""
+        return self._data is not None
+
+    @property
+    def is_changed(self) -> bool:
+        """Whether the dict differs from what is stored."""
+        if self._data is None:
+            return False
+        try:
+            return to_text(self._data).encode() != self._stored and self._data != json.loads(self._stored)
+        except (TypeError, ValueError, RecursionError):
+            return True
+
+    def check_unchanged(self) -> None:
+        """Raise `UserError` if a request that cannot save has changed its copy."""
+        if self.is_changed:
+            raise UserError(
+                f"a read changed the state of {self.key}. Nothing was saved. Change state only in a write that holds "
+                "the key. To build a response from it, change a copy: copy.deepcopy(synod.state())."
+            )
+
+    async def save(self, response: bytes | None = None, *, with_changes: bool = True) -> None:
+        """Store the state if it has changed, together with a response if one is given.
+
+        Args:
+            response: for a retry of the request.
+            with_changes: False stores only the response.
+
+        Raises:
+            UserError: the state is invalid, or this is a read and it has changed.
+            NotApplied: nothing was saved.
+            OutcomeUnknown: this save or an earlier one may have been applied.
+        """
+        async with self._saving:
+            if isinstance(self.failure, OutcomeUnknown):  # the stored version is unknown
+                raise self.failure
+            try:
+                await self._save(response, with_changes=with_changes)
+            except SynodError as error:
+                self.failure = error
+                raise
+            except asyncio.CancelledError:
+                self.failure = OutcomeUnknown(f"saving the state of {self.key} was canceled. It may have been saved.")
+                raise
+            self.failure = None
+
+    async def _save(self, response: bytes | None, *, with_changes: bool) -> None:
+        if self._entry is None:
+            self.check_unchanged()
+            return
+        encoded = self._stored if self._data is None or not with_changes else encode(self.key, self._data)
+        changed = None if encoded == self._stored else encoded
+        if changed is not None or response is not None:
+            await self._entry.save(changed, response)
+            self._stored, self.is_saved = encoded, True
+
+    def as_current(self) -> _Current:
+        """Make this the state of the body of a `with`, and of the tasks and threads that the body starts."""
+        return _Current(self)
+
+
+class _Current:
+    """The context manager of `KeyState.as_current`. Every request uses it, and a generator would be slower."""
+
+    __slots__ = ("_before", "_state")
+
+    def __init__(self, current: KeyState | None) -> None:
+        self._state = current
+
+    def __enter__(self) -> None:
+        self._before = _current.set((self._state, run_if_any()))
+
+    def __exit__(self, kind: object, error: object, trace: object) -> None:
+        _current.reset(self._before)
+
+
+def without_state() -> _Current:
+    """Give the body of a `with` no state: a server may start a request in the context of an earlier request."""
+    return _Current(None)
+
+
+def state() -> dict[str, Any]:
+    """Return the stored data of the current request's key. It is `{}` for a new key.
+
+    In a write, change the dict in place. The changes are saved before the response is sent, unless the status is 400 or
+    higher or the handler raises. An empty dict deletes the key. In a read, the dict is up to date at every instance,
+    and changing it is an error.
+
+    The state is loaded before your handler starts, so this works in `async def` and `def` handlers alike.
+
+    Example:
+        ```python
+        @api.post("/items/{sku}")
+        def restock(sku: str, count: int):
+            item = synod.state()
+            item["stock"] = item.get("stock", 0) + count
+            return item
+
+
+        app = synod.Service("shop", api, key="/items/{sku}", state=True)
+        ```
+
+    Returns:
+        A dict that may hold JSON data of up to 64 KiB. Every call in one request returns the same dict.
+
+    Raises:
+        UserError: The calling code is not handling a request with a key, or its service or system has no `state=`.
+    """
+    current, run = _current.get()
+    if current is None or run is not run_if_any():
+        raise UserError(
+            "this code has no state. Pass state=True to synod.Service or DistributedSystem, and call synod.state() in "
+            "a request whose path has a key, such as key='/items/{sku}'. Elsewhere, read a key with "
+            "`await app.state_of(key)`."
+        )
+    if is_creation_key(current.key):
+        raise UserError(
+            "a route with @synod.creates() has no state, because no later request has its key. Store the new resource "
+            "by calling a function with @app.writes(key=...), or create it with a PUT to its own path."
+        )
+    return current.data

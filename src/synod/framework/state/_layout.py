@@ -1,0 +1,92 @@
+"""The znodes that hold the state of one service or system, and the format of their values.
+
+    /state/NAME/keys/XX/KEY      {"write":"ID","state":{...}}, with "ttl_ms" before "state" if the znode expires
+    /state/NAME/answers/XX/HASH  ID and the stored response to a request with the caller's `Idempotency-Key`
+    /state/NAME/retries/XX/HASH  the same for an idempotency key that synod's client generated
+
+KEY is percent-encoded. XX is one of 256 buckets, so that no list of children gets long. ID is 16 random hex digits that
+identify the transaction. These names are stored, so they must never change.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from typing import Final, NamedTuple
+from urllib.parse import quote, unquote
+
+import xxhash
+
+from synod.base import STATE_PATH, UserError
+
+from ._store import RequestId
+
+BUCKETS: Final = tuple(f"{number:02x}" for number in range(256))
+ID_DIGITS: Final = 16
+
+_START: Final = b'{"write":"'
+_TTL: Final = b',"ttl_ms":'
+_STATE: Final = b',"state":'
+
+
+class Layout:
+    """The paths of one service's state.
+
+    Args:
+        name: of the service, or `system:NAMESPACE` for a `DistributedSystem`.
+    """
+
+    def __init__(self, name: str) -> None:
+        self.name = name
+        self.root = f"{STATE_PATH}/{name}"
+        self.keys = f"{self.root}/keys"
+        self.answers = f"{self.root}/answers"
+        self.retries = f"{self.root}/retries"
+
+    def key_path(self, key: str) -> str:
+        """Return the znode of a key's state."""
+        encoded = key.encode("utf-8", "surrogatepass")
+        name = quote(encoded, safe="")
+        if not name.strip("."):  # "", "." and ".." are no names of znodes
+            name = f"={name}"
+        return f"{self.keys}/{BUCKETS[xxhash.xxh32_intdigest(encoded) % len(BUCKETS)]}/{name}"
+
+    @staticmethod
+    def key_of(znode_name: str) -> str:
+        """Return the key that a child of a bucket stands for."""
+        return unquote(znode_name.removeprefix("="), errors="surrogatepass")
+
+    def response_path(self, key: str, request: RequestId) -> str:
+        """Return the znode of a request's stored response."""
+        both = f"{len(key)}:{key}{request.idempotency_key}".encode("utf-8", "surrogatepass")
+        digest = hashlib.blake2b(both, digest_size=16).hexdigest()
+        return f"{self.answers if request.retry_window_s is None else self.retries}/{digest[:2]}/{digest[2:]}"
+
+
+class StateValue(NamedTuple):
+    """The value of a key's znode."""
+
+    write: bytes
+    ttl_ms: int | None
+    state: bytes
+
+    def encoded(self) -> bytes:
+        """Return the value as JSON."""
+        ttl = b"" if self.ttl_ms is None else b"%s%d" % (_TTL, self.ttl_ms)
+        return b'%s%s"%s%s%s}' % (_START, self.write, ttl, _STATE, self.state)
+
+    @classmethod
+    def of(cls, path: str, data: bytes) -> StateValue:
+        """Split a value without parsing the state in it.
+
+        Raises:
+            UserError: something else has written the znode.
+        """
+        head, found, rest = data.partition(_STATE + b"{")
+        write, _, ttl = head.removeprefix(_START).partition(b'"')
+        ttl = ttl.removeprefix(_TTL)
+        if not (found and head.startswith(_START) and rest.endswith(b"}}") and (ttl.isdigit() or not ttl)):
+            raise UserError(
+                f"the znode {path} was not written by synod. Nothing was changed. Delete it, and change state only "
+                "through the service or with `synod state --import`."
+            )
+        return cls(write, int(ttl) if ttl else None, b"{" + rest[:-1])

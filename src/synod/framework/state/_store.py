@@ -1,0 +1,89 @@
+"""The interface between a request's state and the place where it is kept. A store deals only in encoded bytes."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from typing import Final, NamedTuple, Protocol
+
+EMPTY: Final = b"{}"
+"""The state of a key that is not stored. Saving it deletes the key."""
+
+RESPONSE_KEPT_S: Final = 600.0
+"""How long the response to a request with an `Idempotency-Key` is kept. A later retry is applied again."""
+
+
+class Holder(Protocol):
+    """The exclusive hold that a write has on its key: a `Run`, or the lock of a `DistributedSystem`."""
+
+    def fence(self) -> str:
+        """Return the path of a znode that exists only while no other process can have held the key since this hold began.
+
+        Raises:
+            LockLost: there is no such znode any more.
+        """
+        ...
+
+
+class RequestId(NamedTuple):
+    """Identifies the attempts of one request to one key.
+
+    Attributes:
+        idempotency_key: the same in each attempt.
+        retry_window_s: None if the caller chose the idempotency key. For a key that synod's own client generated, the
+            time within which that client can retry.
+    """
+
+    idempotency_key: str
+    retry_window_s: float | None = None
+
+
+class Entry(Protocol):
+    """A key as one write has loaded it.
+
+    Attributes:
+        state: the key's state at the time of loading.
+        response: what an earlier attempt of the request has stored, or None.
+    """
+
+    state: bytes
+    response: bytes | None
+
+    async def save(self, state: bytes | None, response: bytes | None) -> None:
+        """Store the state and the response atomically, unless another write has changed the key. None keeps either.
+
+        This may be called again after it has succeeded or raised `NotApplied`.
+
+        Raises:
+            QuotaExceeded: the store is full.
+            NotApplied: nothing was saved for another reason.
+            OutcomeUnknown: both were saved, or neither.
+        """
+        ...
+
+
+class Store(Protocol):
+    """The states of one service or system. It belongs to the event loop that opened it."""
+
+    async def read(self, key: str) -> bytes:
+        """Return the state of a key. The result includes every write that was acknowledged before this call.
+
+        Raises:
+            NotApplied: the store did not respond.
+        """
+        ...
+
+    async def load(self, key: str, holder: Holder, request: RequestId | None) -> Entry:
+        """Load a key for a write.
+
+        Raises:
+            NotApplied: the store did not respond.
+        """
+        ...
+
+    def pages(self) -> AsyncIterator[list[tuple[str, bytes]]]:
+        """Yield all keys with their states, some at a time. This is not a snapshot."""
+        ...
+
+    async def close(self) -> None:
+        """Release the store's connections and tasks."""
+        ...

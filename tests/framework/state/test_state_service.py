@@ -1,0 +1,243 @@
+"""`synod.state()` in a FastAPI application, as people write them."""
+
+import asyncio
+import datetime as dt
+import logging
+import os
+import subprocess
+import sys
+import uuid
+from pathlib import Path
+
+import pytest
+from fastapi import APIRouter, BackgroundTasks, FastAPI, HTTPException
+from fastapi.responses import StreamingResponse
+from starlette.testclient import TestClient
+
+import synod
+
+
+def shop(*, middleware=False, **options):
+    api = FastAPI()
+    api.state.calls = []
+
+    @api.post("/items/{sku}")
+    def change(sku: str, count: int):
+        api.state.calls.append(sku)
+        item = synod.state()
+        item["stock"] = item.get("stock", 0) + count
+        if item["stock"] < 0:
+            raise HTTPException(409, "sold out")
+        return item
+
+    @api.delete("/items/{sku}", status_code=204)
+    async def delete(sku: str):
+        synod.state().clear()
+
+    @api.get("/items/{sku}")
+    def show(sku: str):
+        return synod.state()
+
+    @api.get("/items/{sku}/touched")
+    def touch(sku: str):
+        synod.state()["seen"] = True
+
+    @api.post("/items/{sku}/store/{kind}")
+    def store(sku: str, kind: str, tasks: BackgroundTasks):
+        values = {"date": dt.date(2027, 1, 1), "large": "x" * 70_000, "key": {1: 2}, "nan": float("nan")}
+        synod.state().update(stock=99, bad=[values[kind]])
+        tasks.add_task(api.state.calls.append, "mail")
+
+    @api.post("/items/{sku}/later")
+    def later(sku: str, tasks: BackgroundTasks):
+        tasks.add_task(synod.state().update, stock=99)
+
+    @api.post("/items/{sku}/login")
+    def login(sku: str):
+        item = synod.state()
+        item["failures"] = item.get("failures", 0) + 1
+        asyncio.run(synod.current_run().save())
+        item["unsaved"] = True
+        raise HTTPException(401)
+
+    @api.post("/items/{sku}/stream")
+    async def stream(sku: str):
+        async def parts():
+            for number in range(3):
+                synod.state()["parts"] = number + 1
+                yield "part\n"
+
+        return StreamingResponse(parts())
+
+    if middleware:
+
+        @api.middleware("http")
+        async def passes_on(request, call_next):
+            return await call_next(request)
+
+    return synod.Service("shop", api, key="/items/{sku}", state=True, **options)
+
+
+@pytest.fixture(params=[False, True], ids=["plain", "middleware"])
+def client(request, synod_cell):
+    with TestClient(shop(middleware=request.param)) as client:
+        yield client
+
+
+def test_a_write_is_saved_and_a_rejected_one_is_not(client):
+    assert client.get("/items/a").json() == {}
+    assert client.post("/items/a?count=5").json() == {"stock": 5}
+    assert client.post("/items/a?count=-9").status_code == 409
+    assert client.post("/items/a?count=-2").json() == {"stock": 3}
+    assert client.get("/items/a").json() == {"stock": 3}
+    assert client.get("/items/b").json() == {}
+
+
+def test_an_empty_dict_deletes_the_key(client):
+    async def keys():
+        return {key: state async for key, state in client.app.states()}
+
+    for sku in ("a", "b", "...", "苹果 %2"):
+        client.post(f"/items/{sku.replace('%', '%25')}?count=1")
+    assert client.delete("/items/a").status_code == 204
+    assert asyncio.run(keys()) == {f"/items/{sku}": {"stock": 1} for sku in ("b", "...", "苹果 %2")}
+
+
+def test_a_retry_gets_the_stored_response_and_does_not_run(client):
+    headers = {"Idempotency-Key": "one", "Authorization": "Bearer ann"}
+    first, again = (client.post("/items/a?count=5", headers=headers) for _ in range(2))
+    assert first.json() == again.json() == {"stock": 5}
+    assert again.headers["content-type"] == "application/json"
+    assert (first.headers.get("idempotent-replayed"), again.headers["idempotent-replayed"]) == (None, "true")
+    assert client.post("/items/a?count=6", headers=headers).status_code == 422
+    assert client.post("/items/a?count=5", headers=headers | {"Authorization": "Bearer bob"}).status_code == 422
+    assert client.app.state.calls == ["a"]
+
+
+@pytest.mark.parametrize(
+    ("kind", "why"),
+    [
+        ("date", '["bad"][0] is of type date'),
+        ("large", "and the limit is 65,536"),
+        ("key", '["bad"][0] has the key 1'),
+        ("nan", '["bad"][0] is nan'),
+    ],
+)
+def test_invalid_state_is_rejected_whole(client, kind, why):
+    client.post("/items/a?count=1")
+    response = client.post(f"/items/a/store/{kind}")
+    assert (response.status_code, response.json()["applied"]) == (500, "no")
+    assert why in response.json()["detail"]
+    assert client.get("/items/a").json() == {"stock": 1}
+
+
+@pytest.mark.usefixtures("synod_cell")
+def test_background_tasks_do_not_run_after_a_failed_save():
+    with TestClient(shop()) as client:
+        assert client.post("/items/a/store/date").status_code == 500
+        assert client.app.state.calls == []
+
+
+def test_a_read_that_changes_its_copy_fails(client):
+    response = client.get("/items/a/touched")
+    assert response.status_code == 500
+    assert "a read changed the state of /items/a" in response.json()["detail"]
+
+
+@pytest.mark.usefixtures("synod_cell")
+def test_changes_of_background_tasks_are_dropped_with_one_warning(caplog):
+    with TestClient(shop()) as client, caplog.at_level(logging.WARNING):
+        for _ in range(2):
+            assert client.post("/items/a/later").status_code == 200
+        assert client.get("/items/a").json() == {}
+    assert caplog.text.count("was changed after the response") == 1
+
+
+def test_an_early_save_survives_an_error_and_is_applied_once(client):
+    for _ in range(2):
+        assert client.post("/items/a/login", headers={"Idempotency-Key": "one"}).status_code == 401
+    assert client.get("/items/a").json() == {"failures": 1}
+
+
+def test_a_stream_is_saved_at_its_end_and_applied_once(client):
+    assert client.post("/items/a/stream", headers={"Idempotency-Key": "one"}).text == 3 * "part\n"
+    assert client.get("/items/a").json() == {"parts": 3}
+    again = client.post("/items/a/stream", headers={"Idempotency-Key": "one"})
+    assert (again.status_code, again.json()["applied"]) == (409, "yes")
+
+
+WITHOUT_LIFESPAN = """
+from starlette.testclient import TestClient
+from test_state_service import shop
+
+client = TestClient(shop())
+print([client.post("/items/a?count=1").json()["stock"] for _ in range(3)], client.get("/items/a").json())
+"""
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_named", [True, False])
+def test_a_test_client_without_a_lifespan_keeps_the_state(is_named, synod_cell):
+    """Each of its requests has a new event loop. It leaves sockets open, so it runs in a process of its own."""
+    environment = {**os.environ, "SYNOD_CELL": synod_cell.hosts}
+    if not is_named:
+        del environment["SYNOD_CELL"]
+    command = [sys.executable, "-c", WITHOUT_LIFESPAN]
+    done = subprocess.run(
+        command, cwd=Path(__file__).parent, env=environment, capture_output=True, text=True, timeout=60
+    )
+    assert done.stdout == "[1, 2, 3] {'stock': 3}\n", done.stderr
+    assert ("the state is lost when the service stops" in done.stderr) != is_named
+
+
+@pytest.mark.usefixtures("synod_cell")
+def test_a_read_finds_the_key_of_the_writes_to_its_resource():
+    """Routers, prefixes, suffixes and the spelling of a typed parameter do not give it another key."""
+    router, api = APIRouter(prefix="/orders"), FastAPI()
+
+    @router.post("/{order_id}/pay")
+    @synod.writes()
+    def pay(order_id: uuid.UUID):
+        synod.state()["paid"] = True
+
+    @router.get("/{id}")
+    @router.get("/{id}/receipt")
+    @router.get("/{id}.json")
+    def show(id: str):  # noqa: A002 -- another name than the write's
+        return synod.state()
+
+    @api.get("/health")
+    def health():
+        with pytest.raises(synod.UserError, match="this code has no state"):
+            synod.state()
+
+    api.include_router(router, prefix="/v1")
+    api.include_router(router, prefix="/v2")
+    order = str(uuid.UUID(int=0xABC))
+    with TestClient(synod.Service("orders", api, state=True)) as client:
+        assert client.post(f"/v2/orders/{order}/pay").status_code == 200
+        for path in (f"/v1/orders/{order}", f"/v2/orders/{order.upper()}/receipt", f"/v2/orders/{order}.json"):
+            assert client.get(path).json() == {"paid": True}, path
+        assert client.get("/health").status_code == 200
+        assert asyncio.run(client.app.state_of(f"/v1/orders/{order.upper()}")) == {"paid": True}
+        with pytest.raises(synod.UserError, match="is not a key"):
+            asyncio.run(client.app.state_of(f"/order/{order}"))
+
+
+@pytest.mark.usefixtures("synod_cell")
+async def test_a_function_saves_when_it_returns():
+    billing = synod.Service("billing", state=True)
+
+    @billing.writes(key="/accounts/{name}")
+    async def add(name: str, cents: int):
+        account = synod.state()
+        account["cents"] = account.get("cents", 0) + cents
+        if account["cents"] < 0:
+            raise ValueError("overdrawn")
+        return account["cents"]
+
+    async with billing:
+        assert sorted(await asyncio.gather(*(add("ann", 1) for _ in range(20)))) == list(range(1, 21))
+        with pytest.raises(synod.service.CallFailed, match="overdrawn"):
+            await add("ann", -21)
+        assert await billing.state_of("/accounts/ann") == {"cents": 20}
