@@ -92,6 +92,7 @@ class CellStore:
         """
         await self.prepare()
         await self._check_expiry()
+        await self._record_ttl()
         self._maintenance = self.cell.run_in_background(self._maintain())
 
     async def close(self) -> None:
@@ -104,14 +105,9 @@ class CellStore:
         layout = self.layout
         await self.cell.ensure_path(layout.root)
         existing = await self.cell.children(layout.root)
-        for directory, size_max in (
-            (layout.keys, KEY_BYTES_DEFAULT),
-            (layout.answers, RESPONSE_BYTES_DEFAULT),
-            (
-                layout.retries,
-                None,
-            ),  # the rate of requests limits these, and they must not displace a caller's responses
-        ):
+        # `retries` has no quota: its entries are short-lived, and must not displace the responses that callers rely on.
+        sizes_max = {layout.keys: KEY_BYTES_DEFAULT, layout.answers: RESPONSE_BYTES_DEFAULT, layout.retries: None}
+        for directory, size_max in sizes_max.items():
             if directory.rpartition("/")[2] not in existing:
                 with contextlib.suppress(NodeExists):
                     await self.cell.multi([Create(directory), *(Create(f"{directory}/{one}") for one in BUCKETS)])
@@ -152,6 +148,22 @@ class CellStore:
                 cure,
             )
 
+    async def _record_ttl(self) -> None:
+        """Warn if `state_ttl_s` has changed, because a znode keeps the time to live that it was created with."""
+        current = b"forever" if self.ttl_ms is None else b"%.13g s" % (self.ttl_ms / 1000)
+        earlier, _ = await self.cell.get(self.layout.root)
+        if earlier == current:
+            return
+        await self.cell.set(self.layout.root, current)
+        if earlier:
+            _log.warning(
+                "state_ttl_s of %s has changed. A key gets the new lifetime (%s) when its state next changes. Until "
+                "then, it keeps the old lifetime (%s). To convert all keys, change each of them once.",
+                self.layout.name,
+                current.decode(),
+                earlier.decode(errors="replace"),
+            )
+
     async def _maintain(self) -> None:
         """Delete expired responses, and warn once whenever a quota becomes almost full."""
         full: set[str] = set()
@@ -163,10 +175,11 @@ class CellStore:
                 elif directory not in full:
                     full.add(directory)
                     _log.warning(
-                        "the state of %s is almost full: it has %s. At the limit, writes fail. Raise the limit: see "
+                        "the state of %s is almost full: it has %s. At the limit, writes fail%s. Raise the limit: see "
                         "`synod state --help`.",
                         self.layout.name,
                         used,
+                        " if ZooKeeper has enforceQuota=true" if self.cell.is_apache_zookeeper else "",
                     )
             for _ in range(_REAPS_PER_QUOTA_CHECK):
                 await asyncio.sleep(_REAP_S)
@@ -357,12 +370,7 @@ class _CellEntry:
         """Return the error for a transaction that was certainly not applied, in terms of the key."""
         store, key = self._store, self._key
         if isinstance(error, QuotaExceeded):
-            directories = [one for one in (store.layout.keys, store.layout.answers) if _writes_below(one, changes)]
-            _, used = max([await store.fullness(directory) for directory in directories])
-            return QuotaExceeded(
-                f"the state of {store.layout.name} is full: it has {used}. Nothing was saved. Delete keys that you no "
-                "longer need, or raise the limit: see `synod state --help`."
-            )
+            return await self._quota_error(error, changes)
         if not isinstance(error, LockLost | NoNode | NodeExists | BadVersion):
             kind = UserError if isinstance(error, UserError) else NotApplied
             return kind(f"the state of {key} could not be saved: {error}")
@@ -374,6 +382,18 @@ class _CellEntry:
                     "request."
                 )
         return NotApplied(f"another process has taken over {key}. Nothing was saved. Retry the request.")
+
+    async def _quota_error(self, error: QuotaExceeded, changes: list[Change]) -> QuotaExceeded:
+        layout = self._store.layout
+        cures = {layout.keys: "Delete keys that you no longer need", layout.answers: "Wait until older ones expire"}
+        found = [(*await self._store.fullness(one), cure) for one, cure in cures.items() if _writes_below(one, changes)]
+        percent, used, cure = max(found, default=(0.0, "", ""))
+        if not percent:  # such as a quota on the chroot
+            return QuotaExceeded(f"the state of {self._key} exceeds a limit of the cell. Nothing was saved. ({error})")
+        return QuotaExceeded(
+            f"the state of {layout.name} is full: it has {used}. Nothing was saved. {cure}, or raise the limit: see "
+            "`synod state --help`."
+        )
 
 
 def _create(path: str, value: bytes, ttl_ms: int | None) -> Create:

@@ -26,14 +26,16 @@ class KeyState:
 
     Attributes:
         is_saved: whether this request has stored anything.
+        is_over: whether the request has ended, so that nothing can be saved any more.
         failure: why the latest `save` failed. Frameworks respond to the exception and may not pass it on.
     """
 
-    __slots__ = ("_data", "_entry", "_saving", "_stored", "failure", "is_saved", "key")
+    __slots__ = ("_data", "_entry", "_saving", "_stored", "failure", "is_over", "is_saved", "key")
 
     def __init__(self, key: str, loaded: Entry | bytes) -> None:
         self.key = key
         self.is_saved = False
+        self.is_over = False
         self.failure: SynodError | None = None
         self._entry = None if isinstance(loaded, bytes) else loaded
         self._stored = loaded if isinstance(loaded, bytes) else loaded.state
@@ -106,7 +108,7 @@ class KeyState:
             self._stored, self.is_saved = encoded, True
 
     def as_current(self) -> _Current:
-        """Make this the state of the body of a `with`, and of the tasks and threads that the body starts."""
+        """Make this the state of the body of a `with`, and of the tasks and threads that it starts, until it ends."""
         return _Current(self)
 
 
@@ -123,6 +125,8 @@ class _Current:
 
     def __exit__(self, kind: object, error: object, trace: object) -> None:
         _current.reset(self._before)
+        if self._state is not None:
+            self._state.is_over = True
 
 
 def without_state() -> _Current:
@@ -155,14 +159,21 @@ def state() -> dict[str, Any]:
         A dict that may hold JSON data of up to 64 KiB. Every call in one request returns the same dict.
 
     Raises:
-        UserError: The calling code is not handling a request with a key, or its service or system has no `state=`.
+        UserError: The calling code is not handling a request with a key, the request has ended, or its service or
+            system has no `state=`.
     """
     current, run = _current.get()
     if current is None or run is not run_if_any():
         raise UserError(
             "this code has no state. Pass state=True to synod.Service or DistributedSystem, and call synod.state() in "
-            "a request whose path has a key, such as key='/items/{sku}'. Elsewhere, read a key with "
-            "`await app.state_of(key)`."
+            "a route that has a key (`synod routes` lists them). Elsewhere, read a key with `await app.state_of(key)`. "
+            "In a test, call the Service itself, with the synod_cell fixture and an ASGI test client: Django's test "
+            "client bypasses it."
+        )
+    if current.is_over:
+        raise UserError(
+            f"the request for {current.key} has ended, so this task or thread has no state. To change the state later, "
+            "call a function with @app.writes(key=...). To read it, use `await app.state_of(key)`."
         )
     if is_creation_key(current.key):
         raise UserError(

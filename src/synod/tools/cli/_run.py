@@ -262,6 +262,7 @@ def _find_cell(
     os.environ[DEVELOPMENT] = "1" if may_pause else ""
     private = local(session_timeout_ms_min=DEVELOPMENT_SESSION_MS) if may_pause else local()
     hosts = stack.enter_context(private).hosts + split_chroot(credentials.named or "local")[1]
+    os.environ["SYNOD_SUPERVISOR_CELL"] = hosts  # a service with state warns that its state is temporary
     if is_chosen or is_reloading:
         log.info("using a private cell at %s, which stops when this command exits", hosts)
     else:

@@ -137,7 +137,8 @@ class KeyedFunction(Generic[P, R]):
             The function's result, after a round trip through JSON.
 
         Raises:
-            NotApplied: The function did not run, for example because the key stayed busy. It is safe to retry.
+            NotApplied: The function did not run, for example because the key stayed busy, or its state was not saved.
+                It is safe to retry.
             OutcomeUnknown: The function may have run, but its instance failed or the function was cancelled.
             CallFailed: The function raised an exception.
             UserError: The service has not started, or an argument is not JSON-serializable.
@@ -219,7 +220,7 @@ class _CallResult:
             raise CallFailed(members["error"], members["text"])
         detail = members.get("detail", f"status {self._status}")
         if members.get("applied") == "no":
-            raise NotApplied(f"{name} was not called: {detail}")
+            raise NotApplied(f"the call of {name} was not applied: {detail}")
         raise OutcomeUnknown(f"{name} may have run partially or completely: {detail}")
 
 

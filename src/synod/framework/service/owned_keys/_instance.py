@@ -62,6 +62,9 @@ LOOPBACK: Final = "127.0.0.1"
 HOST: Final = "SYNOD_HOST"
 """The environment variable with the address at which other instances reach this machine."""
 
+PRIVATE_CELL: Final = "SYNOD_SUPERVISOR_CELL"
+"""The environment variable in which `synod run` names the cell that it has started for its instances."""
+
 _local_instances: Final[weakref.WeakKeyDictionary[LocalInstance, int]] = weakref.WeakKeyDictionary()
 """The instances that are starting or running, each with the id of its process."""
 
@@ -188,11 +191,13 @@ class LocalInstance:
             return
         store = await open_store(options, cell, self.service)
         self.stateful = StatefulApp(self.service, store, cell.session_timeout_ms / 1000)
-        if options.url is None and not is_cell_named(self._hosts):
+        is_supervisors = self._named_cell is not None and self._named_cell == os.environ.get(PRIVATE_CELL)
+        if options.url is None and (cell.is_in_process or is_supervisors):
             _log.warning(
-                "%s keeps its state in a temporary cell, so the state is lost when the service stops. To keep it, "
-                "start a cell with `synod up`, and set SYNOD_CELL.",
+                "%s keeps its state in a temporary cell, so the state is lost when %s. To keep it, start a cell with "
+                "`synod up`, and set SYNOD_CELL.",
                 self.service,
+                "`synod run` exits" if is_supervisors else "the service stops",
             )
 
     def _others(self) -> list[LocalInstance]:
@@ -234,6 +239,8 @@ class LocalInstance:
     def _log_loss(self, stalls: Stalls, state: State) -> None:
         if state == "suspended" and (stall := stalls.explain()):
             _log.warning("%s: the connection to the cell was lost because %s", self.service, stall)
+        elif state == "suspended" and self._state_options is not None and self._state_options.url is None:
+            _log.warning("%s: the cell is not responding. Requests with a key get 503 if this persists.", self.service)
         elif state == "suspended":
             after = "continue too" if self._fenced else "get 503 if this persists"
             _log.warning("%s: the cell is not responding. Reads continue, and writes %s.", self.service, after)

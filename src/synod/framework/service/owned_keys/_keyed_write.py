@@ -67,6 +67,7 @@ from ._idempotency import ids_of
 from ._instance import LocalInstance
 from ._probe import unreachable
 from ._response_guard import ResponseGuard, problem_of
+from ._stateful import REPEAT_ELSEWHERE
 from ._unfenced import warn_unfenced
 
 _log = logging.getLogger("synod.service._write")
@@ -76,9 +77,6 @@ UPLOAD_S: Final = 10.0
 
 _RETRY_S: Final = 0.05
 """Pause between two attempts to reach a key's owner, unless ownership changes sooner."""
-
-_REPEAT_ELSEWHERE: Final = (301, 307, 308)
-"""Redirects that a router sends without calling a handler, such as for a trailing slash."""
 
 
 class KeyedWrite:
@@ -299,7 +297,7 @@ class KeyedWrite:
 
     def _has_written(self, response: ResponseGuard, hold: KeyTurn) -> bool:
         """Whether this request, which has ended, must be assumed to have written to the database."""
-        is_success = response.is_over and response.status < 400 and response.status not in _REPEAT_ELSEWHERE
+        is_success = response.is_over and response.status < 400 and response.status not in REPEAT_ELSEWHERE
         is_exempt = self._keyed.read_only or not writes_by_method(self._scope)
         return is_success and not is_exempt and hold.cancelled is None
 

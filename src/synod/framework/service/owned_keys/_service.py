@@ -109,9 +109,10 @@ class Service:
             `"postgresql://host/shop"`. By default, the service has no state. All instances must use the same store.
         state_ttl_s: How many seconds after its last change a key's state is deleted. By default, it is kept forever.
         fenced: Set this to `True` if every request makes all of its writes to `synod.state()` or inside
-            `synod.fenced(connection)`, with the request's own key. Writes then continue while the cell is unreachable, failover is faster, and a write
-            with an `Idempotency-Key` is retried if its instance fails. Checking `synod.current_run().token` yourself
-            is not enough, because the retry would be applied twice. All instances must use the same value.
+            `synod.fenced(connection)`, with the request's own key. Failover is then faster, and a write with an
+            `Idempotency-Key` is retried if its instance fails. Unless the state is in the cell, writes also continue
+            while the cell is unreachable. Checking `synod.current_run().token` yourself is not enough, because the
+            retry would be applied twice. All instances must use the same value.
         strict: Whether to reject a write with 500 if it has no key and is not declared with `synod.unkeyed()`. By
             default, such a write runs and the service logs a warning.
         host: The address at which other instances reach this machine. The default is `SYNOD_HOST`, or else this
@@ -238,7 +239,7 @@ class Service:
         Raises:
             UserError: The service has no keys, or its keys contradict each other.
         """
-        return self._keys.report()
+        return self._keys.report(has_state=self._state_options is not None)
 
     # -- state ----------------------------------------------------------------------------------------
 
@@ -474,7 +475,8 @@ class Service:
             await self.run_lifespan(self._app, scope, receive, send)
             return
         if scope["type"] != "http":
-            await run_without_key(self._app, scope, receive, send)
+            with without_state():
+                await run_without_key(self._app, scope, receive, send)
             return
         if scope["path"].startswith(FUNCTIONS_PREFIX):
             await Problem(404, "keyed functions can only be called by instances of the service").respond(send)

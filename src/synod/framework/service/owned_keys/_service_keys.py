@@ -53,7 +53,8 @@ class RouteKey(NamedTuple):
         kind: `"writes"` and `"creates"` have a key. `"read"` and `"websocket"` need no key, and `"unkeyed"` is declared
             to need none. `"unprotected"` is a write without a key. `"unknown"` is an application whose routes synod
             cannot read.
-        key: The key template, or `None` unless `kind` is `"writes"`.
+        key: The key template if `kind` is `"writes"`. For a `"read"` in a service with state, the template of the key
+            whose state the route sees. Otherwise `None`.
         options: The route's options, such as `busy` and `run_s`, or `None` if the route has no key.
     """
 
@@ -112,7 +113,7 @@ class ServiceKeys:
         # The default is recognized by its identity, so that an explicit `run_s=60` counts.
         return max((keyed.run_s for keyed in options if keyed is not None and keyed.run_s is not RUN_S), default=None)
 
-    def report(self) -> tuple[list[RouteKey], list[str]]:
+    def report(self, *, has_state: bool) -> tuple[list[RouteKey], list[str]]:
         """Return each route with its key, and the warnings that the service would log at startup.
 
         Raises:
@@ -126,7 +127,8 @@ class ServiceKeys:
             for rule in table.rules
             if rule.route.handler is not None or rule.route.path in functions or (rule.mark and not is_readable)
         )
-        return [_row_of(rule) for rule in rules], self._declarations.warnings(table)
+        reads = ReadKeys(table) if has_state else None
+        return [_row_of(rule, reads) for rule in rules], self._declarations.warnings(table)
 
     def _rules(self) -> tuple[RouteRule, ...]:
         return self.table.rules or self._planned().rules
@@ -170,11 +172,13 @@ class ServiceKeys:
         return key
 
 
-def _row_of(rule: RouteRule) -> RouteKey:
+def _row_of(rule: RouteRule, reads: ReadKeys | None) -> RouteKey:
     route = rule.route
     row = RouteKey(route.method or "*", route.path, "read", rule.key or None, options_of(rule.mark))
     if route.method == WEBSOCKET:
         return row._replace(kind="websocket")
+    if rule.mark is None and reads is not None and route.method in ("GET", "HEAD"):
+        return row._replace(key=reads.template_of(route.path))
     if rule.mark is None:
         return row._replace(kind="unprotected" if is_write(rule) else "read" if route.method else "unknown")
     if isinstance(rule.mark, Unkeyed):

@@ -4,6 +4,7 @@
     --------------------------------------  ------------------------------------  -----------------------------
     status below 400, body of up to 4 KiB   before its first byte                 the response
     status below 400, larger or streamed    before its first byte, and its last   that the request was applied
+    301, 307 or 308, without a change       nothing                               nothing
     status 400 or above, or an exception    nothing                               nothing
 
 `Run.save` saves earlier. Start with `StatefulApp.write`, then `_SavingResponse.send`.
@@ -17,7 +18,7 @@ from collections.abc import Coroutine
 from typing import Any, Final, TypeVar
 
 from synod.base import NoAuth, OutcomeUnknown, QuotaExceeded, SynodError, UserError
-from synod.framework.service.asgi import GENERATED_KEY_PREFIX, App, Message, Problem, Receive, Scope, Send
+from synod.framework.service.asgi import GENERATED_KEY_PREFIX, App, Message, Problem, Receive, Scope, Send, layer_with
 from synod.framework.shards import Run, current_run
 from synod.framework.state import KeyState, RequestId, Store
 
@@ -29,6 +30,9 @@ T = TypeVar("T")
 
 RETRY_S: Final = 30.0
 """How long after a failed instance's session has expired `Transport` may still retry a write."""
+
+REPEAT_ELSEWHERE: Final = (301, 307, 308)
+"""Redirects that a router sends without calling a handler, such as for a trailing slash."""
 
 _START: Final = "http.response.start"
 _BODY: Final = "http.response.body"
@@ -59,7 +63,9 @@ class StatefulApp:
         request, fingerprint = None, ""
         if run.idempotency_key is not None:
             is_generated = run.idempotency_key.startswith(GENERATED_KEY_PREFIX)
-            request = RequestId(run.idempotency_key, self._retry_window_s if is_generated else None)
+            # Routers redirect to add or remove a trailing slash. A retry must get that redirect again, and not 422.
+            suffix = "\n/" if scope["path"].endswith("/") else ""
+            request = RequestId(run.idempotency_key + suffix, self._retry_window_s if is_generated else None)
             fingerprint = stored.fingerprint_of(run.fingerprint or "", scope)
         try:
             entry = await self.store.load(run.key, run, request)
@@ -70,10 +76,10 @@ class StatefulApp:
             await stored.replay(entry.response, fingerprint, send)
             return
         state = KeyState(run.key, entry)
-        response = _SavingResponse(state, send, run, fingerprint)
+        response = _SavingResponse(app, state, send, run, fingerprint)
         run.saver = response.save_now
         try:
-            await self._call(app, scope, receive, response)
+            await self._call(scope, receive, response)
         finally:
             run.saver = None
             run.blocks += state.is_used  # with `fenced=True`, state counts as a checked write
@@ -98,7 +104,7 @@ class StatefulApp:
             state = KeyState(key, await self.store.read(key))
         except SynodError as error:
             raise self._problem_of(error, is_applied=False) from None
-        await self._call(app, scope, receive, _SavingResponse(state, send, None, ""))
+        await self._call(scope, receive, _SavingResponse(app, state, send, None, ""))
 
     async def share(self, app: App, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve a request with `busy="share"`. Another request may be writing to its key, so it cannot save."""
@@ -106,12 +112,12 @@ class StatefulApp:
         run.blocks += 1
         await self.read(run.key, app, scope, receive, send)
 
-    async def _call(self, app: App, scope: Scope, receive: Receive, response: _SavingResponse) -> None:
+    async def _call(self, scope: Scope, receive: Receive, response: _SavingResponse) -> None:
         """Call the application, and turn a failed save into the service's own response, whatever the framework did."""
         state = response.state
         try:
             with state.as_current():
-                await app(scope, receive, response.send)
+                await response.app(scope, receive, response.send)
         except Exception:
             if state.failure is None or response.is_begun:
                 raise
@@ -136,6 +142,7 @@ class _SavingResponse:
     """Wraps the server's `send`, and holds a response back until its state is saved.
 
     Args:
+        app: produces the response.
         state: of the request.
         send: receives the response.
         run: the request's hold on its key; None for a read, for which saving only checks that nothing has changed.
@@ -150,13 +157,15 @@ class _SavingResponse:
         "_run",
         "_send",
         "_status",
+        "app",
         "is_aborted",
         "is_begun",
         "is_saved",
         "state",
     )
 
-    def __init__(self, state: KeyState, send: Send, run: Run | None, fingerprint: str) -> None:
+    def __init__(self, app: App, state: KeyState, send: Send, run: Run | None, fingerprint: str) -> None:
+        self.app = app
         self.state = state
         self.is_begun = False
         """Whether a part of the response has been passed on."""
@@ -189,11 +198,24 @@ class _SavingResponse:
         """
         if self.is_aborted:
             return
+        is_last = message["type"] == _BODY and not message.get("more_body")
+        try:
+            await self._take(message, is_last=is_last)
+        except SynodError:
+            self.is_aborted = True
+            # Django has no background tasks to stop, and an exception would keep it from releasing its connections.
+            if not (is_last and layer_with(self.app, "get_response_async")):
+                raise
+
+    async def _take(self, message: Message, *, is_last: bool) -> None:
         kind = message["type"]
-        is_last = kind == _BODY and not message.get("more_body")
         if self.is_begun or (kind != _START and not self._held):
-            if is_last and self._run is not None and self._status < 400 and not self._run.loss:
-                await self._save_or_abort(None, is_last=True)
+            if is_last and self._status < 400:
+                if self._run is None or not self._run.loss:
+                    await self._save(None)
+                    self.is_saved = self._run is not None
+                elif self.state.is_changed:  # canceled midway: a complete response would claim that this was saved
+                    return
             await self._send(message)
             return
         self._held.append(message)
@@ -206,8 +228,11 @@ class _SavingResponse:
             self.is_aborted = True
             return
         whole = held if is_last else None
+        if self._status in REPEAT_ELSEWHERE and not (self.state.is_saved or self.state.is_changed):
+            self._fingerprint = ""  # the caller sends the same Idempotency-Key to the new path
         if self._status < 400:
-            await self._save_or_abort(whole, is_last=is_last)
+            await self._save(whole)
+            self.is_saved = is_last and self._run is not None
         elif whole is not None and self._fingerprint and self.state.is_saved:
             await self._store_error(whole)
         self.is_begun = True
@@ -224,15 +249,7 @@ class _SavingResponse:
                 return self._is_sized
             if lower == b"content-type" and value.startswith(b"text/event-stream"):
                 return False  # its first event may take long
-        return True
-
-    async def _save_or_abort(self, whole: list[Message] | None, *, is_last: bool) -> None:
-        try:
-            await self._save(whole)
-        except SynodError:
-            self.is_aborted = True
-            raise
-        self.is_saved = is_last and self._run is not None
+        return self._run is not None
 
     async def _save(self, whole: list[Message] | None) -> None:
         """Save the state. The first save of a request with an `Idempotency-Key` also records that it was applied."""

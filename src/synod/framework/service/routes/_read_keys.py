@@ -53,6 +53,13 @@ class ReadKeys:
                 return write[1]
         return self._key_in(self._resources, local)
 
+    def template_of(self, route_path: str) -> str | None:
+        """Return the key of a route's reads in terms of the route's parameters, or None if they have no key."""
+        for values in paths.samples(route_path):
+            if (key := self.of_request(paths.fill(route_path, values))) is not None:
+                return paths.unfill(key, route_path, values)
+        return None
+
     def canonical(self, key: str) -> str | None:
         """Return the spelling that writes use for a key, or None if no write has such a key."""
         found = self._key_in(self._keys, key)

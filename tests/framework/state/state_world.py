@@ -1,0 +1,57 @@
+"""Shared by the tests of state: a small shop, and a client that calls a service in this event loop."""
+
+import contextlib
+
+import httpx2
+from fastapi import FastAPI, HTTPException
+
+import synod
+from client.client_systems import PATIENCE_S
+
+
+def shop_api():
+    api = FastAPI()
+
+    @api.post("/items/{sku}")
+    async def change(sku: str, count: int = 1):
+        item = synod.state()
+        item["stock"] = item.get("stock", 0) + count
+        if item["stock"] < 0:
+            raise HTTPException(409, "sold out")
+        return item
+
+    @api.delete("/items/{sku}", status_code=204)
+    async def delete(sku: str):
+        synod.state().clear()
+
+    @api.get("/items/{sku}")
+    async def show(sku: str):
+        return synod.state()
+
+    @api.get("/health")
+    async def health():
+        return "ok"
+
+    return api
+
+
+def shop(api=None, name="shop", **options):
+    options.setdefault("session_timeout_ms", 20_000)  # a busy machine must not cost it its keys
+    return synod.Service(name, api or shop_api(), key="/items/{sku}", state=True, **options)
+
+
+@contextlib.asynccontextmanager
+async def serving(service, app=None, **options):
+    """Start a service, and yield a client of it, or of the application around it."""
+    transport = httpx2.ASGITransport(app or service, **options)
+    async with service, httpx2.AsyncClient(transport=transport, base_url="http://test", timeout=PATIENCE_S) as client:
+        yield client
+
+
+def once(key="one"):
+    return {"Idempotency-Key": key}
+
+
+def problem(response):
+    """Return the status of one of the service's own errors, and whether the request was applied."""
+    return response.status_code, response.json()["applied"]
