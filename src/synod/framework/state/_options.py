@@ -8,6 +8,10 @@ from synod.base import UserError
 from synod.client import Cell, arguments
 
 from ._cell_store import CellStore
+from ._location import LocatedStore, Locator
+from ._postgres_pool import Database, split_url
+from ._postgres_store import PostgresStore
+from ._postgres_tables import PostgresRows
 from ._store import Store
 
 TTL_S_MIN: Final = 1.0
@@ -28,6 +32,10 @@ class StateOptions(NamedTuple):
     url: str | None
     ttl_s: float | None
 
+    def __repr__(self) -> str:
+        """Omit the credentials in the URL."""
+        return f"StateOptions({'the cell' if self.url is None else split_url(self.url)[0]}, ttl_s={self.ttl_s})"
+
 
 def options_of(state: object, ttl_s: object) -> StateOptions | None:
     """Return the options for these arguments, or None if there is no state.
@@ -45,6 +53,7 @@ def options_of(state: object, ttl_s: object) -> StateOptions | None:
     if state is True:
         return StateOptions(None, seconds)
     if isinstance(state, str) and state.startswith(("postgresql://", "postgres://")):
+        split_url(state)
         return StateOptions(state, seconds)
     # A URL may contain a password, so the message does not repeat it.
     given = "a string that does not start with postgresql://" if isinstance(state, str) else type(state).__name__
@@ -60,10 +69,14 @@ async def open_store(options: StateOptions, cell: Cell, name: str) -> Store:
         name: of the service, or `system:NAMESPACE`.
 
     Raises:
+        UserError: the state is in another store, or `synod state` is changing it.
         SynodError: the store cannot be reached or used.
     """
-    if options.url is not None:
-        raise NotImplementedError
-    store = CellStore(cell, name, options.ttl_s)
-    await store.open()
-    return store
+    store: CellStore | PostgresStore
+    if options.url is None:
+        store = CellStore(cell, name, options.ttl_s)
+    else:
+        store = PostgresStore(PostgresRows(Database(options.url), cell.chroot, name), name, options.ttl_s)
+    located = LocatedStore(store, Locator(cell, name))
+    await located.open()
+    return located

@@ -1,11 +1,13 @@
-"""Keep alembic's `--autogenerate` from dropping the tables of `synod.fenced`."""
+"""Keep alembic's `--autogenerate` from dropping synod's tables."""
 
 from __future__ import annotations
 
 from typing import Final
 
-TABLES: Final = frozenset({"synod_fences", "synod_answers"})
-"""The names of the tables that `synod.fenced` creates in your database."""
+TABLES: Final = frozenset(
+    {"synod_fences", "synod_answers", "synod_state", "synod_state_responses", "synod_state_names"}
+)
+"""The names of the tables that `synod.fenced` and `state="postgresql://..."` create in your database."""
 
 
 def include_name(name: str | None, type_: str, parent_names: object) -> bool:  # noqa: ARG001

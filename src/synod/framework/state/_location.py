@@ -1,0 +1,286 @@
+"""Records in the cell which store holds a service's state, so that no instance starts on missing or stale data.
+
+    /state/NAME/location         JSON: the store, and a command that was interrupted
+    /state/NAME/clients/ID       ephemeral: an instance that uses the state
+    /state/NAME/clients/command  ephemeral: the `synod state` command that is changing it
+
+An instance first creates its znode, and then checks the location. A command creates its znode in a transaction that
+deletes and recreates `clients`, which fails unless that is empty. So an existing location changes only while no instance
+has a session. An instance that gets a new session checks the location again before it uses the state.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+from collections.abc import AsyncIterator
+from typing import Final, NamedTuple
+
+from synod.base import NodeExists, NoNode, NotEmpty, OutcomeUnknown, SynodError, UserError
+from synod.client import Cell, State, Unavailable
+from synod.wire import Check, Create, Delete, SetData
+
+from ._cell_store import REQUEST_S, CellStore
+from ._layout import Layout
+from ._postgres_store import PostgresStore
+from ._postgres_tables import PostgresRows
+from ._store import Entry, Holder, RequestId
+
+CELL: Final = "cell"
+POSTGRESQL: Final = "postgresql"
+
+_COMMAND: Final = "command"
+
+_LEAVE_S: Final = 1.0
+"""Maximum wait for the deletion of a client's znode, which also ends with its session."""
+
+
+class Location(NamedTuple):
+    """Where a state is.
+
+    Attributes:
+        store: `CELL` or `POSTGRESQL`.
+        database: the host and name of the database, for messages.
+        state_id: the state's id in that database, which identifies the database even if its address changes.
+        unfinished: the option of a `synod state` command that has begun to change the state, and has not finished.
+    """
+
+    store: str
+    database: str = ""
+    state_id: str = ""
+    unfinished: str = ""
+
+    def __str__(self) -> str:
+        return "the cell" if self.store == CELL else f"PostgreSQL at {self.database}"
+
+
+class Locator:
+    """Reads and changes the location of one state.
+
+    Args:
+        cell: a started client.
+        name: of the service, or `system:NAMESPACE`.
+    """
+
+    def __init__(self, cell: Cell, name: str) -> None:
+        self.cell = cell
+        self.name = name
+        self._layout = Layout(name)
+        self.path = f"{self._layout.root}/location"
+        self.clients_path = f"{self._layout.root}/clients"
+        self.command_path = f"{self.clients_path}/{_COMMAND}"
+
+    async def read(self) -> Location | None:
+        """Return the location, or None if the cell knows of no such state."""
+        if self.cell.is_apache_zookeeper:
+            await self.cell.sync()
+        try:
+            data, _ = await self.cell.get(self.path)
+        except NoNode:
+            return None
+        try:
+            fields = json.loads(data)
+            return Location(**{name: fields[name] for name in Location._fields if name in fields})
+        except (ValueError, TypeError):
+            raise UserError(f"the znode {self.path} was not written by synod. Restore it from a backup.") from None
+
+    async def clients(self) -> list[str]:
+        """Return the names of the clients' znodes."""
+        try:
+            return await self.cell.children(self.clients_path)
+        except NoNode:
+            return []
+
+    async def instances(self) -> int:
+        """Return the number of instances that use the state."""
+        return len(set(await self.clients()) - {_COMMAND})
+
+    async def settle(self, location: Location) -> Location:
+        """Record the location of a new state, unless another instance was faster. Return what is recorded."""
+        with contextlib.suppress(NodeExists):
+            await self.cell.create(self.path, _encoded(location))
+        return await self.read() or location
+
+    @contextlib.asynccontextmanager
+    async def exclusive(self) -> AsyncIterator[None]:
+        """Keep instances and other commands away from the state.
+
+        Raises:
+            UserError: an instance or another command is running.
+        """
+        await self.cell.ensure_path(self.clients_path)
+        try:
+            await self.cell.multi(
+                [Delete(self.clients_path), Create(self.clients_path), Create(self.command_path, flags=1)]
+            )
+        except NotEmpty:
+            count = await self.instances()
+            who = f"{count} of its instances" if count else "another `synod state` command"
+            raise UserError(
+                f"the state of {self.name} is in use by {who}. Nothing was changed. Stop every process that uses it, "
+                "and try again. A process that was killed counts until its session expires."
+            ) from None
+        session_id = self.cell.session_id
+        try:
+            yield
+        finally:
+            if self.cell.session_id == session_id:
+                await self.leave(self.command_path)
+
+    async def record(self, location: Location | None) -> None:
+        """Replace or remove the location, within `exclusive`."""
+        exists = await self.cell.exists(self.path) is not None
+        if location is not None:
+            change = (SetData if exists else Create)(self.path, _encoded(location))
+            await self.cell.multi([Check(self.command_path), change])
+        elif exists:
+            await self.cell.multi([Check(self.command_path), Delete(self.path)])
+
+    async def leave(self, path: str) -> None:
+        """Delete a client's znode, if that is possible without a long wait."""
+        if self.cell.state == "connected":
+            with contextlib.suppress(SynodError):
+                await self.cell.delete(path, timeout=_LEAVE_S)
+
+    def check_finished(self, location: Location) -> None:
+        """Raise `UserError` if an interrupted command has left the state incomplete."""
+        if location.unfinished:
+            raise UserError(
+                f"`synod state {self.name} {location.unfinished}` was interrupted, so the state may be incomplete. "
+                "Nothing was changed. Run that command again."
+            )
+
+    async def check_database(self, location: Location, rows: PostgresRows) -> None:
+        """Raise `UserError` unless this is the database that holds the state."""
+        if await rows.find_id() != location.state_id:
+            raise UserError(
+                f"the state of {self.name} is in {location}, and the database that was given, {rows.database.address}, "
+                "does not have it. Nothing was changed. Correct the URL, or restore the database from its backup. If "
+                f"the data is lost for good, run `synod state {self.name} --forget-database --yes`."
+            )
+
+
+def _encoded(location: Location) -> bytes:
+    return json.dumps({name: value for name, value in location._asdict().items() if value}).encode()
+
+
+class LocatedStore:
+    """A store that is used only while the cell says that the state is there. Call `open` first.
+
+    Args:
+        store: the store that the application has chosen; not opened yet.
+        locator: of its state.
+    """
+
+    def __init__(self, store: CellStore | PostgresStore, locator: Locator) -> None:
+        self.store = store
+        self._locator = locator
+        self._cell = locator.cell
+        self._client_name = self._cell.draw_name()[:16]
+        self._session_id: int | None = None
+        """The session in which the location was checked."""
+        self._path: str | None = None
+        self._joining = asyncio.Lock()
+
+    async def open(self) -> None:
+        """Check the location, and open the store.
+
+        Raises:
+            UserError: the state is elsewhere, or a command is changing it.
+            SynodError: the cell or the store did not respond.
+        """
+        try:
+            await self._join()
+            await self.store.open()
+        except BaseException:
+            await self.close()
+            raise
+        self._cell.add_listener(self._on_state)
+
+    async def close(self) -> None:
+        """Close the store, and stop counting as one of its instances."""
+        self._cell.remove_listener(self._on_state)
+        await self.store.close()
+        await self._leave()
+
+    async def read(self, key: str) -> bytes:
+        """Return the current state of a key."""
+        state = await self.store.read(key)
+        if self._cell.session_id != self._session_id:  # afterward, because a read can continue in a new session
+            await self._rejoin()
+            return await self.store.read(key)
+        return state
+
+    async def load(self, key: str, holder: Holder, request: RequestId | None) -> Entry:
+        """Load a key for a write."""
+        if self._cell.session_id != self._session_id:
+            await self._rejoin()
+        return await self.store.load(key, holder, request)
+
+    async def pages(self) -> AsyncIterator[list[tuple[str, bytes]]]:
+        """Yield all keys with their states."""
+        await self._rejoin()
+        async for page in self.store.pages():
+            yield page
+
+    async def _on_state(self, state: State) -> None:
+        if state == "connected":
+            with contextlib.suppress(SynodError):  # the next request tries again, and reports the error
+                await self._rejoin()
+
+    async def _rejoin(self) -> None:
+        try:
+            async with asyncio.timeout(REQUEST_S), self._joining:
+                if self._cell.session_id != self._session_id:
+                    await self._join()
+        except (TimeoutError, OutcomeUnknown):
+            raise Unavailable(
+                f"the state of {self._locator.name} could not be read, because the cell is not responding. Nothing "
+                "was changed. Try again later."
+            ) from None
+
+    async def _join(self) -> None:
+        await self._cell.ensure_path(self._locator.clients_path)
+        session_id = self._cell.session_id
+        self._path = f"{self._locator.clients_path}/{self._client_name}-{session_id:x}"
+        with contextlib.suppress(NodeExists):
+            await self._cell.create(self._path, ephemeral=True)
+        try:
+            await self._check()
+        except UserError:
+            await self._leave()
+            raise
+        self._session_id = session_id
+
+    async def _leave(self) -> None:
+        path, self._path = self._path, None
+        if path is not None:
+            await self._locator.leave(path)
+
+    async def _check(self) -> None:
+        locator, store, name = self._locator, self.store, self._locator.name
+        if _COMMAND in await locator.clients():
+            raise UserError(f"`synod state` is changing the state of {name}. Start it when that command has finished.")
+        location = await locator.read() or await locator.settle(await self._first_location())
+        locator.check_finished(location)
+        if isinstance(store, PostgresStore) and location.store == POSTGRESQL:
+            await locator.check_database(location, store.rows)
+            store.state_id = location.state_id
+        elif isinstance(store, PostgresStore):
+            raise UserError(
+                f"the state of {name} is in the cell, but this instance has a database URL in state=. Nothing was "
+                f"changed. Pass state=True, or stop all instances and run `synod state {name} --move-to postgresql "
+                "--database URL`."
+            )
+        elif location.store != CELL:
+            raise UserError(
+                f"the state of {name} is in {location}, but this instance has state=True. Nothing was changed. Pass "
+                f"that database's URL as state=, or stop all instances and run `synod state {name} --move-to cell "
+                "--database URL`."
+            )
+
+    async def _first_location(self) -> Location:
+        if not isinstance(self.store, PostgresStore) or await self._cell.exists(Layout(self._locator.name).keys):
+            return Location(CELL)
+        return Location(POSTGRESQL, self.store.rows.database.address, await self.store.rows.ensure_id())

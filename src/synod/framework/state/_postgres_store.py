@@ -1,0 +1,241 @@
+"""State in PostgreSQL.
+
+A write loads its key with one statement, and saves it with another, which commits by itself:
+
+    compare and set   the key's row, if it still has the `write_id` that was loaded, or is still absent
+    compare and set   the stored response, in the same way
+    fail              and so roll both back, unless each has changed one row and the state has not moved elsewhere
+
+The saved writes of a key form one sequence, in which each write has read the one before it. The argument needs no clock
+and no fencing token. Every save draws a new random id, so a row with the id that was loaded has not changed since, even
+if the key was deleted and created again. A key that was absent, and is absent again, has the same state, `{}`. Either
+way, the state at the commit is the state that the handler saw, so the write takes effect at its commit, whoever owns the
+key by then. Ownership only keeps conflicts rare: of two processes that have loaded the same state, the second gets 503.
+Two attempts of one request cannot both be applied, because both would create its response. A write that changes no
+state is a read, and takes effect at its load. Reads go to the primary, so they see every commit.
+
+A save is never sent twice. A delayed duplicate that expects an absent key could otherwise bring back a key that was
+deleted in the meantime. When the response to a save is lost, the rows are read: its id there proves that it was applied,
+and in every other case the outcome is reported as unknown.
+
+No transaction stays open between two statements, so a paused process holds no row locks. Start with `_PostgresEntry.save`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import secrets
+from collections.abc import AsyncIterator
+from typing import Any, Final
+
+from synod.base import LockLost, NotApplied, OutcomeUnknown, QuotaExceeded, SynodError, UserError
+from synod.client import Unavailable
+
+from ._layout import Layout
+from ._postgres_pool import RejectedStatement
+from ._postgres_tables import IS_LIVE, STORED_AS, TABLE_OF, PostgresRows, as_text, id_of
+from ._rows import KEYS, RESPONSES, Kind
+from ._store import EMPTY, RESPONSE_KEPT_S, Holder, RequestId
+
+_log = logging.getLogger("synod.state")
+
+CLEANUP_S: Final = 30.0
+"""Time between two deletions of expired rows."""
+
+_CONFLICTS: Final = ("22012", "40001", "40P01")
+"""The division by zero with which a save rolls itself back, a serialization failure, and a deadlock."""
+
+_DISK_FULL: Final = "53100"
+
+_IS_HERE: Final = "FROM synod_state_names WHERE name = $1 AND id = $2 AND is_open"
+
+_LOAD: Final = f"""
+    SELECT state.write_id, convert_to(state.value::text, 'UTF8'), response.write_id, response.value
+    FROM (SELECT {_IS_HERE}) AS here
+    LEFT JOIN (SELECT * FROM synod_state WHERE name = $1 AND id = $3 AND {IS_LIVE}) AS state ON true
+    LEFT JOIN (SELECT * FROM synod_state_responses WHERE name = $1 AND id = $4 AND {IS_LIVE}) AS response ON true
+"""
+
+
+class PostgresStore:
+    """The states of one service or system, in PostgreSQL. Set `state_id`, then call `open`.
+
+    Args:
+        rows: its rows.
+        name: of the service, or `system:NAMESPACE`.
+        ttl_s: how long after its last change a key is deleted; None keeps it.
+
+    Attributes:
+        state_id: the id that the database has for this state. Every statement checks it.
+    """
+
+    def __init__(self, rows: PostgresRows, name: str, ttl_s: float | None = None) -> None:
+        self.rows = rows
+        self.ttl_s = ttl_s
+        self.state_id = ""
+        self._layout = Layout(name)
+        self._cleanup: asyncio.Task[None] | None = None
+
+    async def open(self) -> None:
+        """Start the background work."""
+        await self.rows.check_durability()
+        self._cleanup = asyncio.create_task(self._clean_up())
+
+    async def close(self) -> None:
+        """Stop the background work, and close the connections."""
+        if self._cleanup is not None:
+            self._cleanup.cancel()
+        self.rows.database.close()
+
+    async def _clean_up(self) -> None:
+        while True:
+            await asyncio.sleep(CLEANUP_S)
+            try:
+                await self.rows.delete_expired()
+            except SynodError as error:
+                _log.warning("the expired state of %s could not be deleted yet: %s", self._layout.name, error)
+
+    async def read(self, key: str) -> bytes:
+        """Return the current state of a key."""
+        state: bytes | None = (await self.fetch(key, None))[1]
+        return state or EMPTY
+
+    async def load(self, key: str, holder: Holder, request: RequestId | None) -> _PostgresEntry:
+        """Load a key for a write."""
+        response_key, kept_s = None, RESPONSE_KEPT_S
+        if request is not None:
+            response_key = self._layout.response_path(key, request).removeprefix(f"{self._layout.root}/")
+            kept_s = request.retry_window_s or kept_s
+        return _PostgresEntry(self, key, holder, response_key, kept_s, await self.fetch(key, response_key))
+
+    async def pages(self) -> AsyncIterator[list[tuple[str, bytes]]]:
+        """Yield all keys with their states."""
+        async for page in self.rows.pages(KEYS):
+            yield [(row.key, row.value) for row in page]
+        await self.fetch("all keys", None)  # fails if the list is incomplete because the state has moved
+
+    async def fetch(self, key: str, response_key: str | None) -> Any:  # noqa: ANN401 -- asyncpg has no annotations
+        """Return the write id and the value of a key, then those of a response, all from one snapshot."""
+        response_id = None if response_key is None else id_of(response_key)
+        try:
+            found = await self.rows.database.read(_LOAD, self.rows.name, self.state_id, id_of(key), response_id)
+        except UserError:
+            raise
+        except NotApplied as error:
+            raise Unavailable(
+                f"the state of {key} could not be read. Nothing was changed. Try again later. ({error})"
+            ) from None
+        if not found:
+            raise UserError(
+                f"the state of {self._layout.name} was moved or deleted while this instance was running. Nothing was "
+                f"changed. Run `synod state {self._layout.name}` to see where it is, and restart the instance."
+            )
+        return found[0]
+
+
+class _Save:
+    """Builds the statement of one save. Its text depends only on the kinds of its changes, so it is prepared once."""
+
+    def __init__(self, store: PostgresStore, write_id: bytes) -> None:
+        self.values: list[object] = [store.rows.name, store.state_id]
+        self._write_id = write_id
+        self._changes: list[str] = []
+
+    def _bind(self, value: object) -> str:
+        self.values.append(value)
+        return f"${len(self.values)}"
+
+    def change(self, kind: Kind, key: str, expected: bytes | None, value: bytes | None, ttl_s: float | None) -> None:
+        """Set a row, or delete it if `value` is None, provided that it has the expected write id or is absent."""
+        table, row_id = TABLE_OF[kind], self._bind(id_of(key))
+        unchanged = "" if expected is None else f"name = $1 AND id = {row_id} AND write_id = {self._bind(expected)}"
+        if value is None:
+            self._changes.append(f"DELETE FROM {table} WHERE {unchanged} AND {IS_LIVE}")
+            return
+        stored, write_id = STORED_AS[kind].format(self._bind(value)), self._bind(self._write_id)
+        expiry = f"now() + make_interval(secs => {self._bind(ttl_s)})"
+        assignments = f"value = {stored}, write_id = {write_id}, expires_at = {expiry}"
+        self._changes.append(
+            f"UPDATE {table} SET {assignments} WHERE {unchanged} AND {IS_LIVE}"
+            if unchanged
+            else f"INSERT INTO {table} VALUES ($1, {row_id}, {self._bind(as_text(key))}, {stored}, {write_id}, {expiry}) "
+            f"ON CONFLICT (name, id) DO UPDATE SET {assignments} WHERE {table}.expires_at <= now()"
+        )
+
+    def sql(self) -> str:
+        """Return the statement. Plain SQL cannot raise an error, so it divides by the number of changed rows."""
+        parts = ", ".join(f"change_{n} AS ({change} RETURNING 1)" for n, change in enumerate(self._changes))
+        counts = "".join(f" / (SELECT count(*) FROM change_{n})" for n in range(len(self._changes)))
+        return f"WITH {parts} SELECT 1 / (SELECT count(*) {_IS_HERE}){counts} AS synod_compare_and_set"
+
+
+class _PostgresEntry:
+    """A key as one write has loaded it, with the write ids that its save expects."""
+
+    def __init__(
+        self,
+        store: PostgresStore,
+        key: str,
+        holder: Holder,
+        response_key: str | None,
+        response_kept_s: float,
+        found: tuple[bytes | None, bytes | None, bytes | None, bytes | None],
+    ) -> None:
+        self._store = store
+        self._key = key
+        self._holder = holder
+        self._response_key = response_key
+        self._response_kept_s = response_kept_s
+        self._state_write, state, self._response_write, self.response = found
+        self.state = state or EMPTY
+
+    async def save(self, state: bytes | None, response: bytes | None) -> None:
+        """Store the state and the response with one statement."""
+        write_id = secrets.token_bytes(16)
+        save = _Save(self._store, write_id)
+        value = None if state == EMPTY else state
+        if value is None and self._state_write is None:
+            state = None
+        if state is not None:
+            save.change(KEYS, self._key, self._state_write, value, self._store.ttl_s)
+        if response is not None:
+            assert self._response_key is not None, "only a request with an idempotency key stores a response"
+            save.change(RESPONSES, self._response_key, self._response_write, response, self._response_kept_s)
+        elif state is None:
+            return
+        await self._commit(save, write_id)
+        if state is not None:
+            self._state_write = None if value is None else write_id
+        if response is not None:
+            self._response_write = write_id
+
+    async def _commit(self, save: _Save, write_id: bytes) -> None:
+        key = self._key
+        try:
+            self._holder.fence()  # not needed for safety: it spares the new owner a conflict
+            await self._store.rows.database.write(save.sql(), *save.values)
+        except LockLost:
+            raise NotApplied(f"another process has taken over {key}. Nothing was saved. Retry the request.") from None
+        except NotApplied as error:
+            raise self._explained(error) from None
+        except OutcomeUnknown as error:
+            with contextlib.suppress(SynodError):
+                state_write, _, response_write, _ = await self._store.fetch(key, self._response_key)
+                if write_id in (state_write, response_write):
+                    return
+            raise OutcomeUnknown(
+                f"the database did not confirm whether the state of {key} was saved. Retry the request with the same "
+                f"Idempotency-Key, or read the key to find out. ({error})"
+            ) from None
+
+    def _explained(self, error: NotApplied) -> NotApplied:
+        sqlstate = error.sqlstate if isinstance(error, RejectedStatement) else ""
+        if sqlstate in _CONFLICTS:
+            return NotApplied(
+                f"the state of {self._key} expired or was changed by another process while this request ran. Nothing "
+                "was saved. Retry the request."
+            )
+        kind = QuotaExceeded if sqlstate == _DISK_FULL else UserError if isinstance(error, UserError) else NotApplied
+        return kind(f"the state of {self._key} could not be saved. Nothing was changed. ({error})")

@@ -1,0 +1,54 @@
+"""Keys and stored responses in bulk, independent of the store: what `synod state` exports, imports and moves."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from typing import Final, Literal, NamedTuple, Protocol
+
+from ._quotas import Usage
+
+Kind = Literal["keys", "responses"]
+KEYS: Final = "keys"
+RESPONSES: Final = "responses"
+KINDS: Final[tuple[Kind, ...]] = (KEYS, RESPONSES)
+
+PAGE_ROWS: Final = 200
+"""Maximum number of rows that are read or written together: 13 MB if all states have the maximum size."""
+
+
+class Row(NamedTuple):
+    """A key with its state, or a stored response.
+
+    Attributes:
+        key: the key; for a response, the path of its znode below the service's root.
+        value: the encoded state or response.
+        expires_at: in seconds since 1970, or None.
+    """
+
+    key: str
+    value: bytes
+    expires_at: float | None = None
+
+
+class Rows(Protocol):
+    """All rows of one service or system in one store."""
+
+    async def usage(self, kind: Kind) -> Usage:
+        """Return how much is stored, and the limits."""
+        ...
+
+    async def get(self, key: str) -> bytes | None:
+        """Return the state of one key, or None if it has none."""
+        ...
+
+    def pages(self, kind: Kind) -> AsyncIterator[list[Row]]:
+        """Yield all rows, some at a time. This is not a snapshot."""
+        ...
+
+    async def put(self, kind: Kind, rows: Sequence[Row]) -> None:
+        """Create or replace up to `PAGE_ROWS` rows."""
+        ...
+
+    async def clear(self) -> None:
+        """Delete all keys and responses."""
+        ...
