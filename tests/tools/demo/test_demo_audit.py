@@ -1,9 +1,10 @@
-"""The audit finds each error that is added to a history or a store, as a violation of the right promise."""
+"""The audit finds each error that is added to a history or to the stored items, as a violation of the right promise."""
 
 from __future__ import annotations
 
 import json
 import re
+from functools import reduce
 from typing import Any
 
 import pytest
@@ -12,7 +13,6 @@ from _docs import example, page
 from synod.tools.demo import audit
 from synod.tools.demo._audit import (
     Check,
-    Row,
     Run,
     answers,
     check_exactly_once,
@@ -20,11 +20,13 @@ from synod.tools.demo._audit import (
     check_order,
     check_restarts,
     check_tokens,
+    ledger_of,
     longest_gap,
     read_history,
     report,
     slowest_answer,
 )
+from synod.tools.demo._ledger import NEW_ITEM, Item, Row, applied
 from synod.tools.demo.audit import check_digests, text_of
 
 
@@ -47,7 +49,12 @@ def read(at: int, done: int, id_: str, stock: int, version: int) -> list[dict[st
 
 
 def row(position: int, id_: str, stock: int, token: int, quantity: int = 5) -> Row:
-    return Row(position, id_, "k", "restock", quantity, 1, stock, position, token, "a")
+    return Row(id_, "k", "restock", quantity, True, stock, position, token)
+
+
+def stored(*rows: Row) -> dict[str, Item]:
+    """The items after the service has applied these writes."""
+    return {"k": reduce(applied, rows, NEW_ITEM)}
 
 
 def run_of(*events: dict[str, Any]) -> Run:
@@ -68,33 +75,52 @@ ROWS = [row(1, "w-1", 5, 100), row(2, "w-2", 10, 101)]
 def test_a_correct_history_passes() -> None:
     """Every check examines some facts and finds no violation."""
     run = run_of(*HISTORY)
-    for check in (check_exactly_once(run, ROWS), check_order(run, ROWS), check_tokens(ROWS)):
+    assert ledger_of(run) == ROWS
+    for check in (check_exactly_once(ROWS, stored(*ROWS)), check_order(run, ROWS), check_tokens(ROWS)):
         assert check.holds, check.problems
         assert check.examined > 0
-    assert check_items(ROWS, {"k": (10, 2)}).holds
+    assert check_items(ROWS, stored(*ROWS)).holds
 
 
 @pytest.mark.parametrize(
-    ("rows", "problem"),
+    ("items", "problem"),
     [
-        (ROWS[:1], "w-2 was acknowledged, and was applied 0 times"),
-        ([*ROWS, row(3, "w-1", 15, 102)], "w-1 was acknowledged, and was applied 2 times"),
-        ([ROWS[0], row(2, "w-2", 10, 101, quantity=6)], "but asked for restock 5"),
-        ([ROWS[0], row(2, "w-2", 11, 101)], "but the store has"),
+        ({}, "w-1 was acknowledged as version 1 of k, but the cell has 0"),
+        (stored(ROWS[0]), "w-2 was acknowledged as version 2 of k, but the cell has 1"),
+        (stored(*ROWS, row(3, "w-1", 15, 102)), "no response has version 3 of k"),
+        (stored(*ROWS) | {"other": stored(ROWS[0])["k"]}, "no response has version 1 of other"),
+        (stored(ROWS[0], row(2, "w-1", 10, 101)), "hash chain of k"),
+        (stored(row(1, "w-2", 5, 100), ROWS[1]), "hash chain of k"),
+        (stored(ROWS[0], row(2, "w-2", 10, 101, quantity=6)), "hash chain of k"),
+        (stored(ROWS[0], row(2, "w-2", 11, 101)), "hash chain of k"),
     ],
 )
-def test_a_lost_repeated_or_changed_write_is_found(rows: list[Row], problem: str) -> None:
-    """Each acknowledged write must be in the store once, as requested and as answered."""
-    check = check_exactly_once(run_of(*HISTORY), rows)
+def test_a_lost_repeated_or_changed_write_is_found(items: dict[str, Item], problem: str) -> None:
+    """Each acknowledged write must be in the cell once, as requested and as answered, even if the stock is right."""
+    check = check_exactly_once(ledger_of(run_of(*HISTORY)), items)
     assert any(problem in found for found in check.problems), check.problems
+
+
+def test_a_retry_must_get_the_first_response() -> None:
+    """A retry with another version was applied again, although the ledger then agrees with the cell."""
+    replayed = ledger_of(run_of(*HISTORY, sent(70, "w-1"), answer(80, "w-1", 5, 1, 100)))
+    assert check_exactly_once(replayed, stored(*ROWS)).holds
+    again = ledger_of(run_of(*HISTORY, sent(70, "w-1"), answer(80, "w-1", 15, 3, 101)))
+    assert check_exactly_once(again, stored(*again)).problems == ["w-1 was acknowledged, and was applied 2 times"]
+
+
+def test_the_late_write_of_a_former_owner_is_found() -> None:
+    """It has read version 1 and overwrites version 2."""
+    rows = ledger_of(run_of(*HISTORY, sent(25, "late"), answer(70, "late", 10, 2, 100)))
+    assert "w-2 and late both made version 2 of k: one is lost" in check_exactly_once(rows, stored(*ROWS)).problems
+    assert not check_tokens(rows).holds
 
 
 def test_a_write_of_unknown_outcome_is_applied_at_most_once() -> None:
     """It may also be missing."""
-    run = run_of(sent(10, "w-1"))
-    assert check_exactly_once(run, []).holds
-    assert check_exactly_once(run, ROWS[:1]).holds
-    assert not check_exactly_once(run, [ROWS[0], row(2, "w-1", 10, 101)]).holds
+    rows = ledger_of(run_of(sent(10, "w-1")))
+    assert check_exactly_once(rows, {}).holds
+    assert not check_exactly_once(rows, stored(ROWS[0], row(2, "w-1", 10, 101))).holds
 
 
 def test_writes_out_of_real_time_order_are_found() -> None:
@@ -140,8 +166,8 @@ def test_a_falling_fencing_token_is_found() -> None:
 
 def test_an_item_that_differs_from_its_ledger_is_found() -> None:
     """The ledger's running sums and the item itself are checked."""
-    assert not check_items(ROWS, {"k": (11, 2)}).holds
-    assert not check_items([ROWS[0], row(2, "w-2", 11, 101)], {"k": (11, 2)}).holds
+    assert not check_items(ROWS, stored(ROWS[0], row(2, "w-2", 11, 101))).holds
+    assert not check_items([ROWS[0], row(2, "w-2", 11, 101)], stored(ROWS[0], row(2, "w-2", 11, 101))).holds
 
 
 def test_a_gap_belongs_to_the_kill_before_it() -> None:
@@ -226,10 +252,10 @@ def test_the_page_of_the_demo_shows_what_is_printed_today() -> None:
     answers = [{"event": "answer", "at": 50, "id": "r-1", "instance": name, "stock": 10, "version": 2} for name in "bc"]
     run = run_of(*HISTORY, *answers, *kills)
     checks = [
-        check_exactly_once(run, ROWS),
+        check_exactly_once(ROWS, stored(*ROWS)),
         check_order(run, ROWS),
         check_tokens(ROWS),
-        check_items(ROWS, {"k": (10, 2)}),
+        check_items(ROWS, stored(*ROWS)),
         check_restarts(run),
     ]
     document = report(run, [*checks, Check(check_digests("", []).name)])

@@ -35,8 +35,8 @@ def stream(path: Path, requests: int, writes: float, keys: int) -> Path:
     return path
 
 
-def demo(path: Path, *options: str) -> tuple[int, dict[str, Any], str]:
-    environment = os.environ | {"TMPDIR": str(path.parent)}
+def demo(path: Path, *options: str, **variables: str) -> tuple[int, dict[str, Any], str]:
+    environment = os.environ | {"TMPDIR": str(path.parent)} | variables
     done = subprocess.run(
         [*SYNOD, "--requests", str(path), "--json", *options],
         capture_output=True, text=True, timeout=150, check=False, env=environment,
@@ -55,6 +55,10 @@ def test_the_demo_survives_a_restart_and_two_kills_without_loss(tmp_path: Path) 
     With `--keep`, the demo then prints two commands for another terminal, which work as printed.
     """
     path, report = stream(tmp_path / "in.jsonl", 600, 1 / 3, 50), tmp_path / "report"
+    odd = ["a", "a/", "a//b", "a/b", "/", "库存 %2F?#", "\x01" * 1_000]  # some share a key; JSON escapes the last one
+    with path.open("a") as lines:
+        for text in odd * 2:  # the second request with an id is a retry
+            lines.write(json.dumps({"id": text, "type": "write", "key": text, "op": "restock", "quantity": 1}) + "\n")
     with (
         report.open("wb") as out,
         started(
@@ -76,9 +80,13 @@ def test_the_demo_survives_a_restart_and_two_kills_without_loss(tmp_path: Path) 
 
     document = json.loads(report.read_text())
     assert (document["holds"], broken(document)) == (True, set()), document
-    assert document["requests"]["distinct"] == 600
+    assert document["requests"]["distinct"] == 600 + len(odd)
     assert document["requests"]["never_answered"] == 0
-    assert [answer["id"] for answer in document["answers"]] == [f"r-{number}" for number in range(600)]
+    assert [answer["id"] for answer in document["answers"]] == [f"r-{number}" for number in range(600)] + odd
+    assert {(answer["stock"], answer["version"]) for answer in document["answers"][600:]} == {(1, 1)}
+    assert set(document["answers"][-1]) == {
+        "id", "type", "key", "accepted", "stock", "version", "token", "replayed", "instance"
+    }  # fmt: skip
     assert all("stock" in answer for answer in document["answers"])
     # In this order, unless the search for the leader takes very long on a busy machine.
     assert sorted("leader" in kill["what"] for kill in document["kills"]) == [False, True]
@@ -102,10 +110,18 @@ def test_without_the_duplicate_check_the_audit_fails(tmp_path: Path) -> None:
 
 @pytest.mark.thorough
 def test_without_the_guard_the_audit_fails(tmp_path: Path) -> None:
-    """A paused owner writes with a stale token, and the audit finds that."""
+    """A paused owner overwrites the writes of the next owner, and the audit finds that."""
     code, document, _ = demo(stream(tmp_path / "in.jsonl", 300, 1.0, 3), "--without", "guard")
     assert code == 1
-    assert "fencing tokens never falling" in broken(document)
+    assert "every acknowledged write applied exactly once" in broken(document)
+    assert any("one is lost" in problem for problem in document["checks"][0]["first_problems"])
+
+
+@pytest.mark.thorough
+def test_with_the_guard_a_paused_owner_does_no_harm(tmp_path: Path) -> None:
+    """The same pause as in `--without guard`: the late write is rejected, and its retry is applied once."""
+    _, document, _ = demo(stream(tmp_path / "in.jsonl", 300, 1.0, 3), SYNOD_DEMO_PAUSE_ON="sku-0")
+    assert broken(document) <= {"no request failed while an instance was restarted"}  # the pause may fall into it
 
 
 def ask(method: str, url: str, body: str | None = None) -> dict[str, Any]:

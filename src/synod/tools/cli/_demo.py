@@ -21,7 +21,7 @@ from ._options import Command, flag, json_option, option
     "--without",
     "broken",
     type=click.Choice(["guard", "duplicates"]),
-    about="turn off a safeguard to see the audit fail: the fencing token check (guard), or the detection of "
+    about="turn off a safeguard to see the audit fail: the check of a key's owner (guard), or the detection of "
     "duplicate requests",
 )
 @json_option

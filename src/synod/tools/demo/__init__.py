@@ -2,7 +2,7 @@
 
 Start with `_app`: it is the service, written as a user of the framework would write it. `_run` starts all processes, and `_load`
 sends the requests. `_history` records the requests and responses. `audit`, a separate process, compares that history with the
-database.
+state in the cell.
 """
 
 from __future__ import annotations

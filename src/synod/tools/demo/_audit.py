@@ -1,8 +1,10 @@
-"""Check a history against the database, with pure functions over the contents of both.
+"""Check a history against the items in the cell, with pure functions over the contents of both.
 
+Each response to a write says which version of its item the write has made. Sorted by version, the responses are the ledger.
 These guarantees are checked:
 
-- Every acknowledged write is applied exactly once: its id is in the ledger once, with the same numbers as in the response.
+- Every acknowledged write is applied exactly once: it has one version, no other write has that version, and the hash chain of
+  the stored item is that of the ledger. So the ledger is what the service has really applied.
 - Writes to a key are ordered: a write that was acknowledged before another write was first sent precedes it in the ledger.
 - A read reflects all writes that were acknowledged before it was sent, and only writes that had been sent.
 - Fencing tokens never decrease along the writes to a key.
@@ -15,10 +17,13 @@ from __future__ import annotations
 import json
 from bisect import bisect_left
 from collections import Counter, defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import reduce
 from itertools import pairwise
-from typing import Any, Final, NamedTuple
+from typing import Any, Final
+
+from ._ledger import NEW_ITEM, Item, Row, applied
 
 PROBLEMS_SHOWN_MAX: Final = 10
 _NOTED: Final = frozenset({"event", "at", "id", "sku"})  # not part of an answer, or already included
@@ -26,21 +31,6 @@ _NOTED: Final = frozenset({"event", "at", "id", "sku"})  # not part of an answer
 GAP_WINDOW: Final = 30_000_000
 """Longest time after a kill in which a gap counts as its effect, in microseconds: several session timeouts and
 elections."""
-
-
-class Row(NamedTuple):
-    """A write in the ledger table."""
-
-    position: int
-    id: str
-    sku: str
-    op: str
-    quantity: int
-    accepted: int
-    stock: int
-    version: int
-    token: int
-    instance: str
 
 
 @dataclass(slots=True)
@@ -170,42 +160,60 @@ class Check:
             self.problems.append(problem)
 
 
-def check_exactly_once(run: Run, rows: Sequence[Row]) -> Check:
-    """Check that each acknowledged write is in the ledger once, as answered, and each other write at most once."""
-    check = Check("every acknowledged write applied exactly once")
-    by_id: dict[str, list[Row]] = defaultdict(list)
-    for row in rows:
-        by_id[row.id].append(row)
+def ledger_of(run: Run) -> list[Row]:
+    """Return each distinct result of a write, by version. Results with the same version are in the order of their arrival."""
+    arrivals: dict[Row, int] = {}
     for id_, told in run.told.items():
-        if told.type != "write":
-            continue
-        applied = by_id.get(id_, [])
-        if told.answered is None:
-            check.expect(len(applied) <= 1, f"{id_} was never answered, and was applied {len(applied)} times")
-            continue
-        check.expect(len(applied) == 1, f"{id_} was acknowledged, and was applied {len(applied)} times")
-        for row in applied[:1]:
+        if told.op is not None:
+            for one in told.answers:
+                result = one["accepted"], one["stock"], one["version"], one["token"]
+                arrivals.setdefault(Row(id_, told.key, told.op, told.quantity, *result), one["at"])
+    return sorted(arrivals, key=lambda row: (row.version, arrivals[row]))
+
+
+def _by_key(rows: Sequence[Row]) -> dict[str, list[Row]]:
+    by_key: dict[str, list[Row]] = defaultdict(list)
+    for row in rows:
+        by_key[row.sku].append(row)
+    return by_key
+
+
+def check_exactly_once(rows: Sequence[Row], items: Mapping[str, Item]) -> Check:
+    """Check that the stored items are the result of the acknowledged writes, each applied once, and of no other write.
+
+    The load client retries a write until it gets a response. If it gives up on a write that was applied, this check fails too,
+    because nothing shows that the write was applied only once.
+    """
+    check = Check("every acknowledged write applied exactly once")
+    for id_, count in Counter(row.id for row in rows).items():
+        check.expect(count == 1, f"{id_} was acknowledged, and was applied {count} times")
+    by_key = _by_key(rows)
+    for sku in sorted(by_key.keys() | items.keys()):
+        ledger, item = by_key.get(sku, []), items.get(sku, NEW_ITEM)
+        makers: dict[int, str] = {}
+        for row in ledger:
+            first = makers.setdefault(row.version, row.id)
+            check.expect(first == row.id, f"{first} and {row.id} both made version {row.version} of {sku}: one is lost")
             check.expect(
-                (row.sku, row.op, row.quantity) == (told.key, told.op, told.quantity),
-                f"{id_} was applied as {row.op} {row.quantity} of {row.sku}, but asked for {told.op} {told.quantity} "
-                f"of {told.key}",
+                row.version <= item["version"],
+                f"{row.id} was acknowledged as version {row.version} of {sku}, but the cell has {item['version']}",
             )
-            for answer in told.answers:
-                check.expect(
-                    (answer["stock"], answer["version"], answer["token"], answer["accepted"])
-                    == (row.stock, row.version, row.token, bool(row.accepted)),
-                    f"{id_} was answered with version {answer['version']} and stock {answer['stock']}, but the store "
-                    f"has {row.version} and {row.stock}",
-                )
+        for version in range(1, item["version"] + 1):
+            check.expect(
+                version in makers,
+                f"no response has version {version} of {sku}: a write was applied twice, or was never answered",
+            )
+        check.expect(
+            reduce(applied, ledger, NEW_ITEM)["chain"] == item["chain"],
+            f"the hash chain of {sku} in the cell is not that of its acknowledged writes",
+        )
     return check
 
 
 def check_order(run: Run, rows: Sequence[Row]) -> Check:
     """Check that the ledger agrees with the real-time order of each key's writes and reads."""
     check = Check("per-key order kept")
-    by_key: dict[str, list[Row]] = defaultdict(list)
-    for row in rows:
-        by_key[row.sku].append(row)
+    by_key = _by_key(rows)
     newest_sent: dict[str, list[int]] = {}
     for key, ledger in by_key.items():
         latest, latest_id = -1, ""
@@ -280,7 +288,7 @@ def check_restarts(run: Run) -> Check:
     return check
 
 
-def check_items(rows: Sequence[Row], items: dict[str, tuple[int, int]]) -> Check:
+def check_items(rows: Sequence[Row], items: Mapping[str, Item]) -> Check:
     """Check that each item is the sum of its ledger entries, whose versions are 1, 2, 3 without a gap."""
     check = Check("every item is the sum of its ledger")
     sums: dict[str, tuple[int, int]] = {}
@@ -289,11 +297,12 @@ def check_items(rows: Sequence[Row], items: dict[str, tuple[int, int]]) -> Check
         after = stock + row.quantity if row.op == "restock" else stock - row.quantity
         stock = after if row.accepted else stock
         check.expect(
-            (row.stock, row.version, bool(row.accepted)) == (stock, version + 1, after >= 0),
+            (row.stock, row.version, row.accepted) == (stock, version + 1, after >= 0),
             f"{row.id} left {row.sku} at version {row.version} and stock {row.stock}, not {version + 1} and {stock}",
         )
         sums[row.sku] = (row.stock, row.version)
-    check.expect(items == sums, "the items are not what the ledger ends with")
+    stored = {sku: (item["stock"], item["version"]) for sku, item in items.items()}
+    check.expect(stored == sums, "the items are not what the ledger ends with")
     return check
 
 

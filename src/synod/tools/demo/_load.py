@@ -1,12 +1,13 @@
 """The load client: it sends requests through the framework's transport, and retries each until it gets a response.
 
-A request is retried with the same id if its outcome is unknown or the error is transient. Every attempt and every response is
+A request is retried with the same `Idempotency-Key` if its outcome is unknown or the error is transient. Every attempt and every response is
 recorded in the history.
 """
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 import json
 from collections.abc import Callable, Sequence
 from typing import Any, Final
@@ -40,6 +41,7 @@ class Load:
         policy: the load balancer's policy.
         progress: called after every request with the number of finished requests.
         seed: for the load balancer.
+        idempotency_keys: send an `Idempotency-Key` with each write; turned off only to make the audit fail.
     """
 
     def __init__(
@@ -51,11 +53,13 @@ class Load:
         policy: str = "round_robin",
         progress: Callable[[int], None] = lambda _done: None,
         seed: int = 0,
+        idempotency_keys: bool = True,
     ) -> None:
         self._http: Any = http_module()
         self._history = history
         self._at_a_time = concurrency
         self._progress = progress
+        self._has_keys = idempotency_keys
         self.transport = Transport(cell, policy=policy, http=self._http, seed=seed)
         self.done = 0
         self.unknown = 0
@@ -102,7 +106,9 @@ class Load:
             if wanted.type == "write":
                 write("sent", id=wanted.id, type="write", key=wanted.key, op=wanted.op, quantity=wanted.quantity)
                 body = json.dumps({"id": wanted.id, "op": wanted.op, "quantity": wanted.quantity})
-                answer = await client.put(url, content=body)
+                # An id may contain characters that a header cannot.
+                headers = {"Idempotency-Key": hashlib.sha256(wanted.id.encode()).hexdigest()} if self._has_keys else {}
+                answer = await client.put(url, content=body, headers=headers)
             else:
                 write("sent", id=wanted.id, type="read", key=wanted.key)
                 answer = await client.get(url)
@@ -112,7 +118,8 @@ class Load:
             write("failed", id=wanted.id, why=type(failure).__name__, unknown=is_unknown)
             return False
         if answer.status_code == 200:
-            write("answer", **{"id": wanted.id, **answer.json()})
+            replayed = {"replayed": "idempotent-replayed" in answer.headers} if wanted.type == "write" else {}
+            write("answer", id=wanted.id, **answer.json(), **replayed)
             return True
         write("failed", id=wanted.id, why=f"HTTP {answer.status_code}", unknown=False)
         if answer.status_code in RETRIED_STATUS:

@@ -13,11 +13,12 @@ from collections.abc import Callable, Coroutine, Sequence
 from pathlib import Path
 from typing import Any, Final, Literal
 
-from synod.client import connect
+from synod.client import Cell, connect
 from synod.framework.service import http_module
+from synod.framework.state import Layout, Quotas
 
+from ._app import SERVICE
 from ._history import History
-from ._ledger import Ledger
 from ._load import Load
 from ._processes import Instance, Replicas
 from ._progress import Progress
@@ -27,6 +28,8 @@ INSTANCES: Final = ("a", "b", "c")
 KILLED: Final = "b"
 RESTARTED: Final = "c"
 INTERRUPTED: Final = 130
+WRITE_BYTES_MAX: Final = 8_192
+"""The most that one write adds to a quota: a new item whose sku has 1,000 bytes, all of which JSON must escape."""
 
 Broken = Literal["guard", "duplicates"]
 """A safeguard that can be turned off, to see the audit fail."""
@@ -48,7 +51,7 @@ def run(
         keep: continue to serve after the audit, until Ctrl-C.
         seed: for the generated requests and the balancer.
         json: print the report as one JSON document.
-        broken: a safeguard to turn off in every instance, to see the audit fail.
+        broken: a safeguard to turn off, to see the audit fail.
 
     Raises:
         UserError: the requests cannot be used, or no HTTP client is installed; nothing was started.
@@ -69,7 +72,7 @@ def run(
         if code in (0, None):
             shutil.rmtree(directory, ignore_errors=True)
         else:
-            sys.stderr.write(f"the history, database and logs are kept in {directory}\n")
+            sys.stderr.write(f"the history, the cell's data and the logs are kept in {directory}\n")
     return code
 
 
@@ -108,7 +111,6 @@ class Demo:
         """Start everything, send the requests, and audit the result; return the exit code."""
         signal.signal(signal.SIGTERM, _interrupt)  # stops as Ctrl-C does
         replicas = self._replicas = Replicas(self._directory)
-        Ledger.create(self._store)
         self._start(replicas.hosts)
         self._say(f"cell       {replicas.hosts}")
         for name, instance in self._instances.items():
@@ -146,7 +148,7 @@ class Demo:
     def _start(self, hosts: str) -> None:
         from synod.server import free_ports
 
-        environment = {"SYNOD_DEMO_STORE": str(self._store), "SYNOD_DEMO_WITHOUT": self._broken or ""}
+        environment = {"SYNOD_DEMO_WITHOUT": self._broken or ""}
         if self._broken == "guard":
             # A missing guard shows only when an owner is late, so pause one owner of a busy key.
             environment["SYNOD_DEMO_PAUSE_ON"] = self._busiest_key()
@@ -160,10 +162,6 @@ class Demo:
         return max(sorted(set(writes)), key=writes.count, default="")
 
     # -- load ----------------------------------------------------------------------------------------------
-
-    @property
-    def _store(self) -> Path:
-        return self._directory / "store.sqlite"
 
     @property
     def _history(self) -> Path:
@@ -186,10 +184,25 @@ class Demo:
                 faults.reached(count)
 
             async with connect(replicas.hosts) as cell:
-                load = Load(cell, history, progress=done, seed=self._seed)
+                await self._raise_quotas(cell)
+                load = Load(
+                    cell, history, progress=done, seed=self._seed, idempotency_keys=self._broken != "duplicates"
+                )
                 await load.run(self._stream)
                 await faults.finish()
             return load.gave_up
+
+    async def _raise_quotas(self, cell: Cell) -> None:
+        """Raise the service's limits if the user's requests might not fit: each write stores a response."""
+        writes, layout, quotas = sum(wanted.type == "write" for wanted in self._stream), Layout(SERVICE), Quotas(cell)
+        for directory in (layout.keys, layout.answers):
+            usage = await quotas.usage(directory)
+            if usage is not None and usage.entries_max is not None and usage.size_max is not None:
+                entries_max, size_max = (
+                    max(usage.entries_max, 2 * writes),
+                    max(usage.size_max, WRITE_BYTES_MAX * writes),
+                )
+                await quotas.change(directory, entries_max=entries_max, size_max=size_max)
 
     async def _kill_leader(self, replicas: Replicas, history: History, progress: Progress) -> None:
         what = await asyncio.to_thread(replicas.kill_leader)
@@ -215,8 +228,8 @@ class Demo:
     # -- audit ---------------------------------------------------------------------------------------------
 
     def _audit(self, replicas: Replicas) -> int:
-        """Run the audit in a separate process, which gets only the files and the addresses."""
-        arguments = ["-m", "synod.tools.demo.audit", str(self._history), str(self._store)]
+        """Run the audit in a separate process, which gets only the history and the addresses."""
+        arguments = ["-m", "synod.tools.demo.audit", str(self._history)]
         arguments += ["--cell", replicas.hosts, "--status", ",".join(replicas.urls)]
         if self._json:
             arguments.append("--json")

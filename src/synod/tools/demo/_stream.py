@@ -25,8 +25,8 @@ ZIPF_EXPONENT: Final = 0.99
 """Skew: the frequency of key k is proportional to 1 / k^0.99 [the Zipfian constant of YCSB, Cooper et al. 2010]."""
 
 LINE_BYTES_MAX: Final = 65_536  # a request is a short line; a longer one means another kind of file
-TEXT_BYTES_MAX: Final = 1_000  # of an id or a key; `synod.fenced` takes 1,024, with the path before the key
-QUANTITY_MAX: Final = 1_000_000_000  # keeps every stock inside the 64 bits of SQLite
+TEXT_BYTES_MAX: Final = 1_000  # of an id or a key; a service's key has at most 1,024, with the path before it
+QUANTITY_MAX: Final = 1_000_000_000  # keeps every stock inside the 64 bits that readers of JSON can hold
 
 Op = Literal["restock", "reserve"]
 

@@ -1,6 +1,6 @@
-"""The audit as a separate process: `python -m synod.tools.demo.audit HISTORY STORE [--cell HOSTS --status URL,URL,...]`.
+"""The audit as a separate process: `python -m synod.tools.demo.audit HISTORY --cell HOSTS [--status URL,URL,...]`.
 
-It reads the load client's history and the store, and asks each replica for its digest. It shares no memory with the
+It reads the load client's history and the items in the cell, and asks each replica for its digest. It shares no memory with the
 processes that it checks. The exit code is 0 if every promise holds, and 1 if not.
 """
 
@@ -10,7 +10,6 @@ import argparse
 import asyncio
 import contextlib
 import json
-import sqlite3
 import sys
 import time
 from pathlib import Path
@@ -18,19 +17,22 @@ from typing import Any, Final
 
 from synod.base import NodeExists, SynodError
 from synod.client import connect
+from synod.framework.state import CellStore
 
+from ._app import SERVICE
 from ._audit import (
     Check,
-    Row,
     answers,
     check_exactly_once,
     check_items,
     check_order,
     check_restarts,
     check_tokens,
+    ledger_of,
     read_history,
     report,
 )
+from ._ledger import Item
 from ._processes import status_of
 
 STATUS_S: Final = 5.0
@@ -39,14 +41,18 @@ NUDGES_MAX: Final = 4_096  # a digest is due at every 1,024th slot; several writ
 NUDGE_PATH: Final = "/demo-audit"
 
 
-def read_store(path: Path) -> tuple[list[Row], dict[str, tuple[int, int]]]:
-    """Read the ledger in its order, and the items."""
-    with contextlib.closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True)) as store:
-        rows = [Row(*row) for row in store.execute("SELECT * FROM ledger ORDER BY position")]
-        items = {
-            sku: (stock, version) for sku, stock, version in store.execute("SELECT sku, stock, version FROM items")
-        }
-    return rows, items
+async def read_items(hosts: str) -> dict[str, Item]:
+    """Read the items from the cell, without the help of an instance. After a short run, the cell may be electing a leader."""
+    until = time.monotonic() + DIGESTS_S
+    while True:
+        try:
+            async with connect(hosts) as cell:
+                states = [state async for page in CellStore(cell, SERVICE).pages() for _, state in page]
+            return {sku: item for state in states for sku, item in json.loads(state).items()}
+        except SynodError:
+            if time.monotonic() > until:
+                raise
+            await asyncio.sleep(0.05)
 
 
 def check_digests(hosts: str, urls: list[str]) -> Check:
@@ -101,14 +107,12 @@ def _equal_slots(urls: list[str], beyond: int) -> list[dict[str, Any]]:
         time.sleep(0.05)
 
 
-def audit(
-    history: Path, store: Path, *, cell: str = "", status: tuple[str, ...] = (), with_answers: bool = False
-) -> dict[str, Any]:
+def audit(history: Path, *, cell: str, status: tuple[str, ...] = (), with_answers: bool = False) -> dict[str, Any]:
     """Do the whole audit; return a JSON document."""
     with history.open(encoding="utf-8") as lines:
         run = read_history(lines)
-    rows, items = read_store(store)
-    checks = [check_exactly_once(run, rows), check_order(run, rows), check_tokens(rows), check_items(rows, items)]
+    rows, items = ledger_of(run), asyncio.run(read_items(cell))
+    checks = [check_exactly_once(rows, items), check_order(run, rows), check_tokens(rows), check_items(rows, items)]
     checks.append(check_restarts(run))
     if status:
         checks.append(check_digests(cell, list(status)))
@@ -159,14 +163,13 @@ def main(arguments: list[str] | None = None) -> int:
     """Run the audit as a command."""
     parser = argparse.ArgumentParser(prog="python -m synod.tools.demo.audit", description=__doc__)
     parser.add_argument("history", type=Path, help="the JSON lines of the load client")
-    parser.add_argument("store", type=Path, help="the SQLite file of the instances")
-    parser.add_argument("--cell", default="", help="host:port,... of the cell, with --status")
+    parser.add_argument("--cell", required=True, help="host:port,... of the cell")
     parser.add_argument("--status", default="", help="http://host:port,... of the replicas")
     parser.add_argument("--answers", action="store_true", help="also show the response to each request")
     parser.add_argument("--json", action="store_true", help="print JSON instead of text")
     options = parser.parse_args(arguments)
     status = tuple(url for url in options.status.split(",") if url)
-    document = audit(options.history, options.store, cell=options.cell, status=status, with_answers=options.answers)
+    document = audit(options.history, cell=options.cell, status=status, with_answers=options.answers)
     print(json.dumps(document) if options.json else text_of(document))  # noqa: T201 - a command
     return 0 if document["holds"] else 1
 

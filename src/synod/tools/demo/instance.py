@@ -1,48 +1,54 @@
-"""An instance of the ledger service: `synod run synod.tools.demo.instance:app`.
+"""An instance of the inventory service: `synod run synod.tools.demo.instance:app`.
 
 These environment variables configure it:
 
-    SYNOD_DEMO_STORE       the SQLite file that all instances share; by default store.sqlite
     SYNOD_DEMO_INSTANCE    the name of the instance; by default a
-    SYNOD_DEMO_WITHOUT     guard or duplicates: turn this safeguard off, to see the audit fail
+    SYNOD_DEMO_WITHOUT     guard: save state without checking the key's owner, to see the audit fail
     SYNOD_DEMO_PAUSE_ON    simulate, once, an instance that is paused while it writes to this item
 """
 
 from __future__ import annotations
 
 import contextlib
+import json
 import os
 import time
-from pathlib import Path
-from typing import Final
+from collections.abc import Sequence
+from typing import Any, Final
 
 from synod.base import NodeExists, NoNode
-from synod.client import BlockingCell, connect
+from synod.client import BlockingCell, Cell, connect
 from synod.framework.service import Service
 from synod.framework.shards import ROOT, Run
+from synod.framework.state import Layout, state
+from synod.wire import Change, Check, SetData
 
 from ._app import SERVICE, make_app
-from ._ledger import Ledger
 
 PAUSED_PATH: Final = "/demo-paused"
 """Exists when one of the instances has played the paused one."""
 
 PAUSE_POLL_S: Final = 0.01
-"""Time between two polls of the store during the pause. It blocks the event loop on purpose."""
+"""Time between two polls of the cell during the pause. It blocks the event loop on purpose."""
 
 PAUSE_S_MAX: Final = 30.0
-"""Maximum length of the pause. If no other instance writes to the item, the token stays valid."""
+"""Maximum length of the pause. If no other instance writes to the item, the late write overwrites nothing."""
 
 
-def open_ledger() -> Ledger:
-    """Open the store, as the environment says."""
-    without = os.environ.get("SYNOD_DEMO_WITHOUT")
-    return Ledger(
-        Path(os.environ.get("SYNOD_DEMO_STORE", "store.sqlite")),
-        INSTANCE,
-        guard=without != "guard",
-        duplicate_check=without != "duplicates",
-    )
+def remove_guard() -> None:
+    """Strip the conditions from every transaction that saves state: the key's owner, and the version that was loaded.
+
+    The framework has no option for this, so the client is patched.
+    """
+    multi, keys = Cell.multi, Layout(SERVICE).keys
+
+    async def unguarded(cell: Cell, changes: Sequence[Change], **options: Any) -> Any:  # noqa: ANN401 - passed on
+        if any(change.path.startswith(f"{keys}/") for change in changes):
+            writes = [change for change in changes if not isinstance(change, Check)]
+            changes = [SetData(one.path, one.data) if isinstance(one, SetData) else one for one in writes]
+        return await multi(cell, changes, **options)
+
+    Cell.multi = unguarded  # type: ignore[method-assign, assignment]
 
 
 async def pause(run: Run) -> None:
@@ -51,7 +57,7 @@ async def pause(run: Run) -> None:
     It hands its keys over, and then its event loop stands still as that of a paused process: so the run does not hear that it
     has lost its key.
     """
-    if run.key != f"/items/{PAUSE_ON}":
+    if PAUSE_ON not in state():
         return
     async with connect() as cell:
         try:
@@ -65,21 +71,22 @@ async def pause(run: Run) -> None:
 def _freeze(run: Run) -> None:
     """Delete the entry that would keep this run's key for it, as the cell does when a session ends.
 
-    Return after a later owner has written, or after `PAUSE_S_MAX`. After such a write the run's token is stale.
+    Return after a later owner has written, or after `PAUSE_S_MAX`. After such a write the run's state is stale.
     """
     with BlockingCell() as cell:
         kept = f"{ROOT}/{SERVICE}/kept"
         for name in cell.children(kept):
             with contextlib.suppress(NoNode):  # that run has just ended
                 cell.delete(f"{kept}/{name}")
-    ledger = open_ledger()
-    until = time.monotonic() + PAUSE_S_MAX
-    while ledger.highest_token(PAUSE_ON) <= run.token and time.monotonic() < until:
-        time.sleep(PAUSE_POLL_S)
-    ledger.close()
+        path, until = Layout(SERVICE).key_path(run.key), time.monotonic() + PAUSE_S_MAX
+        while json.loads(cell.get(path)[0])["state"] == state() and time.monotonic() < until:
+            time.sleep(PAUSE_POLL_S)
 
 
 INSTANCE: Final = os.environ.get("SYNOD_DEMO_INSTANCE", "a")
 PAUSE_ON: Final = os.environ.get("SYNOD_DEMO_PAUSE_ON", "")
 
-app: Service = make_app(open_ledger, INSTANCE, pause=pause if PAUSE_ON else None)
+if os.environ.get("SYNOD_DEMO_WITHOUT") == "guard":
+    remove_guard()
+
+app: Service = make_app(INSTANCE, pause=pause if PAUSE_ON else None)
