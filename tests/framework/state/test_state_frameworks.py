@@ -6,6 +6,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Annotated, Any
 
+import anyio
 import django
 import litestar
 import pytest
@@ -274,9 +275,9 @@ async def test_functions_have_the_state_of_their_own_key_and_service():
         assert await billing.state_of("/items/a") == {"cents": 5}
 
 
-@pytest.mark.parametrize("ending", ["unsaved", "saved", "swallowed"])
+@pytest.mark.parametrize("ending", ["unsaved", "saved", "saved at a yield", "swallowed"])
 async def test_a_canceled_stream_keeps_only_what_it_saves_and_a_sharing_request_saves_nothing(ending):
-    api, is_streaming = shop_api(), asyncio.Event()
+    api, is_streaming, loop = shop_api(), asyncio.Event(), asyncio.get_running_loop()
 
     @api.post("/items/{sku}/run")
     async def run():
@@ -290,10 +291,23 @@ async def test_a_canceled_stream_keeps_only_what_it_saves_and_a_sharing_request_
                 await asyncio.Event().wait()
             except asyncio.CancelledError:
                 if ending == "saved":
-                    await asyncio.shield(synod.current_run().save())
+                    with anyio.CancelScope(shield=True):
+                        await synod.current_run().save()
                 if ending != "swallowed":
                     raise
 
+        def plain_parts():  # the framework abandons it, and the service closes it
+            try:
+                yield "part"
+                loop.call_soon_threadsafe(is_streaming.set)
+                while True:
+                    yield ""
+            finally:
+                synod.state()["text"] = "part"
+                asyncio.run(synod.current_run().save())
+
+        if ending == "saved at a yield":
+            return StreamingResponse(plain_parts())
         return StreamingResponse(parts(), headers={"content-length": "5000"} if ending == "swallowed" else None)
 
     @api.post("/items/{sku}/progress")
@@ -308,17 +322,12 @@ async def test_a_canceled_stream_keeps_only_what_it_saves_and_a_sharing_request_
     async def cancel():
         return synod.state()
 
-    async with serving(service := shop(api)) as client:
-
-        async def app(scope, receive, send):  # as uvicorn does: Starlette then streams in the request's own task
-            await service({**scope, "asgi": {"spec_version": "2.4"}}, receive, send)
-
-        client._transport.app = app
+    async with serving(shop(api)) as client:
         running = asyncio.create_task(client.post("/items/a/run"))
         await is_streaming.wait()
         assert (await client.post("/items/a/progress")).json() == {"begun": True}
         assert problem(await client.post("/items/a/progress?mark=1")) == (500, "no")
         after = (await client.post("/items/a/cancel")).json()
-        assert after == {"begun": True} | ({"text": "part"} if ending == "saved" else {})
+        assert after == {"begun": True} | ({"text": "part"} if ending.startswith("saved") else {})
         with pytest.raises(synod.SynodError):
             await running

@@ -23,6 +23,7 @@ from synod.framework.shards import Run, current_run
 from synod.framework.state import KeyState, RequestId, Store
 
 from . import _stored_response as stored
+from ._generator_hook import close_streams
 
 _log = logging.getLogger("synod.state")
 
@@ -114,10 +115,15 @@ class StatefulApp:
 
     async def _call(self, scope: Scope, receive: Receive, response: _SavingResponse) -> None:
         """Call the application, and turn a failed save into the service's own response, whatever the framework did."""
-        state = response.state
+        state, run = response.state, response.run
+        streams = None if run is None else run.streams
         try:
             with state.as_current():
-                await response.app(scope, receive, response.send)
+                try:
+                    await response.app(scope, receive, response.send)
+                finally:
+                    if streams:  # their `finally` blocks may still change and save the state
+                        await close_streams(streams)
         except Exception:
             if state.failure is None or response.is_begun:
                 raise
@@ -154,13 +160,13 @@ class _SavingResponse:
         "_held",
         "_is_sized",
         "_loop",
-        "_run",
         "_send",
         "_status",
         "app",
         "is_aborted",
         "is_begun",
         "is_saved",
+        "run",
         "state",
     )
 
@@ -174,7 +180,7 @@ class _SavingResponse:
         self.is_saved = False
         """Whether the save at the end of the response has succeeded."""
         self._send = send
-        self._run = run
+        self.run = run
         self._fingerprint = fingerprint
         self._loop = asyncio.get_running_loop()
         self._held: list[Message] = []
@@ -184,7 +190,7 @@ class _SavingResponse:
     @property
     def has_applied(self) -> bool:
         """Whether the request has saved state, or has written to a database."""
-        return self.state.is_saved or (self._run is not None and self._run.has_written)
+        return self.state.is_saved or (self.run is not None and self.run.has_written)
 
     async def save_now(self) -> None:
         """Save the state before the response is complete. A retry must not apply these changes again."""
@@ -211,9 +217,9 @@ class _SavingResponse:
         kind = message["type"]
         if self.is_begun or (kind != _START and not self._held):
             if is_last and self._status < 400:
-                if self._run is None or not self._run.loss:
+                if self.run is None or not self.run.loss:
                     await self._save(None)
-                    self.is_saved = self._run is not None
+                    self.is_saved = self.run is not None
                 elif self.state.is_changed:  # canceled midway: a complete response would claim that this was saved
                     return
             await self._send(message)
@@ -232,7 +238,7 @@ class _SavingResponse:
             self._fingerprint = ""  # the caller sends the same Idempotency-Key to the new path
         if self._status < 400:
             await self._save(whole)
-            self.is_saved = is_last and self._run is not None
+            self.is_saved = is_last and self.run is not None
         elif whole is not None and self._fingerprint and self.state.is_saved:
             await self._store_error(whole)
         self.is_begun = True
@@ -249,7 +255,7 @@ class _SavingResponse:
                 return self._is_sized
             if lower == b"content-type" and value.startswith(b"text/event-stream"):
                 return False  # its first event may take long
-        return self._run is not None
+        return self.run is not None
 
     async def _save(self, whole: list[Message] | None) -> None:
         """Save the state. The first save of a request with an `Idempotency-Key` also records that it was applied."""
