@@ -63,7 +63,9 @@ from ._paths import (
     SERVICES_PATH,
     SETTINGS_PATH,
     SHARDS_PATH,
+    STATE_BUCKETS,
     STATE_PATH,
+    state_znode_name,
 )
 from ._telemetry import Attributes, Hook, Sink, Span, find_telemetry, hook, measure, span
 from ._text import counted, printable, read_json, text_of
@@ -100,6 +102,7 @@ __all__ = [
     "SERVICES_PATH",
     "SETTINGS_PATH",
     "SHARDS_PATH",
+    "STATE_BUCKETS",
     "STATE_PATH",
     "ZXIDS_PER_MILLISECOND",
     "Address",
@@ -178,5 +181,6 @@ __all__ = [
     "refuse_without_checks",
     "span",
     "split_address",
+    "state_znode_name",
     "text_of",
 ]

@@ -6,6 +6,7 @@ They are stored in the cell, so they must never change. All paths are relative t
 from __future__ import annotations
 
 from typing import Final
+from urllib.parse import quote
 
 SERVICES_PATH: Final = "/services"
 """`/services/SERVICE/INSTANCE`: the instances that callers balance requests over."""
@@ -21,6 +22,8 @@ SETTINGS_PATH: Final = "/settings"
 """The root of dynamic configuration."""
 STATE_PATH: Final = "/state"
 """`/state/SERVICE`: the data of a service's keys, and its stored responses."""
+STATE_BUCKETS: Final = tuple(f"{number:02x}" for number in range(256))
+"""`/state/SERVICE/keys/BUCKET/KEY`: the keys are spread over these directories, and so are the stored responses."""
 
 LOCK_MARK: Final = "__lock__"
 """In the name of a znode that holds or waits for an exclusive lock, before the sequence number. kazoo uses the same markers."""
@@ -28,3 +31,9 @@ READ_LOCK_MARK: Final = "__rlock__"
 """The marker of a shared (read) lock."""
 LEASE_MARK: Final = "__lease__"
 """The marker of a semaphore's lease."""
+
+
+def state_znode_name(key: str) -> str:
+    """Return the name of the znode that holds a key's state."""
+    name = quote(key.encode("utf-8", "surrogatepass"), safe="")
+    return name if name.strip(".") else f"={name}"  # "", "." and ".." are no names of znodes

@@ -13,15 +13,15 @@ from __future__ import annotations
 
 import hashlib
 from typing import Final, NamedTuple
-from urllib.parse import quote, unquote
+from urllib.parse import unquote
 
 import xxhash
 
-from synod.base import STATE_PATH, UserError
+from synod.base import STATE_BUCKETS, STATE_PATH, UserError, state_znode_name
 
 from ._store import RequestId
 
-BUCKETS: Final = tuple(f"{number:02x}" for number in range(256))
+BUCKETS: Final = STATE_BUCKETS
 ID_DIGITS: Final = 16
 
 _START: Final = b'{"write":"'
@@ -45,11 +45,8 @@ class Layout:
 
     def key_path(self, key: str) -> str:
         """Return the znode of a key's state."""
-        encoded = key.encode("utf-8", "surrogatepass")
-        name = quote(encoded, safe="")
-        if not name.strip("."):  # "", "." and ".." are no names of znodes
-            name = f"={name}"
-        return f"{self.keys}/{BUCKETS[xxhash.xxh32_intdigest(encoded) % len(BUCKETS)]}/{name}"
+        bucket = BUCKETS[xxhash.xxh32_intdigest(key.encode("utf-8", "surrogatepass")) % len(BUCKETS)]
+        return f"{self.keys}/{bucket}/{state_znode_name(key)}"
 
     @staticmethod
     def key_of(znode_name: str) -> str:

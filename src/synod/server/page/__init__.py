@@ -1,4 +1,4 @@
-"""A replica's dashboard: blocked locks and their clients, services, jobs, settings, and a browser for the tree.
+"""A replica's dashboard: blocked locks and their clients, services, jobs, settings, state, and a tree browser.
 
 All data is read from this replica's memory, in short time slices, and only on request. Start with `_authorized_view`,
 which applies ACLs to everything that is shown. `_locks` finds the locks, `_diagnosis` reports problems, and `_routes`

@@ -14,6 +14,9 @@ CHILDREN_MAX: Final = 200
 
 HITS_MAX: Final = 100
 
+PATHS_PER_CHECK: Final = 1_000
+"""Paths that are searched between two checks of the clock, which would otherwise take most of the time."""
+
 
 class TreeBrowser:
     """Lists and searches znodes for all viewers."""
@@ -59,12 +62,15 @@ class TreeBrowser:
         view = view.knowing(wanted)
         async with self._searching:
             time_slice.resume()
-            for path in list(view.tree.nodes):
-                if part in path.lower() and (
-                    view.may_find(path.rpartition(b"/")[0]) or (path == named and view.value(path) is not None)
-                ):
-                    found.append(text(path))
-                    if len(found) == HITS_MAX:
-                        break
+            paths = list(view.tree.nodes)
+            for first in range(0, len(paths), PATHS_PER_CHECK):
+                hits = [path for path in paths[first : first + PATHS_PER_CHECK] if part in path.lower()]
+                found += [
+                    text(path)
+                    for path in hits
+                    if view.may_find(path.rpartition(b"/")[0]) or (path == named and view.value(path) is not None)
+                ]
+                if len(found) >= HITS_MAX:
+                    break
                 await time_slice.checkpoint()
-        return {"paths": sorted(found), "more": len(found) == HITS_MAX}
+        return {"paths": sorted(found[:HITS_MAX]), "more": len(found) >= HITS_MAX}

@@ -6,7 +6,8 @@ are keys in the dashboard's translation table; `{0}` is a placeholder that the b
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+import shlex
+from collections.abc import Iterator, Sequence
 from itertools import islice
 from typing import Any, Final
 
@@ -27,12 +28,23 @@ FAILED_MAX: Final = 10
 LAG_SLOTS_MAX: Final = 1_000
 """A replica that is further behind than this cannot take over immediately."""
 
+WARNING_PERCENT: Final = 80
+"""How full a quota of state is when it is reported. Instances log their warning at the same level."""
+
+FULL_PERCENT: Final = 99
+"""From here on writes fail, or are about to: a limit on bytes rejects a write before it is reached exactly."""
+
 
 def troubles(
-    view: AuthorizedView, visible: VisibleLocks, jobs: list[Document], services: list[Document]
+    view: AuthorizedView,
+    visible: VisibleLocks,
+    jobs: list[Document],
+    services: list[Document],
+    state: Sequence[Document] = (),
 ) -> list[Document]:
     """Return the troubles, the most urgent first."""
     found = [*_cell(view), *deadlocks(view, visible), *_waits(view, visible), *_jobs(jobs), *_services(services)]
+    found += _quotas(state)
     return sorted(found, key=lambda one: one["kind"] != "act")
 
 
@@ -148,3 +160,45 @@ def _services(services: list[Document]) -> Iterator[Document]:
                 ["All instances of {0} are draining", name],
                 [["They keep receiving requests until another instance is available."]],
             )
+
+
+def _quotas(state: Sequence[Document]) -> Iterator[Document]:
+    """Yield each limit of state that is almost reached, with its cure."""
+    for one in state:
+        for part, unit, sentence, flag in _LIMITS:
+            used, limit = one[part][unit], one[part][f"{unit}_max"]
+            if limit is None or (percent := 100 * used // limit if limit else 100) < WARNING_PERCENT:
+                continue
+            command = shlex.join(("synod", "state", one["name"], flag, str(2 * max(used, limit, 1))))
+            yield trouble(
+                "act" if percent >= FULL_PERCENT else "look",
+                f"state:{one['path']}:{part}:{unit}",
+                ["The state of {0} is at {1}% of its limit", one["name"], percent],
+                [
+                    [*sentence, f"{used:,}", f"{limit:,}"],
+                    ["Delete keys that you no longer need, or raise the limit with {0}.", command]
+                    if part == "keys"
+                    else ["Send fewer requests with an Idempotency-Key, or raise the limit with {0}.", command],
+                    *([["Add the chroot {0} to the address of the cell.", one["chroot"]]] * bool(one["chroot"])),
+                ],
+                state=one["path"],
+            )
+
+
+_LIMITS: Final = (
+    ("keys", "count", ["It has {0} of {1} keys. At the limit, writes to new keys fail."], "--limit-keys"),
+    ("keys", "bytes", ["Its keys use {0} of {1} bytes. At the limit, writes that add data fail."], "--limit-bytes"),
+    (
+        "responses",
+        "count",
+        ["It has {0} of {1} stored responses. At the limit, writes with an Idempotency-Key fail."],
+        "--limit-responses",
+    ),
+    (
+        "responses",
+        "bytes",
+        ["Its stored responses use {0} of {1} bytes. At the limit, writes with an Idempotency-Key fail."],
+        "--limit-response-bytes",
+    ),
+)
+"""Each limit: where the list of state has it, its description, and the option of `synod state` that changes it."""

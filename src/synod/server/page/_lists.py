@@ -12,6 +12,7 @@ from synod.base import JOBS_PATH, SERVICES_PATH, SETTINGS_PATH, SHARDS_PATH, rea
 from ._authorized_view import AuthorizedView, Document, text
 from ._callers import Reported, reported
 from ._drains import address_of, drain_requests
+from ._state import state_usage
 from ._time_slice import TimeSlice
 
 TEXT_CHARS_MAX: Final = 500
@@ -233,4 +234,4 @@ def _number(value: Any, default: float) -> float:  # noqa: ANN401 -- others have
     return value if is_number else default
 
 
-MAKERS: Final = {"services": services, "jobs": jobs, "settings": settings}
+MAKERS: Final = {"services": services, "jobs": jobs, "settings": settings, "state": state_usage}

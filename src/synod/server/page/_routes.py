@@ -22,6 +22,7 @@ from ._lists import MAKERS
 from ._locks import LockScan, LockScanner, Queue, VisibleLocks, described, queue_at
 from ._losses import Losses
 from ._result_cache import KEPT_S, ResultCache
+from ._state import state_of
 from ._time_slice import TimeSlice
 
 FILES: Final = {
@@ -30,7 +31,7 @@ FILES: Final = {
     "/page/chinese.js": ("chinese.js", "text/javascript"),
     "/page/page.css": ("page.css", "text/css"),
 }
-DATA: Final = ("now", "locks", "services", "jobs", "settings", "tree")
+DATA: Final = ("now", "locks", "services", "jobs", "settings", "tree", "state")
 
 PAGE_PATHS: Final = frozenset({*FILES, *(f"/page/{name}" for name in DATA)})
 """The paths that any login may ask for."""
@@ -135,6 +136,9 @@ async def _answer(name: str, request: Request, view: AuthorizedView, shared: Das
     find, path, after = (request.query_params.get(key, "") for key in ("find", "path", "after"))
     if name == "tree":
         return await _tree(view, shared, find, path, after)
+    if name == "state" and "key" in request.query_params:
+        usage = await _list(name, view, shared)
+        return _write(usage.document | {"found": state_of(view, path, request.query_params["key"])})
     if name in ("locks", "services"):  # for the commands of these names
         view = view.limited_to(request.query_params.get("chroot", ""))
     if name in MAKERS:
@@ -225,14 +229,14 @@ async def _now(view: AuthorizedView, scan: LockScan, shared: DashboardState) -> 
         for one in status["peers"]
     ]
     tls = status["tls"]
-    jobs, services = [(await _list(name, view, shared)).document[name] for name in ("jobs", "services")]
+    jobs, services, state = [(await _list(name, view, shared)).document[name] for name in ("jobs", "services", "state")]
     return {
         "cell_id": status["cell_id"],
         "id": status["id"],
         "leader": status["leader"],
         "readable": status["readable"],
         "may_act": view.may_act,
-        "troubles": troubles(view, visible, jobs, services),
+        "troubles": troubles(view, visible, jobs, services, state),
         "replicas": sorted(replicas, key=lambda one: one["id"]),
         "clients": status["connections"],
         "znodes": status["znodes"],

@@ -149,7 +149,8 @@ const pages = {
       keep(troubles, c.troubles, x => x.id, x => h(".trouble", {}, h("span.badge." + x.kind, {}, t(x.kind === "act" ? "critical" : "warning")),
         h("div", {}, h("h3", {}, t(x.title[0], ...x.title.slice(1).map(marked)), " ", x.at_ms && h("span.quiet.small", {}, since(x.at_ms))),
           x.why.map(w => h("p.why", {}, t(w[0], ...w.slice(1).map(marked))))),
-        h(".doing", {}, x.locks && h("a.button", { href: "#locks:" + encodeURIComponent(x.locks[0]) }, t("Show")))));
+        h(".doing", {}, x.locks && h("a.button", { href: "#locks:" + encodeURIComponent(x.locks[0]) }, t("Show")),
+          x.state && h("a.button", { href: "#state" }, t("Show")))));
       keep(replicas, c.replicas.map(r => ({ ...r, leads: r.id === c.leader, follows: c.leader !== null })), r => r.id, r => h("article.replica" + (r.connected ? "" : ".look"), {},
         h("header", {}, h("h3", {}, t("Replica {0}", r.id), " ", h("span.quiet.small", {}, r.is_here ? t("this replica") : r.host)),
           h("span.small" + (r.connected ? ".quiet" : ".look"), {}, t(!r.connected ? "unreachable" : r.leads ? "leader" : r.follows ? "follower" : "no leader"),
@@ -246,9 +247,37 @@ const pages = {
         : h(".pad", {}, h("h3", {}, code(path)), h("p.small.quiet", {}, t("version {0}, {1} bytes, {2}", x[0], x[1].toLocaleString("en"), t(x[2] ? "ephemeral" : "persistent")))));
     };
   } },
+  state: { name: "State", ask: () => filter && owner ? "?" + new URLSearchParams({ path: owner, key: filter }) : "", draw(main) {
+    const rows = h("div"), note = h("p.none"), found = h(".sheet", { hidden: true, role: "status" });
+    const choice = h("select", { "aria-label": t("service"), onchange: e => { owner = e.target.value; refresh(); } });
+    const lookup = h("section", { hidden: true }, h("h2", {}, t("Look up a key")), h(".lookup", {}, choice, search("The whole key, such as /items/5")), found);
+    main.append(heading(t("State"), t("The data that services keep in the cell, and its limits.")),
+      h(".sheet", {}, columns("usage", "service", "keys", "size of the keys", "stored responses", "size of the responses"), rows, note), lookup);
+    return d => {
+      note.hidden = d.state.length > 0;
+      note.textContent = t("No service keeps its state in the cell.");
+      lookup.hidden = !d.state.length;
+      keep(rows, d.state, s => s.path, s => h(".row.usage", {}, h("span", {}, h("b", {}, s.name), s.chroot && h("p.small.quiet", {}, code(s.chroot))),
+        gauge(t("keys"), s.keys.count, s.keys.count_max, counted), gauge(t("size of the keys"), s.keys.bytes, s.keys.bytes_max, sized),
+        gauge(t("stored responses"), s.responses.count, s.responses.count_max, counted), gauge(t("size of the responses"), s.responses.bytes, s.responses.bytes_max, sized)));
+      keep(choice, d.state.map(s => [s.path, s.name + (s.chroot && " (" + s.chroot + ")")]), x => x[0], ([path, name]) => h("option", { value: path }, name));
+      if (!d.state.some(s => s.path === owner)) owner = d.state[0]?.path ?? "";
+      if (choice.value !== owner) choice.value = owner;
+      found.hidden = d.found === undefined;
+      keep(found, d.found ? [["about", d.found.znode, d.found.bytes, d.found.changed_ms], ["value", d.found.value]] : [["none"]], x => x[0], ([part, ...x]) =>
+        part === "none" ? h("p.none", {}, t("This key has no state, or you do not have permission to read it."))
+          : part === "value" ? h("pre", { tabindex: "0" }, pretty({ value: x[0], hex: x[0] }))
+            : h("p.pad.small.quiet", {}, t("{0} bytes, changed {1} ago, stored in {2}", counted(x[1]), since(x[2]), code(x[0]))));
+    };
+  } },
 };
-let at = "/";
-const marked = p => String(p).startsWith("/") ? code(p) : h("b", {}, String(p));
+let at = "/", owner = ""; // the znode that the Tree shows, and the state in which a key is looked up
+const counted = n => n.toLocaleString("en");
+const sized = n => { const i = Math.min(3, Math.floor(Math.log2(n || 1) / 10)); return counted(Math.round(n / 1024 ** i * 10) / 10) + " " + ["B", "KiB", "MiB", "GiB"][i]; };
+const gauge = (name, used, limit, shown) => h("div.gauge" + (limit === null || used < 0.8 * limit ? "" : used < 0.99 * limit ? ".look" : ".act"), {},
+  h("span.label.small.quiet", {}, name), h("p.small", {}, used === null ? "–" : limit === null ? t("{0}, no known limit", shown(used)) : t("{0} of {1}", shown(used), shown(limit))),
+  limit !== null && h("progress", { value: limit ? used : 1, max: limit || 1, "aria-label": name }));
+const marked = p => /^(\/|synod state )/.test(p) ? code(p) : h("b", {}, String(p));
 const valuesOf = v => [...Object.entries(v.values || {}).map(([n, x]) => [n, x, ""]), ...Object.entries(v.environments || {}).flatMap(([e, values]) => Object.entries(values).map(([n, x]) => [n, x, e]))];
 const indented = json => { // the numbers stay as they are written: JavaScript would round large ones
   let depth = 0;
@@ -380,7 +409,7 @@ const show = focus => {
   main.replaceChildren();
   document.documentElement.lang = lang === "zh" ? "zh-CN" : "en";
   document.title = t(pages[here()].name) + " – synod";
-  document.querySelector("footer").replaceChildren(h("span", {}, cell.id ? t("Data from replica {0}", cell.id) : ""), h("span", {}, t("Shortcuts: {0} to search, {1} to {2} to switch tabs", "/", 1, 6)));
+  document.querySelector("footer").replaceChildren(h("span", {}, cell.id ? t("Data from replica {0}", cell.id) : ""), h("span", {}, t("Shortcuts: {0} to search, {1} to {2} to switch tabs", "/", 1, Object.keys(pages).length)));
   page = pages[here()].draw(main);
   if (focus) main.querySelector("h1")?.focus({ preventScroll: true });
 };

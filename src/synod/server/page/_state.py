@@ -1,0 +1,95 @@
+"""The state that services and systems keep in the cell: how full it is, and the data of one key.
+
+A service may have millions of keys, so nothing here visits them. The tree counts the znodes and bytes below each quota as it
+applies writes, and its table of quotas also tells where state is, in any chroot.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from synod.base import STATE_BUCKETS, STATE_PATH, state_znode_name
+
+from ._authorized_view import TEXT_BYTES_MAX, AuthorizedView, Document, text
+from ._time_slice import TimeSlice
+
+STATE: Final = STATE_PATH.encode()
+
+_KEYS: Final = re.compile(rb"(.*%s/[^/]+)/keys" % STATE, re.DOTALL)
+_BUCKETS: Final = tuple(f"/{bucket}".encode() for bucket in STATE_BUCKETS)
+_DIRECTORIES: Final = 1 + len(_BUCKETS)
+"""The znodes that a quota counts although they hold no data."""
+
+
+async def state_usage(view: AuthorizedView, time_slice: TimeSlice) -> list[Document]:
+    """Return each service or system that has state, with its usage and its limits."""
+    roots = {STATE + b"/" + name for name in view.names(STATE)}  # some may have no quota
+    for limited in list(view.tree.quotas.table):
+        if (match := _KEYS.fullmatch(limited)) is not None:
+            roots.add(match[1])
+        await time_slice.checkpoint()
+    found = []
+    for root in sorted(roots):
+        keys = root + b"/keys"
+        if _is_in_cell(view, root) and view.may_find(keys):
+            parent, _, name = root.rpartition(b"/")
+            found.append(
+                {
+                    "path": text(root),
+                    "name": text(name),
+                    "chroot": text(parent.removesuffix(STATE)),
+                    "keys": _usage(view, keys),
+                    "responses": _usage(view, root + b"/answers"),
+                }
+            )
+        await time_slice.checkpoint()
+    return found
+
+
+def _is_in_cell(view: AuthorizedView, root: bytes) -> bool:
+    """Whether a znode holds state. Other programs may use /state too, and state that has moved leaves its directories."""
+    location = view.document(root + b"/location") or {}
+    return root + b"/keys" + _BUCKETS[-1] in view.tree.nodes and location.get("store", "cell") == "cell"
+
+
+def _usage(view: AuthorizedView, directory: bytes) -> Document:
+    """Return the entries and bytes of a directory, and their limits. What the viewer cannot know is None."""
+    usage: Document = dict.fromkeys(("count", "count_max", "bytes", "bytes_max"))
+    if not view.may_list(directory):
+        return usage
+    quota = view.tree.quotas.table.get(directory)
+    if quota is None or view.value(b"/zookeeper/quota%s/zookeeper_limits" % directory) is None:
+        buckets = (view.tree.nodes.get(directory + bucket) for bucket in _BUCKETS)
+        return usage | {"count": sum(len(bucket.children or ()) for bucket in buckets if bucket is not None)}
+    count_max, bytes_max = (quota.limits.get(name, -1) for name in (b"countHardLimit", b"byteHardLimit"))
+    return {
+        "count": max(0, quota.znodes - _DIRECTORIES),
+        "count_max": None if count_max < 0 else max(0, count_max - _DIRECTORIES),
+        "bytes": quota.size,
+        "bytes_max": None if bytes_max < 0 else bytes_max,
+    }
+
+
+def state_of(view: AuthorizedView, root: str, key: str) -> Document | None:
+    """Return the state of one key; None if it has none or may not be read.
+
+    The state is JSON as text, because a browser would round large numbers. Trying every bucket saves knowing the hash.
+
+    Args:
+        view: of the viewer.
+        root: the path of the service's state, such as `/state/shop`.
+        key: as the service spells it.
+    """
+    keys, name = f"{root}/keys".encode(errors="surrogatepass"), f"/{state_znode_name(key)}".encode()
+    for path in (keys + bucket + name for bucket in _BUCKETS):
+        if (value := view.value(path)) is not None:
+            _, found, rest = value.partition(b',"state":')
+            shown = rest.removesuffix(b"}") if found else value
+            return {
+                "znode": text(path),
+                "value": text(shown[:TEXT_BYTES_MAX]),
+                "bytes": len(shown),
+                "changed_ms": view.tree.nodes[path].mtime,
+            }
+    return None
