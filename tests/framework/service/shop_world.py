@@ -320,7 +320,7 @@ async def _shielded(coroutine) -> None:
 
 
 @contextlib.contextmanager
-def _repeatable(seed: int, shops: list[Shop]) -> Iterator[None]:
+def repeatable(seed: int, shops: list) -> Iterator[None]:
     """Take from the seed what differs between runs, and hide the instances in this process from each other.
 
     Names, secrets and the wall clock are stored in the cell. Addresses decide the order in a set of connections, and the garbage
@@ -355,7 +355,7 @@ def world_of(seed: int, protection: Protection, plan: Plan = CALM_CELL) -> tuple
     shops: list[Shop] = []
     logging.disable(logging.CRITICAL)
     try:
-        with _repeatable(seed, shops):
+        with repeatable(seed, shops):
             outcome = run(
                 lambda world: shops.append(Shop(world, protection)),
                 seed=seed,
