@@ -23,7 +23,8 @@ import asyncio
 import contextlib
 import logging
 import secrets
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable
+from functools import partial
 from typing import Final
 
 from synod.base import (
@@ -40,7 +41,7 @@ from synod.base import (
     UserError,
 )
 from synod.client import Cell, Unavailable
-from synod.wire import CREATE_TTL, Change, Check, Create, Delete, SetData
+from synod.wire import CREATE_TTL, Change, Check, Create, Delete, GetData, SetData, Stat, Sync, take_data
 
 from ._layout import BUCKETS, ID_DIGITS, Layout, StateValue
 from ._quotas import COUNT_DEFAULT, KEY_BYTES_DEFAULT, RESPONSE_BYTES_DEFAULT, WARNING_PERCENT, Quotas
@@ -197,7 +198,7 @@ class CellStore:
     async def read(self, key: str) -> bytes:
         """Return the current state of a key."""
         path = self.layout.key_path(key)
-        [found] = await self._get_all(key, [path], sync=True)
+        [found] = await self._get_all(key, [path])
         return EMPTY if found is None else StateValue.of(path, found[0]).state
 
     async def load(self, key: str, holder: Holder, request: RequestId | None) -> _CellEntry:
@@ -206,8 +207,7 @@ class CellStore:
         if request is not None:
             # In this order: a transaction between the two reads is either found, or fails the version check.
             paths.append(self.layout.response_path(key, request))
-        # This session has acquired the key after all earlier writes to it, so every replica shows it those writes.
-        found = await self._get_all(key, paths, sync=self.cell.is_apache_zookeeper)
+        found = await self._get_all(key, paths)
         return _CellEntry(self, key, holder, request, paths, found)
 
     async def pages(self) -> AsyncIterator[list[tuple[str, bytes]]]:
@@ -220,20 +220,30 @@ class CellStore:
             paths = [f"{one}/{name}" for one, names in zip(some, listed, strict=True) for name in sorted(names)]
             for start in range(0, len(paths), _READS_MAX):
                 page = paths[start : start + _READS_MAX]
-                found = await self._get_all(self.layout.name, page, sync=False)
+                found = await self._get_all(self.layout.name, page)
                 yield [
                     (Layout.key_of(path.rpartition("/")[2]), StateValue.of(path, one[0]).state)
                     for path, one in zip(page, found, strict=True)
                     if one is not None
                 ]
 
-    async def _get_all(self, key: str, paths: list[str], *, sync: bool) -> list[Found]:
-        """Read znodes in one round trip. With `sync`, even a server that serves stale reads returns current values."""
+    async def _get_all(self, key: str, paths: list[str]) -> list[Found]:
+        """Read znodes in one round trip, behind a `sync`: ZooKeeper and `reads = "sequential"` allow stale reads.
+
+        A write needs that too. Its owner may have lost the key without knowing, and if the stale state gives it nothing
+        to save, no transaction would check the fence.
+        """
         try:
-            if len(paths) == 1 and not sync:
-                return [await self.get(paths[0])]
-            first = [self.cell.sync(timeout=REQUEST_S)] if sync else []
-            return (await asyncio.gather(*first, *map(self.get, paths)))[len(first) :]
+            submit = partial(self.cell.submit, timeout=REQUEST_S, repeatable=True)  # a task for each would cost more
+            synced = submit(Sync("/"), "/", None)
+            replies = [submit(GetData(path), path, take_data) for path in paths]
+            try:
+                await synced
+                return [await _found(reply) for reply in replies]
+            except BaseException:
+                for reply in replies:
+                    reply.cancel()  # also keeps asyncio from logging an error that nobody has read
+                raise
         except (UserError, NoAuth):
             raise
         except SynodError as error:
@@ -244,11 +254,7 @@ class CellStore:
 
     async def get(self, path: str) -> Found:
         """Read one znode."""
-        try:
-            data, stat = await self.cell.get(path, timeout=REQUEST_S)
-        except NoNode:
-            return None
-        return data, stat.version
+        return await _found(self.cell.get(path, timeout=REQUEST_S))
 
 
 class _CellEntry:
@@ -394,6 +400,14 @@ class _CellEntry:
             f"the state of {layout.name} is full: it has {used}. Nothing was saved. {cure}, or raise the limit: see "
             "`synod state --help`."
         )
+
+
+async def _found(reply: Awaitable[tuple[bytes, Stat]]) -> Found:
+    try:
+        data, stat = await reply
+    except NoNode:
+        return None
+    return data, stat.version
 
 
 def _create(path: str, value: bytes, ttl_ms: int | None) -> Create:
