@@ -93,12 +93,13 @@ searching := -m pytest --quiet --numprocesses 2 --dist worksteal --timeout 3600 
 
 # Searches inspect each object, so they need the pure core.
 .thorough-searches:
-	nice -n 19 $(bin)/python $(searching) tests/core/paxos/test_paxos_exhaustive.py tests/core/model tests/client/recipes
+	nice -n 19 $(bin)/python $(searching) tests/core/paxos/test_paxos_exhaustive.py tests/core/model tests/client/recipes tests/framework/state/test_state_simulated.py
 
 # These mostly wait, for processes and timers.
 .thorough-cells:
 	$(in_memory) $(bin)/pytest --quiet --numprocesses 4 --dist worksteal -m thorough tests/bench tests/tools/cli tests/client tests/tools/demo \
-	  tests/interop tests/server tests/framework/service tests/framework/stores tests/integrations/testing tests/tools/torment tests/core/tree
+	  tests/interop tests/server tests/framework/service tests/framework/stores tests/integrations/testing tests/tools/torment tests/core/tree \
+	  tests/framework/state --ignore tests/framework/state/test_state_simulated.py
 
 docs: .venv/.docs
 	$(bin)/zensical build --strict --clean

@@ -21,7 +21,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import itertools
 import json
 import logging
 import random
@@ -299,7 +298,9 @@ class StatefulShop:
                 network.cut[owner + 1, other + 1] = network.cut[other + 1, owner + 1] = None
             self.suspect(owner, 3.0)
             await asyncio.sleep(2.5)  # the others break its locks
-            self.seen[STALE_REPLICA] += await self.send(client, self.request("trap", "add"), door=(owner + 1) % INSTANCES)
+            self.seen[STALE_REPLICA] += await self.send(
+                client, self.request("trap", "add"), door=(owner + 1) % INSTANCES
+            )
             asyncio.get_running_loop().call_later(0.5, network.heal)
             await self.send(client, self.request("trap", kind), door=owner)
             await self.insist(client, "trap", "read")
@@ -383,7 +384,9 @@ def _use_one_bucket(patch: pytest.MonkeyPatch) -> None:
         patch.setattr(module, "BUCKETS", ("00",))
 
 
-def world_of(seed: int, *, fenced: bool, plan: Plan | None = None, trap: str | None = None) -> tuple[Outcome, Counter[str]]:
+def world_of(
+    seed: int, *, fenced: bool, plan: Plan | None = None, trap: str | None = None
+) -> tuple[Outcome, Counter[str]]:
     """Run one seed; return its outcome, and what has happened in it. Without a plan, the seed draws the cell's faults."""
     shops: list[StatefulShop] = []
     rng = random.Random(f"{seed}/writes")

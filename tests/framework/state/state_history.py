@@ -98,7 +98,10 @@ def _contradiction_in(request: Request) -> str | None:
 
 def _operations_of(request: Request) -> Iterator[Operation]:
     possible = [
-        (attempt.called, one) for attempt in request.attempts if attempt.told != "not applied" for one in attempt.executions
+        (attempt.called, one)
+        for attempt in request.attempts
+        if attempt.told != "not applied"
+        for one in attempt.executions
     ]
     for called, one in possible:
         if 0 in one.acknowledged:
@@ -108,7 +111,10 @@ def _operations_of(request: Request) -> Iterator[Operation]:
     first_steps = tuple(Effect(called, *one.states[:2]) for called, one in writers if len(one.states) > 1)
     returned = min([*confirmed, *(one.acknowledged.get(1, math.inf) for _, one in writers)], default=math.inf)
     yield Operation(request, first_steps, returned)
-    for called, one in writers:  # the states between steps are unique, so a later step can only follow its own first one
+    for (
+        called,
+        one,
+    ) in writers:  # the states between steps are unique, so a later step can only follow its own first one
         for step in range(2, len(one.states)):
             effect = Effect(called, *one.states[step - 1 : step + 1])
             yield Operation(request, (effect,), one.acknowledged.get(step, math.inf))
@@ -136,7 +142,11 @@ def _unexplained(operations: list[Operation]) -> str | None:
             for index, effect in by_state.get(state, ())
             if not done >> index & 1 and effect.called <= operations[due].returned
         ]
-        reads = [move for move in moves if move[1] == state and len(operations[(move[0] ^ done).bit_length() - 1].effects) == 1]
+        reads = [
+            move
+            for move in moves
+            if move[1] == state and len(operations[(move[0] ^ done).bit_length() - 1].effects) == 1
+        ]
         for move in reads[:1] or moves:  # it never hurts to order a read as early as possible
             if move not in visited:
                 visited.add(move)
