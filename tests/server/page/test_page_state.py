@@ -171,6 +171,7 @@ def test_a_warning_leads_to_the_state_and_a_key_is_shown_as_text(tmp_path, brows
         page.get_by_role("combobox").select_option("/state/shop")
         assert page.locator("pre").inner_text() == f'{{\n  "{markup}": {2**70}\n}}'
         assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), "nothing is wider than the screen"
+        assert page.locator("nav").evaluate("nav => nav.scrollWidth <= nav.clientWidth"), "all tabs are visible"
         page.get_by_role("button", name="English / 中文").click()
         page.get_by_text("9 / 10").wait_for()
         page.close()

@@ -179,7 +179,10 @@ def _quotas(state: Sequence[Document]) -> Iterator[Document]:
                     ["Delete keys that you no longer need, or raise the limit with {0}.", command]
                     if part == "keys"
                     else ["Send fewer requests with an Idempotency-Key, or raise the limit with {0}.", command],
-                    *([["Add the chroot {0} to the address of the cell.", one["chroot"]]] * bool(one["chroot"])),
+                    *(
+                        [["For that command, add the chroot {0} to the cell's address.", one["chroot"]]]
+                        * bool(one["chroot"])
+                    ),
                 ],
                 state=one["path"],
             )
