@@ -22,6 +22,20 @@ def cpu_s(pid: int) -> float:
     return (int(fields[11]) + int(fields[12])) / _TICKS
 
 
+def tree_cpu_s(pid: int) -> float:
+    """Return the CPU seconds of a process and its descendants, including those that have ended.
+
+    Running processes are read from their CPU clocks: ticks of 10 ms are too coarse for many processes in a short turn.
+    """
+    try:
+        ended = sum(map(int, Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[13:15])) / _TICKS
+        own = time.clock_gettime(~pid << 3 | 2)  # the id that clock_getcpuclockid(3) returns on Linux
+        children = Path(f"/proc/{pid}/task/{pid}/children").read_text().split()
+        return ended + own + sum(tree_cpu_s(int(child)) for child in children)
+    except OSError:  # it has just ended, and its parent will account for it
+        return 0.0
+
+
 def servers_cpu_s(system: Peer) -> float:
     """Return the CPU seconds of all running servers."""
     return sum(cpu_s(process.pid) for process in system.processes.running if process is not None)

@@ -15,7 +15,7 @@ from ._report import heading, is_over_tls, markdown, merged
 
 DOCS: Final = Path(__file__).parent.parent / "docs" / "internals"
 DOCUMENT: Final = "benchmarks.md"
-BEGIN: Final = "<!-- {}: written by `python -m bench --report`; do not edit -->"
+BEGIN: Final = "<!-- {}: written by `python -m {} --report`; do not edit -->"
 END: Final = "<!-- end of {} -->"
 
 
@@ -46,19 +46,17 @@ def publish(paths: Sequence[Path], docs: Path = DOCS) -> None:
     figures.write_text(json.dumps(raw, indent=1) + "\n")
 
 
-def replaced(text: str, name: str, content: str) -> str:
+def replaced(text: str, name: str, content: str, module: str = "bench") -> str:
     """Replace the content between the two marks of a name.
 
     Raises:
         SystemExit: the document has no such marks.
     """
-    begin, end = BEGIN.format(name), END.format(name)
+    begin, end = BEGIN.format(name, module), END.format(name)
     before, found, rest = text.partition(begin)
     _, closed, after = rest.partition(end)
     if not found or not closed:
-        raise SystemExit(
-            f"docs/internals/{DOCUMENT} has no part between {begin!r} and {end!r}: add the two lines where it belongs"
-        )
+        raise SystemExit(f"the page has no part between {begin!r} and {end!r}: add the two lines where it belongs")
     return f"{before}{begin}\n\n{content}\n\n{end}{after}"
 
 

@@ -57,7 +57,7 @@ TABLE_S: Final = 30.0
 SAMPLE: Final = 50_000
 """Number of prepared requests, which are sent again and again in the same order."""
 
-_ANSWER: Final = re.compile(rb"HTTP/1.1 (\d+).*?\r\ncontent-length: *(\d+).*?\r\n\r\n", re.IGNORECASE | re.DOTALL)
+ANSWER: Final = re.compile(rb"HTTP/1.1 (\d+).*?\r\ncontent-length: *(\d+).*?\r\n\r\n", re.IGNORECASE | re.DOTALL)
 
 
 class Row(NamedTuple):
@@ -105,12 +105,12 @@ class Redis(Peer):
     """One Redis server with its own defaults."""
 
     name = "Redis"
+    options: Sequence[str] = ()
 
     def begin(self) -> None:
         self.ports = free_ports(1)
-        self.processes.add(
-            ["redis-server", "--bind", "127.0.0.1", "--port", str(self.ports[0]), "--dir", str(self.directory)]
-        )
+        place = ["--bind", "127.0.0.1", "--port", str(self.ports[0]), "--dir", str(self.directory)]
+        self.processes.add(["redis-server", *place, *self.options])
         self.processes.start(0)
 
     def serving(self) -> bool:
@@ -252,7 +252,7 @@ class Writer:
     def take(self, data: bytes, now: float, latencies: array[float]) -> int:
         """Take received data; return 1 when the answer is complete. A status other than 200 counts as refused."""
         self._received += data
-        answer = _ANSWER.match(self._received)
+        answer = ANSWER.match(self._received)
         if answer is None or len(self._received) < answer.end() + int(answer[2]):
             return 0
         if answer[1] == b"200":

@@ -25,34 +25,39 @@ PAUSE_S = 0.05
 """Time between two calls for one key."""
 
 
-def service_of(hosts: str, name: str, *, fenced: bool) -> tuple[synod.Service, synod.service.KeyedFunction]:
+def service_of(
+    hosts: str, name: str, *, fenced: bool, state: bool
+) -> tuple[synod.Service, synod.service.KeyedFunction]:
     """Return an instance of the service, and its function."""
-    service = synod.Service(name, cell=hosts, fenced=fenced)
+    service = synod.Service(name, cell=hosts, fenced=fenced, state=state)
 
     @service.writes(key="/items/{item}")
     async def where(item: int) -> int:  # noqa: ARG001 - it is the key
+        if state:
+            synod.state()["calls"] = synod.state().get("calls", 0) + 1
         return os.getpid()
 
     return service, where
 
 
-async def serve(hosts: str, name: str, *, fenced: bool) -> None:
+async def serve(hosts: str, name: str, *, fenced: bool, state: bool) -> None:
     """Be one instance, until the process is killed."""
-    async with service_of(hosts, name, fenced=fenced)[0]:
+    async with service_of(hosts, name, fenced=fenced, state=state)[0]:
         print("ready", flush=True)
         await asyncio.Event().wait()
 
 
-async def gaps_of(hosts: str, name: str, instances: int, *, fenced: bool) -> list[float]:
+async def gaps_of(hosts: str, name: str, instances: int, *, fenced: bool, state: bool = False) -> list[float]:
     """Kill one of so many instances; return the longest gap of each of its keys, in seconds."""
     loop = asyncio.get_running_loop()
+    flags = ["--fenced"] * fenced + ["--state"] * state
     others = [
         await asyncio.create_subprocess_exec(
-            sys.executable, "-m", "bench.takeover", "--serve", hosts, name, *["--fenced"] * fenced, stdout=-1
+            sys.executable, "-m", "bench.takeover", "--serve", hosts, name, *flags, stdout=-1
         )
         for _ in range(instances - 1)
     ]
-    service, where = service_of(hosts, name, fenced=fenced)
+    service, where = service_of(hosts, name, fenced=fenced, state=state)
     owners: dict[int, int] = {}
     gaps = dict.fromkeys(range(KEYS), 0.0)
     news = asyncio.Event()
@@ -106,10 +111,11 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__.partition("\n")[0] if __doc__ else None)
     parser.add_argument("--serve", nargs=2, metavar=("HOSTS", "NAME"), help=argparse.SUPPRESS)
     parser.add_argument("--fenced", action="store_true", help=argparse.SUPPRESS)
+    parser.add_argument("--state", action="store_true", help=argparse.SUPPRESS)
     parser.add_argument("--kills", type=int, default=5, help="of each kind")
     given = parser.parse_args()
     if given.serve:
-        asyncio.run(serve(*given.serve, fenced=given.fenced))
+        asyncio.run(serve(*given.serve, fenced=given.fenced, state=given.state))
         return
     print("instances  fenced  gap of a key: median, longest")
     with tempfile.TemporaryDirectory() as directory, SynodCell(Path(directory) / "cell") as cell:

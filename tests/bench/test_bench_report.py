@@ -87,7 +87,9 @@ def test_plots_are_well_formed_and_show_every_row() -> None:
 
 def test_publishing_changes_the_marked_parts_only(tmp_path: Path) -> None:
     """Text around the figures stays; without marks nothing is written."""
-    marks = "".join(f"{BEGIN.format(name)}\nold\n{END.format(name)}\nbetween\n" for name in ("table", "growth"))
+    marks = "".join(
+        f"{BEGIN.format(name, 'bench')}\nold\n{END.format(name)}\nbetween\n" for name in ("table", "growth")
+    )
     text = tmp_path / "benchmarks.md"
     text.write_text(f"before\n{marks}after\n")
     first, second = tmp_path / "a.json", tmp_path / "b.json"
