@@ -9,10 +9,11 @@ import socket
 from array import array
 
 import pytest
-from _docs import DOCS
 from bench._state_load import Caller, Ledger
 from bench._state_report import CELL, publish
 from bench.state import CASES, available, main
+
+from _docs import DOCS
 
 BUSY = b"HTTP/1.1 503 Service Unavailable\r\ncontent-length: 2\r\n\r\n{}"
 
