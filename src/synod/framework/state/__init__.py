@@ -8,37 +8,56 @@
     its znodes and their quotas                          `_layout`, `_quotas`
     the deletion of stored responses                     `_reaper`
     which values are valid state                         `_encoding`
+    state in PostgreSQL, and why it is safe              `_postgres_store`
+    its tables and connections                           `_postgres_tables`, `_postgres_pool`
+    which store holds a state                            `_location`
+    import, move and deletion of a whole state           `_admin`, `_rows`, `_cell_rows`
+    the format of an export                              `_lines`
 
 This package knows nothing of HTTP. `Service` and `DistributedSystem` decide when to load and when to save.
 """
 
 from __future__ import annotations
 
+from ._admin import StateAdmin, state_names
 from ._cell_store import CellStore
 from ._encoding import STATE_BYTES_MAX, encode
 from ._key_state import KeyState, state, without_state
 from ._layout import Layout
-from ._options import StateOptions, open_store, options_of
+from ._lines import line_of, parse_lines
+from ._options import TTL_S_MAX, StateOptions, open_store, options_of
+from ._postgres_pool import Database, split_url
 from ._quotas import Quotas, Usage
+from ._rows import KEYS, KINDS, Row
 from ._store import EMPTY, RESPONSE_KEPT_S, Entry, Holder, RequestId, Store
 
 __all__ = [
     "EMPTY",
+    "KEYS",
+    "KINDS",
     "RESPONSE_KEPT_S",
     "STATE_BYTES_MAX",
+    "TTL_S_MAX",
     "CellStore",
+    "Database",
     "Entry",
     "Holder",
     "KeyState",
     "Layout",
     "Quotas",
     "RequestId",
+    "Row",
+    "StateAdmin",
     "StateOptions",
     "Store",
     "Usage",
     "encode",
+    "line_of",
     "open_store",
     "options_of",
+    "parse_lines",
+    "split_url",
     "state",
+    "state_names",
     "without_state",
 ]

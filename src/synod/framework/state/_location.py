@@ -128,8 +128,15 @@ class Locator:
             if self.cell.session_id == session_id:
                 await self.leave(self.command_path)
 
+    async def check_exclusive(self) -> None:
+        """Raise `Unavailable` if `exclusive` has ended early, as it does while the process is suspended."""
+        stat = await self.cell.exists(self.command_path)
+        if stat is None or stat.ephemeral_owner != self.cell.session_id:
+            raise Unavailable("this command has lost its session with the cell, so it has stopped. Run it again.")
+
     async def record(self, location: Location | None) -> None:
         """Replace or remove the location, within `exclusive`."""
+        await self.check_exclusive()
         exists = await self.cell.exists(self.path) is not None
         if location is not None:
             change = (SetData if exists else Create)(self.path, _encoded(location))

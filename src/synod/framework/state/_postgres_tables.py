@@ -15,7 +15,7 @@ import hashlib
 import logging
 import re
 import secrets
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from typing import Final
 from urllib.parse import quote, unquote
 
@@ -72,9 +72,13 @@ class PostgresRows:
         database: its connections.
         chroot: of the client of the cell.
         name: of the service, or `system:NAMESPACE`.
+        guard: is called before each change of many rows, and raises an error to prevent it.
     """
 
-    def __init__(self, database: Database, chroot: str, name: str) -> None:
+    def __init__(
+        self, database: Database, chroot: str, name: str, guard: Callable[[], Awaitable[None]] | None = None
+    ) -> None:
+        self._guard = guard
         self.database = database
         self.name = f"{chroot}/{name}" if chroot else name
 
@@ -122,7 +126,7 @@ class PostgresRows:
 
     async def set_open(self, *, is_open: bool) -> None:
         """Allow or stop the reads and writes of all instances, even of one that has lost contact with the cell."""
-        await self.database.read("UPDATE synod_state_names SET is_open = $2 WHERE name = $1", self.name, is_open)
+        await self._change("UPDATE synod_state_names SET is_open = $2 WHERE name = $1", self.name, is_open)
         if not is_open:  # wait for the statements that began before
             await self.database.read(
                 "DO $$ BEGIN SET LOCAL lock_timeout = '2s'; "
@@ -158,7 +162,7 @@ class PostgresRows:
 
     async def put(self, kind: Kind, rows: Sequence[Row]) -> None:
         """Create or replace rows."""
-        await self.database.write(
+        await self._change(
             f"INSERT INTO {TABLE_OF[kind]} SELECT $1, id, key, {STORED_AS[kind].format('value')}, $2, to_timestamp(at) "
             "FROM unnest($3::bytea[], $4::text[], $5::bytea[], $6::float8[]) AS given (id, key, value, at) "
             "ON CONFLICT (name, id) DO UPDATE "
@@ -183,7 +187,7 @@ class PostgresRows:
         """Delete all rows, including the id."""
         await self.set_open(is_open=False)
         await self.clear()
-        await self.database.read("DELETE FROM synod_state_names WHERE name = $1", self.name)
+        await self._change("DELETE FROM synod_state_names WHERE name = $1", self.name)
 
     async def _delete(self, condition: str, if_locked: str) -> None:
         for table in TABLE_OF.values():
@@ -191,5 +195,10 @@ class PostgresRows:
                 f"DELETE FROM {table} WHERE name = $1 AND id = ANY (ARRAY(SELECT id FROM {table} WHERE name = $1 "
                 f"{condition} LIMIT {_DELETIONS_MAX} FOR UPDATE {if_locked})) RETURNING 1"
             )
-            while await self.database.read(sql, self.name):
+            while await self._change(sql, self.name):
                 pass
+
+    async def _change(self, sql: str, *values: object) -> list[object]:
+        if self._guard is not None:
+            await self._guard()
+        return await self.database.write(sql, *values)

@@ -9,9 +9,9 @@ import contextlib
 import re
 from typing import Final, NamedTuple
 
-from synod.base import NodeExists, NoNode
+from synod.base import NodeExists, NoNode, NotEmpty
 from synod.client import Cell
-from synod.wire import Create, GetData, SetData, take_data
+from synod.wire import Create, Delete, GetData, SetData, take_data
 
 from ._layout import BUCKETS
 
@@ -94,6 +94,13 @@ class Quotas:
         """Replace the limits of a directory that has a quota."""
         limits = SetData(f"{self._path(directory)}/zookeeper_limits", _limits(entries_max, size_max))
         await self._cell.submit(limits, limits.path, None, in_chroot=False)
+
+    async def remove(self, directory: str) -> None:
+        """Remove the quota of a directory, and its parents unless they lead to other quotas."""
+        quota = self._path(directory)
+        for path in (f"{quota}/zookeeper_limits", f"{quota}/zookeeper_stats", quota, quota.rpartition("/")[0]):
+            with contextlib.suppress(NoNode, NotEmpty):
+                await self._cell.submit(Delete(path), path, None, in_chroot=False)
 
     def _path(self, directory: str) -> str:
         return f"{_QUOTAS}{self._cell.chroot}{directory}"

@@ -51,6 +51,7 @@ SECTIONS: Final = {
         "instance": Subcommand("_instance:instance", "Run one instance for `synod run`.", hidden=True),
         "routes": Subcommand("_routes:routes", "List the routes of a service with their keys."),
         "services": Subcommand("_services:services", "Show service instances, or drain one."),
+        "state": Subcommand("_state:state", "Inspect, export, import or move a service's state."),
         "jobs": Subcommand("_jobs:jobs", "List jobs with their last and next runs."),
         "locks": Subcommand("_locks:locks", "Show locks and their waiters, or break a lock."),
         "settings": Subcommand("_settings:settings", "Show and change dynamic configuration."),
@@ -102,6 +103,7 @@ _ON_WINDOWS = {
     "services",
     "set",
     "settings",
+    "state",
     "status",
 }
 """The commands that only query or change a cell. The others need Unix processes, signals or file locks."""

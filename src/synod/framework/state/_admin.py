@@ -1,0 +1,274 @@
+"""What `synod state` does to a whole state: import, move and delete it.
+
+Each change has the same steps, so that it can be interrupted anywhere and then be repeated:
+
+1. Keep instances away (`Locator.exclusive`), and check everything that can be checked. A refusal changes nothing.
+2. Record the command as unfinished. From here on no instance starts, even if this process dies.
+3. Change the data. A move switches the location once the copy is complete, and only then deletes the original.
+4. Record the command as finished.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from synod.base import STATE_PATH, NoNode, QuotaExceeded, UserError, counted
+from synod.client import Cell
+
+from ._cell_rows import CellRows
+from ._layout import Layout
+from ._location import CELL, POSTGRESQL, Location, Locator
+from ._postgres_pool import Database
+from ._postgres_tables import PostgresRows
+from ._rows import KEYS, KINDS, PAGE_ROWS, RESPONSES, Kind, Row, Rows
+
+_IMPORT: Final = "--import"
+_MOVE: Final = "--move-to"
+
+_LIMIT_OPTIONS: Final[dict[Kind, tuple[str, str]]] = {
+    KEYS: ("--limit-keys", "--limit-bytes"),
+    RESPONSES: ("--limit-responses", "--limit-response-bytes"),
+}
+
+
+class Imported(NamedTuple):
+    """How many keys of an import had each outcome."""
+
+    created: int
+    replaced: int
+    unchanged: int
+    expired: int
+
+
+async def state_names(cell: Cell) -> list[str]:
+    """Return the names of all services and systems that have state."""
+    try:
+        names = sorted(await cell.children(STATE_PATH))
+    except NoNode:
+        return []
+    found = await asyncio.gather(*(StateAdmin(cell, name).find() for name in names))
+    return [name for name, location in zip(names, found, strict=True) if location is not None]
+
+
+class StateAdmin:
+    """An operator's access to one state.
+
+    Args:
+        cell: a started client.
+        name: of the service, or `system:NAMESPACE`.
+        database: where the state is, or where it goes; None if only the cell is involved.
+    """
+
+    def __init__(self, cell: Cell, name: str, database: Database | None = None) -> None:
+        self.name = name
+        self.locator = Locator(cell, name)
+        self.in_cell = CellRows(self.locator)
+        self._cell = cell
+        self._in_database = (
+            None if database is None else PostgresRows(database, cell.chroot, name, self.locator.check_exclusive)
+        )
+
+    async def find(self) -> Location | None:
+        """Return where the state is, or None if there is none."""
+        location = await self.locator.read()
+        if location is None and await self._cell.exists(Layout(self.name).keys):
+            return Location(CELL)
+        return location
+
+    async def locate(self) -> Location:
+        """Return where the state is. A cell that was rebuilt does not know, but the database may.
+
+        Raises:
+            NoNode: there is no such state.
+        """
+        location, rows = await self.find(), self._in_database
+        if location is None and rows is not None and (state_id := await rows.find_id()):
+            return Location(POSTGRESQL, rows.database.address, state_id)
+        if location is None:
+            names = ", ".join(await state_names(self._cell)) or "none"
+            raise NoNode(
+                f"there is no state named {self.name}. Check the name and the chroot ({self._cell.chroot or 'none'}). "
+                f"The names with state are: {names}."
+            )
+        return location
+
+    async def has_ttl(self) -> bool:
+        """Return whether the service last used the cell with `state_ttl_s`."""
+        recorded, _ = await self._cell.get(Layout(self.name).root)
+        return recorded[:1].isdigit()
+
+    async def rows(self, location: Location) -> Rows:
+        """Return the rows at a location.
+
+        Raises:
+            UserError: the database that was given, or the lack of one, does not match the location.
+        """
+        if location.store != CELL:
+            await self.locator.check_database(location, rows := self._database(location))
+            return rows
+        if self._in_database is not None:
+            raise UserError(
+                f"the state of {self.name} is in the cell. Nothing was changed. Omit --database, or move the state "
+                "there with --move-to postgresql."
+            )
+        return self.in_cell
+
+    def _database(self, location: Location) -> PostgresRows:
+        if self._in_database is None:
+            raise UserError(f"the state of {self.name} is in {location}. Nothing was changed. Add --database URL.")
+        return self._in_database
+
+    async def import_rows(self, given: Sequence[Row], *, overwrite: bool) -> Imported:
+        """Add keys, and keep all others.
+
+        Raises:
+            UserError: a key exists with another state, and `overwrite` is False; or instances are running.
+            QuotaExceeded: the keys would not fit.
+        """
+        now = time.time()
+        wanted = {row.key: row for row in given if row.expires_at is None or row.expires_at > now}
+        expired, unchanged = len(given) - len(wanted), 0
+        async with self.locator.exclusive():
+            location = await self.find() or await self._new_location()
+            if location.unfinished != _IMPORT:
+                self.locator.check_finished(location)
+            rows = await self.rows(location)
+            replaced: list[Row] = []
+            async for page in rows.pages(KEYS):
+                for old in page:
+                    if (new := wanted.get(old.key)) is None:
+                        continue
+                    if new.value != old.value or (overwrite and new.expires_at != old.expires_at):
+                        replaced.append(old)
+                    else:
+                        unchanged += 1
+                        del wanted[old.key]
+            if replaced and not overwrite:
+                raise UserError(
+                    f"{self.name} already has a different state for {counted(len(replaced), 'key')} of the input, "
+                    f"such as {replaced[0].key!r}. Nothing was imported. To replace them, add --overwrite."
+                )
+            if rows is self.in_cell:
+                await self._check_import_fits(wanted, replaced)
+            await self.locator.record(location._replace(unfinished=_IMPORT))
+            # Keys that shrink go first, so that the quota is not exceeded on the way.
+            sizes = {old.key: len(old.value) for old in replaced}
+            ordered = sorted(wanted.values(), key=lambda row: len(row.value) > sizes.get(row.key, 0))
+            for start in range(0, len(ordered), PAGE_ROWS):
+                await rows.put(KEYS, ordered[start : start + PAGE_ROWS])
+            await self.locator.record(location._replace(unfinished=""))
+        return Imported(len(wanted) - len(replaced), len(replaced), unchanged, expired)
+
+    async def _new_location(self) -> Location:
+        rows = self._in_database
+        return Location(CELL) if rows is None else Location(POSTGRESQL, rows.database.address, await rows.ensure_id())
+
+    async def _check_import_fits(self, wanted: dict[str, Row], replaced: list[Row]) -> None:
+        await self.in_cell.prepare()
+        usage = await self.in_cell.usage(KEYS)
+        added = sum(self.in_cell.counted_size(KEYS, row) for row in wanted.values())
+        removed = sum(self.in_cell.counted_size(KEYS, row) for row in replaced)
+        if wanted:
+            await self._check_fits(
+                KEYS, entries=usage.entries + len(wanted) - len(replaced), size=usage.size + added - removed
+            )
+
+    async def _check_fits(self, kind: Kind, *, entries: int, size: int) -> None:
+        usage = await self.in_cell.usage(kind)
+        both = ((entries, usage.entries_max, kind), (size, usage.size_max, f"bytes of {kind}"))
+        for (needed, limit, unit), option in zip(both, _LIMIT_OPTIONS[kind], strict=True):
+            if limit is not None and needed > limit:
+                raise QuotaExceeded(
+                    f"{self.name} would have {needed:,} {unit}, and its limit is {limit:,}. No key was changed. Raise "
+                    f"the limit with `synod state {self.name} {option} N`, and try again."
+                )
+
+    async def move(self, store: str) -> int | None:
+        """Move the keys and stored responses. After an interruption, either store completes or undoes the move.
+
+        Returns:
+            The number of keys in the store afterward, or None if the state was already there.
+        """
+        assert self._in_database is not None, "the command requires --database"
+        database = self._in_database
+        await self.locate()
+        async with self.locator.exclusive():
+            location = await self.locate()
+            if not location.unfinished.startswith(_MOVE):
+                self.locator.check_finished(location)
+            if location.store == POSTGRESQL:
+                await self.locator.check_database(location, database)
+            if location.store == store and not location.unfinished:
+                return None
+            target: Rows = self.in_cell if store == CELL else database
+            if location.store != store:
+                location = await (self._before_move_to_cell if store == CELL else self._before_move_to_database)(
+                    location, database
+                )
+            location = location._replace(unfinished=f"{_MOVE} {store}")
+            await self.locator.record(location)
+            if location.store != store:
+                await database.set_open(is_open=False)
+                await _copy(database if store == CELL else self.in_cell, target)
+                await self.locator.record(location := location._replace(store=store))
+            if store == POSTGRESQL:
+                await self.in_cell.clear()
+                await database.set_open(is_open=True)
+            elif await database.find_id() == location.state_id:
+                await database.drop()
+            await self.locator.record(Location(CELL) if store == CELL else location._replace(unfinished=""))
+            return (await target.usage(KEYS)).entries
+
+    async def _before_move_to_cell(self, location: Location, database: PostgresRows) -> Location:
+        await self.in_cell.prepare()
+        for kind in KINDS:
+            sizes = [self.in_cell.counted_size(kind, row) async for page in database.pages(kind) for row in page]
+            await self._check_fits(kind, entries=sum(map(bool, sizes)), size=sum(sizes))
+        return location
+
+    async def _before_move_to_database(self, location: Location, database: PostgresRows) -> Location:
+        await database.check_durability()
+        state_id = await database.ensure_id()
+        if state_id != location.state_id and (keys := (await database.usage(KEYS)).entries):
+            raise UserError(
+                f"PostgreSQL at {database.database.address} already has {counted(keys, 'key')} of {database.name}, "
+                "from another cell or an earlier move. Nothing was changed. Use another database. Or, if those keys "
+                f"are the current ones, delete the cell's with `synod state {self.name} --delete`."
+            )
+        return Location(CELL, database.database.address, state_id)
+
+    async def delete(self) -> None:
+        """Delete the keys, the stored responses and the limits."""
+        await self.locate()
+        async with self.locator.exclusive():
+            location, database = await self.locate(), self._in_database
+            if location.unfinished.startswith(_MOVE):
+                self.locator.check_finished(location)
+            if not (location.unfinished == "--delete" and database is not None and await database.find_id() is None):
+                await self.rows(location)
+                await self.locator.record(location._replace(unfinished="--delete"))
+                if database is not None:
+                    await database.drop()
+            await self.in_cell.drop()
+            await self.locator.record(None)
+        await self.in_cell.remove_root()
+
+    async def forget_database(self) -> None:
+        """Remove the record that the state is in a database, without touching the database."""
+        await self.locate()
+        async with self.locator.exclusive():
+            if (await self.locate()).store == CELL:
+                raise UserError(f"the state of {self.name} is in the cell, not in a database. Nothing was changed.")
+            await self.in_cell.drop()
+            await self.locator.record(None)
+        await self.in_cell.remove_root()
+
+
+async def _copy(source: Rows, target: Rows) -> None:
+    await target.clear()  # what an interrupted move has left
+    for kind in KINDS:
+        async for page in source.pages(kind):
+            await target.put(kind, page)

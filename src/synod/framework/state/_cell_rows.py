@@ -1,0 +1,170 @@
+"""The operations on all znodes of one service's state: the counterpart of `_postgres_tables` for the cell."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import secrets
+import time
+from collections.abc import AsyncIterator, Sequence
+from typing import Final
+
+from synod.base import NodeExists, NoNode, NotApplied, NotEmpty, Unimplemented, UserError
+from synod.wire import CREATE_TTL, Change, Check, Create, Delete
+
+from ._cell_store import CellStore
+from ._layout import BUCKETS, ID_DIGITS, Layout, StateValue
+from ._location import Locator
+from ._quotas import COUNT_DEFAULT, KEY_BYTES_DEFAULT, RESPONSE_BYTES_DEFAULT, Quotas, Usage
+from ._rows import KEYS, PAGE_ROWS, RESPONSES, Kind, Row
+from ._store import EMPTY, RESPONSE_KEPT_S
+
+_TRANSACTION_BYTES: Final = 512 << 10
+"""A transaction ends once it has this size, which keeps it below the protocol's limit of 1 MiB."""
+
+_BYTES_DEFAULT: Final[dict[Kind, int]] = {KEYS: KEY_BYTES_DEFAULT, RESPONSES: RESPONSE_BYTES_DEFAULT}
+
+
+class CellRows:
+    """All keys and stored responses of one service or system in the cell.
+
+    Args:
+        locator: of the state. Rows can be changed only within its `exclusive`.
+    """
+
+    def __init__(self, locator: Locator) -> None:
+        self._locator = locator
+        self._cell = locator.cell
+        self._fence = Check(locator.command_path)
+        self._layout = layout = Layout(locator.name)
+        self._quotas = Quotas(locator.cell)
+        self._directories: dict[Kind, list[str]] = {KEYS: [layout.keys], RESPONSES: [layout.answers, layout.retries]}
+        """The first of each has the quota."""
+
+    async def prepare(self) -> None:
+        """Create the directories and their quotas, unless they exist."""
+        await CellStore(self._cell, self._layout.name).prepare()
+
+    async def usage(self, kind: Kind) -> Usage:
+        """Return what the quota counts. Without a quota, read everything to count it."""
+        if (usage := await self._quotas.usage(self._directories[kind][0])) is not None:
+            return usage
+        sizes = [self.counted_size(kind, row) async for page in self.pages(kind) for row in page]
+        return Usage(sum(map(bool, sizes)), None, sum(sizes), None)
+
+    async def set_limits(self, kind: Kind, *, entries_max: int | None, size_max: int | None) -> None:
+        """Change the limits that are not None."""
+        directory, usage = self._directories[kind][0], await self.usage(kind)
+        entries_max = entries_max or usage.entries_max or COUNT_DEFAULT
+        size_max = size_max or usage.size_max or _BYTES_DEFAULT[kind]
+        await self._quotas.create(directory, entries_max=entries_max, size_max=size_max)
+        await self._quotas.change(directory, entries_max=entries_max, size_max=size_max)
+
+    def counted_size(self, kind: Kind, row: Row) -> int:
+        """Return the bytes that a row takes of its quota; 0 if it counts against none."""
+        znode = self._znode(kind, row)
+        return len(znode.data) if znode.path.startswith(self._directories[kind][0]) else 0
+
+    async def get(self, key: str) -> bytes | None:
+        """Return the state of one key."""
+        await self._cell.sync()
+        row = await self._read(KEYS, self._layout.key_path(key))
+        return None if row is None else row.value
+
+    async def pages(self, kind: Kind) -> AsyncIterator[list[Row]]:
+        """Yield all rows."""
+        async for paths in self._paths(kind):
+            yield list(filter(None, await asyncio.gather(*(self._read(kind, path) for path in paths))))
+
+    async def put(self, kind: Kind, rows: Sequence[Row]) -> None:
+        """Create or replace rows."""
+        batch: list[Create] = []
+        size = 0
+        for row in rows:
+            batch.append(znode := self._znode(kind, row))
+            size += len(znode.path) + len(znode.data)
+            if size >= _TRANSACTION_BYTES:
+                await self._replace(batch)
+                batch, size = [], 0
+        if batch:
+            await self._replace(batch)
+
+    async def clear(self) -> None:
+        """Delete all keys and responses. The limits remain."""
+        for kind in self._directories:
+            async for paths in self._paths(kind):
+                await self._commit([], replacing=paths)
+
+    async def drop(self) -> None:
+        """Delete all rows, their directories and their limits."""
+        await self.clear()
+        for directory in (*self._directories[KEYS], *self._directories[RESPONSES]):
+            with contextlib.suppress(NotApplied):  # only an administrator may; the limits then apply to a new state
+                await self._quotas.remove(directory)
+            if await self._cell.exists(directory):  # atomically, because `prepare` expects all buckets or none
+                buckets = [Delete(f"{directory}/{bucket}") for bucket in BUCKETS]
+                await self._cell.multi([self._fence, *buckets, Delete(directory)])
+
+    async def remove_root(self) -> None:
+        """Delete the empty directories that remain of a deleted state, unless an instance has started."""
+        with contextlib.suppress(NoNode, NotEmpty):
+            names = await self._cell.children(self._layout.root)
+            paths = [f"{self._layout.root}/{name}" for name in names if name != "location"]
+            await self._cell.multi([*map(Delete, paths), Delete(self._layout.root)])
+
+    async def _paths(self, kind: Kind) -> AsyncIterator[list[str]]:
+        await self._cell.sync()
+        for directory in self._directories[kind]:
+            if await self._cell.exists(directory) is None:
+                continue
+            buckets = [f"{directory}/{bucket}" for bucket in BUCKETS]
+            listed = await asyncio.gather(*map(self._cell.children, buckets))
+            paths = [f"{one}/{name}" for one, names in zip(buckets, listed, strict=True) for name in sorted(names)]
+            for start in range(0, len(paths), PAGE_ROWS):
+                yield paths[start : start + PAGE_ROWS]
+
+    async def _read(self, kind: Kind, path: str) -> Row | None:
+        try:
+            data, stat = await self._cell.get(path)
+        except NoNode:
+            return None
+        if kind == RESPONSES:
+            key = path.removeprefix(f"{self._layout.root}/")
+            return Row(key, data[ID_DIGITS:], stat.mtime / 1000 + RESPONSE_KEPT_S)
+        value = StateValue.of(path, data)
+        expires_at = None if value.ttl_ms is None else (stat.mtime + value.ttl_ms) / 1000
+        return None if value.state == EMPTY else Row(Layout.key_of(path.rpartition("/")[2]), value.state, expires_at)
+
+    def _znode(self, kind: Kind, row: Row) -> Create:
+        write = secrets.token_hex(ID_DIGITS // 2).encode()
+        ttl_ms = None if row.expires_at is None else max(round((row.expires_at - time.time()) * 1000), 1)
+        if kind == KEYS:
+            path, data = self._layout.key_path(row.key), StateValue(write, ttl_ms, row.value).encoded()
+        else:
+            path, data = f"{self._layout.root}/{row.key}", write + row.value
+        return Create(path, data) if ttl_ms is None else Create(path, data, flags=CREATE_TTL, ttl_ms=ttl_ms)
+
+    async def _replace(self, znodes: list[Create]) -> None:
+        try:
+            await self._commit(znodes, replacing=[])
+        except NodeExists:
+            await self._commit(znodes, replacing=[znode.path for znode in znodes])
+        except Unimplemented:
+            raise UserError(
+                "keys and responses that expire need znodes with a time to live, which the server lacks. Start "
+                "ZooKeeper with extendedTypesEnabled=true, and run the command again."
+            ) from None
+
+    async def _commit(self, znodes: Sequence[Change], *, replacing: list[str]) -> None:
+        """Delete the paths that exist, and create the znodes. A znode may expire at any moment in between."""
+        while True:
+            await self._locator.check_exclusive()
+            found = await asyncio.gather(*map(self._cell.exists, replacing))
+            replacing = [path for path, stat in zip(replacing, found, strict=True) if stat is not None]
+            try:
+                await self._cell.multi([self._fence, *map(Delete, replacing), *znodes])
+            except NoNode:
+                if all(await asyncio.gather(*map(self._cell.exists, replacing))):
+                    raise
+            else:
+                return

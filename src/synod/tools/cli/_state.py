@@ -1,0 +1,349 @@
+"""`synod state`: inspect, limit, export, import, move and delete the state of a service."""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import sys
+from collections.abc import Awaitable, Callable
+from functools import partial
+from pathlib import Path
+from typing import TYPE_CHECKING, Any, Final
+
+import click
+
+from synod.base import NoNode, UserError, counted, printable
+
+from ._options import Command, Seconds, argument, cell_options, flag, option
+from ._output import print_error, print_json
+from ._text import format_table
+
+if TYPE_CHECKING:
+    from synod.client import Cell
+    from synod.framework.state import Database, Row, StateAdmin
+
+Result = tuple[object, str] | None
+"""What to print with and without `--json`; None if the output is already written."""
+
+_STATEMENT_S: Final = 60.0
+"""Maximum time for one statement in PostgreSQL. Counting millions of keys takes longer than a request may."""
+
+_SIZE_UNITS: Final = "KMGT"
+_LIMIT_MAX: Final = 1 << 50
+_COUNT: Final = click.IntRange(1, 1_000_000_000)
+"""ZooKeeper's quotas count with 32 bits."""
+
+
+class _Size(click.ParamType):  # type: ignore[type-arg]  # generic only in recent versions of click
+    """A number of bytes, with an optional binary unit: `500M`, `1G` or `1.5GiB`."""
+
+    name = "size"
+
+    def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> int:  # noqa: ANN401 -- click's
+        """Return an integer, or end with a usage error."""
+        found = re.fullmatch(rf"(\d{{1,16}}(?:\.\d+)?) ?(?:([{_SIZE_UNITS}])I?)?B?", str(value).upper())
+        size = 0
+        if found is not None:
+            size = int(float(found[1]) * 1024 ** (_SIZE_UNITS.index(found[2]) + 1 if found[2] else 0))
+        if not 1 <= size <= _LIMIT_MAX:
+            self.fail(f"{value!r} is not a positive size, such as 500M or 1G", param, ctx)
+        return size
+
+
+@click.command(cls=Command)
+@argument("name", "NAME", "the service, or system:NAMESPACE; without it, all names are listed", required=False)
+@argument("key", "KEY", "print the state of this key, such as /items/5", required=False)
+@flag("--export", about="print all keys as JSON Lines")
+@option("--import", "file", metavar="FILE", about="add the keys of an export; - is standard input")
+@flag("--overwrite", about="with --import: replace keys that have a different state")
+@option(
+    "--ttl",
+    type=Seconds(min=1, is_finite=True),
+    metavar="SECONDS",
+    about="with --import: keys without expires_at expire after this time, such as 1d",
+)
+@option("--limit-keys", type=_COUNT, metavar="N", about="set the maximum number of keys")
+@option("--limit-bytes", type=_Size(), metavar="SIZE", about="set the maximum size of all keys, such as 1G")
+@option("--limit-responses", type=_COUNT, metavar="N", about="set the maximum number of stored responses")
+@option("--limit-response-bytes", type=_Size(), metavar="SIZE", about="set the maximum size of all stored responses")
+@option(
+    "--move-to",
+    type=click.Choice(["postgresql", "cell"]),
+    metavar="STORE",
+    about="move the state to `postgresql` or to the `cell`; needs --database",
+)
+@flag("--delete", about="delete all keys, stored responses and limits")
+@flag("--forget-database", about="make the cell forget that the state is in a database, after that database was lost")
+@flag("--yes", about="confirm --delete or --forget-database")
+@option(
+    "--database",
+    metavar="URL",
+    about="the PostgreSQL database, as a URL without a password (use PGPASSWORD or ~/.pgpass), or as env:VARIABLE",
+)
+@cell_options()
+def state(
+    name: str | None,
+    key: str | None,
+    export: bool,
+    file: str | None,
+    overwrite: bool,
+    ttl: float | None,
+    move_to: str | None,
+    delete: bool,
+    forget_database: bool,
+    yes: bool,
+    database: str | None,
+    cell: str,
+    as_json: bool,
+    timeout: float,
+    **limits: int | None,
+) -> None:
+    """Inspect, export, import or move a service's state.
+
+    With only NAME, shows the number and size of the keys and stored responses, and their limits. Importing, moving and
+    deleting require that no instance of the service is running. If one of them is interrupted, run it again.
+
+    Example: synod state shop --export > shop.jsonl
+    """
+    actions: dict[str, tuple[bool, Callable[[StateAdmin], Awaitable[Result]]]] = {
+        "KEY": (key is not None, partial(_get, key or "")),
+        "--export": (export, _export),
+        "--import": (file is not None, lambda admin: _import(rows, admin, overwrite=overwrite)),
+        "the limits": (any(limits.values()), partial(_limit, limits, has_database=database is not None)),
+        "--move-to": (move_to is not None, partial(_move, move_to or "")),
+        "--delete": (delete, partial(_delete, yes=yes)),
+        "--forget-database": (forget_database, partial(_forget, yes=yes)),
+    }
+    chosen = [action for action, (is_chosen, _) in actions.items() if is_chosen]
+    for is_wrong, mistake in (
+        (len(chosen) > 1, f"{' and '.join(chosen)} cannot be combined"),
+        (name is None and (chosen or database is not None), "specify the service's NAME"),
+        (file is None and (overwrite or ttl is not None), "--overwrite and --ttl need --import"),
+        (move_to and database is None, "--move-to needs --database URL"),
+        (name is not None and not _is_name(name), "NAME must be the name of a service, or system:NAMESPACE"),
+    ):
+        if is_wrong:
+            raise UserError(f"{mistake}. Nothing was changed.")
+    connections = None if database is None else _database(database)
+    rows = [] if file is None else _read(file, name or "", ttl)
+    action = actions[chosen[0]][1] if chosen else partial(_show, has_database=database is not None)
+
+    from synod.framework.state import StateAdmin
+
+    from ._connect import with_cell
+
+    async def work(client: Cell) -> Result:
+        try:
+            return await (_list(client) if name is None else action(StateAdmin(client, name, connections)))
+        finally:
+            if connections is not None:
+                connections.close()
+
+    if (result := with_cell(cell, timeout, work)) is not None:
+        if as_json:
+            print_json(result[0])
+        else:
+            print(result[1])
+
+
+def _is_name(name: str) -> bool:
+    from synod.wire import path_problem
+
+    return bool(name) and "/" not in name and not path_problem(f"/{name}")
+
+
+def _database(given: str) -> Database:
+    from synod.framework.state import Database, split_url
+
+    if given.startswith("env:"):
+        variable = given.removeprefix("env:")
+        if not re.fullmatch(r"\w+", variable):
+            raise UserError("env: must be followed by the name of a variable without $, as in env:DATABASE_URL.")
+        if not (url := os.environ.get(variable)):
+            raise UserError(f"the environment variable {variable} is not set. Nothing was changed.")
+        return Database(url, _STATEMENT_S)
+    if split_url(given)[1]:
+        raise UserError(
+            "--database must not contain a password, because other users can see command lines. Nothing was changed. "
+            "Use PGPASSWORD or ~/.pgpass, or put the URL into a variable and pass --database env:VARIABLE."
+        )
+    return Database(given, _STATEMENT_S)
+
+
+def _read(file: str, name: str, ttl_s: float | None) -> list[Row]:
+    from synod.framework.state import TTL_S_MAX, parse_lines
+
+    if ttl_s is not None and ttl_s > TTL_S_MAX:
+        raise UserError("--ttl must be at most 10 years. Nothing was imported.")
+    try:
+        data = sys.stdin.buffer.read() if file == "-" else Path(file).read_bytes()
+    except OSError as error:
+        raise UserError(f"cannot read {file}: {error.strerror}. Nothing was imported.") from None
+    source = "standard input" if file == "-" else file
+    rows = parse_lines(data, source, ttl_s)
+    if not rows:
+        print_error(f"{source} contains no keys")
+    elif not name.startswith("system:") and not any(row.key.startswith("/") for row in rows):
+        print_error(
+            f"no key starts with a slash. A handler finds its state only under its whole key, such as /items/5, and "
+            f"{source} has keys such as {rows[0].key!r:.60}"
+        )
+    return rows
+
+
+async def _list(cell: Cell) -> Result:
+    from synod.framework.state import StateAdmin, state_names
+
+    found = [await _summary(StateAdmin(cell, name), has_database=False) for name in await state_names(cell)]
+    rows = [
+        (
+            printable(one["name"]),
+            printable(f"{one['store']} {one['database'] or ''}".strip()),
+            "" if one["keys"] is None else f"{one['keys']['count']:,}",
+            "" if one["keys"] is None else _size(one["keys"]["bytes"]),
+            str(one["instances"]),
+            f"unfinished {one['unfinished']}" if one["unfinished"] else "",
+        )
+        for one in found
+    ]
+    table = format_table([("name", "store", "keys", "size", "instances", ""), *rows])
+    return {"states": found}, "\n".join(table) if rows else "no service has state"
+
+
+async def _summary(admin: StateAdmin, *, has_database: bool) -> dict[str, Any]:
+    from synod.framework.state import KINDS
+
+    location = await admin.locate()
+    summary: dict[str, Any] = {
+        "name": admin.name,
+        "store": location.store,
+        "database": location.database or None,
+        "instances": await admin.locator.instances(),
+        "unfinished": location.unfinished or None,
+        **dict.fromkeys(KINDS),
+    }
+    if location.store == "cell" or has_database:
+        rows = await admin.rows(location)
+        for kind in KINDS:
+            summary[kind] = dict(zip(("count", "count_max", "bytes", "bytes_max"), await rows.usage(kind), strict=True))
+    return summary
+
+
+async def _show(admin: StateAdmin, *, has_database: bool) -> Result:
+    summary = await _summary(admin, has_database=has_database)
+    lines = [printable(f"{admin.name}: in {await admin.locate()}, used by {counted(summary['instances'], 'instance')}")]
+    if summary["keys"] is None:
+        lines.append("To count its keys, add --database URL.")
+    else:
+        rows = [
+            (
+                title,
+                f"{used['count']:,}",
+                "none" if used["count_max"] is None else f"{used['count_max']:,}",
+                _size(used["bytes"]),
+                "none" if used["bytes_max"] is None else _size(used["bytes_max"]),
+            )
+            for title, used in (("keys", summary["keys"]), ("stored responses", summary["responses"]))
+        ]
+        lines += format_table([("", "count", "limit", "size", "limit"), *rows])
+    if summary["unfinished"]:
+        lines.append(f"No instance can start until `synod state {admin.name} {summary['unfinished']}` has finished.")
+    return summary, "\n".join(lines)
+
+
+def _size(size: int) -> str:
+    power = min((max(size, 1).bit_length() - 1) // 10, len(_SIZE_UNITS))
+    return f"{size / 1024**power:.1f}".removesuffix(".0") + (f" {_SIZE_UNITS[power - 1]}iB" if power else " B")
+
+
+async def _get(key: str, admin: StateAdmin) -> Result:
+    value = await (await admin.rows(await admin.locate())).get(key)
+    if value is None:
+        raise NoNode(f"{admin.name} has no state for the key {key!r}. To see all keys, use --export.")
+    state, text = json.loads(value), value.decode()
+    return state, text if text.isprintable() else json.dumps(state)
+
+
+async def _export(admin: StateAdmin) -> Result:
+    from synod.framework.state import KEYS, line_of
+
+    location = await admin.locate()
+    if not location.unfinished.startswith("--move-to"):  # during a move, the location has all keys
+        admin.locator.check_finished(location)
+    was_in_use, with_nul = await admin.locator.instances(), 0
+    async for page in (await admin.rows(location)).pages(KEYS):
+        lines = [line_of(row) for row in page]
+        with_nul += sum(b"\\u0000" in line.replace(b"\\\\", b"") for line in lines)
+        sys.stdout.buffer.writelines(lines)
+    sys.stdout.buffer.flush()
+    if await admin.find() not in (None, location):
+        raise UserError("another command has changed the state, so the export is incomplete. Export it again.")
+    if was_in_use or await admin.locator.instances():
+        print_error(f"{admin.name} is running, so the keys were exported at different moments, not as a snapshot")
+    if with_nul:
+        print_error(f"PostgreSQL's jsonb rejects NUL, which is in {counted(with_nul, 'line')}; use a json column")
+    return None
+
+
+async def _import(rows: list[Row], admin: StateAdmin, *, overwrite: bool) -> Result:
+    is_new = await admin.find() is None
+    counts = (await admin.import_rows(rows, overwrite=overwrite))._asdict()
+    if is_new:
+        print_error(f"{admin.name} had no state before. If you expected some, check the name and the chroot")
+    elif any(row.expires_at is None for row in rows) and await admin.has_ttl():
+        print_error(
+            f"{admin.name} has state_ttl_s, but imported keys without expires_at do not expire until they change. To "
+            "give them an expiry, repeat the import with --ttl and --overwrite"
+        )
+    return counts, f"{admin.name}: " + ", ".join(f"{count:,} {what}" for what, count in counts.items())
+
+
+async def _limit(limits: dict[str, int | None], admin: StateAdmin, *, has_database: bool) -> Result:
+    from synod.framework.state import KINDS
+
+    if (await admin.locate()).store != "cell":
+        print_error("PostgreSQL has no such limits. They apply after a move to the cell")
+    elif has_database:
+        await admin.rows(await admin.locate())  # refuses before anything is changed
+    await admin.in_cell.prepare()
+    of_keys = limits["limit_keys"], limits["limit_bytes"]
+    of_responses = limits["limit_responses"], limits["limit_response_bytes"]
+    for kind, (entries_max, size_max) in zip(KINDS, (of_keys, of_responses), strict=True):
+        if entries_max or size_max:
+            await admin.in_cell.set_limits(kind, entries_max=entries_max, size_max=size_max)
+            percent, used = (await admin.in_cell.usage(kind)).fullest(kind)
+            if percent >= 100:
+                print_error(f"{admin.name} has {used}, so writes that add to them now fail")
+    return await _show(admin, has_database=has_database)
+
+
+async def _move(store: str, admin: StateAdmin) -> Result:
+    keys = await admin.move(store)
+    location = await admin.locate()
+    done = "the state is already in" if keys is None else f"moved {counted(keys, 'key')} to"
+    argument = "state=True" if store == "cell" else "the database's URL as state="
+    return {"store": store, "moved": keys}, f"{admin.name}: {done} {location}. Start the service with {argument}"
+
+
+async def _delete(admin: StateAdmin, *, yes: bool) -> Result:
+    from synod.framework.state import KEYS
+
+    if not yes:
+        location = await admin.locate()
+        keys = (await (await admin.rows(location)).usage(KEYS)).entries
+        raise UserError(
+            f"this would delete {counted(keys, 'key')} of {admin.name} from {location}, which cannot be undone. "
+            "Nothing was changed. To confirm, add --yes."
+        )
+    await admin.delete()
+    return {"deleted": admin.name}, f"deleted the state of {admin.name}"
+
+
+async def _forget(admin: StateAdmin, *, yes: bool) -> Result:
+    if not yes:
+        raise UserError(
+            f"{admin.name} would then start on any store, even an empty one. Nothing was changed. To confirm, add --yes."
+        )
+    await admin.forget_database()
+    return {"forgotten": admin.name}, f"the cell has forgotten where the state of {admin.name} is"

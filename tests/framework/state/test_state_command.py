@@ -1,0 +1,316 @@
+"""`synod state`: limits, export and import, deletion, and the move between the cell and PostgreSQL."""
+
+# ruff: noqa: F401, F811 -- imported fixtures
+
+import asyncio
+import contextlib
+import itertools
+import json
+import shlex
+
+import psycopg
+import pytest
+from click.testing import CliRunner
+from fastapi import FastAPI
+from starlette.testclient import TestClient
+from state_databases import server, sql, url
+
+import synod
+from _docs import example, page
+from synod.framework.state import (
+    Database,
+    StateAdmin,
+    _admin,
+    _cell_rows,
+    _location,
+    _postgres_tables,
+    open_store,
+    options_of,
+    parse_lines,
+)
+from synod.tools.cli._app import app
+
+LINES = '{"key":"/items/a","state":{"z":1,"a":"苹果\u2028\\"\\\\"}}\n{"key":"/items/b","state":{"stock":2}}\n'
+
+with_postgres = pytest.mark.requires("postgres")
+pytestmark = pytest.mark.slow
+
+
+def shop(state=True, **options):
+    api = FastAPI()
+
+    @api.post("/items/{sku}")
+    def change(sku: str):
+        item = synod.state()
+        item["stock"] = item.get("stock", 0) + 1
+        return item
+
+    return TestClient(synod.Service("shop", api, key="/items/{sku}", state=state, **options))
+
+
+@pytest.fixture
+def run(synod_cell):
+    """A function that runs the command, checks its exit code, and returns its result."""
+
+    def invoke(*words, stdin=None, code=0):
+        result = CliRunner().invoke(app, ["state", *words], input=stdin, catch_exceptions=False)
+        assert code in (None, result.exit_code), result.output
+        return result
+
+    return invoke
+
+
+def exported(run, *words):
+    return sorted(run("shop", "--export", *words).stdout.split("\n"))
+
+
+def test_it_lists_shows_and_reads_state(run, synod_cell):
+    assert run().stdout == "no service has state\n"
+    with shop() as client:
+        client.post("/items/a", headers={"Idempotency-Key": "one"})
+        assert run("shop").stdout == example(page("guide/state-operations"), "show").partition("\n")[2]
+        assert "not as a snapshot" in run("shop", "--export").stderr
+    assert run("shop", "/items/a").stdout == '{"stock":1}\n'
+    assert "no state for the key" in run("shop", "/items/b", code=1).stderr
+    assert "The names with state are: shop" in run("shpo", "--delete", "--yes", code=1).stderr
+    synod_cell.connect_blocking().create("/staging")
+    staging = ("--cell", f"{synod_cell.hosts}/staging")
+    run("system:orders", "--import", "-", *staging, stdin=LINES)
+    for where, expected in (((), [("shop", 1)]), (staging, [("system:orders", 2)])):
+        states = json.loads(run("--json", *where).stdout)["states"]
+        assert [(one["name"], one["keys"]["count"]) for one in states] == expected
+
+
+def test_an_import_checks_conflicts_and_limits_before_it_changes_anything(run):
+    run("shop", "--import", "-", stdin=LINES)
+    assert "2 unchanged" in run("shop", "--import", "-", stdin=LINES).stdout
+    more = '{"key":"/items/c","state":{"stock":1}}\n' + LINES.replace("2", "3")
+    assert "add --overwrite" in run("shop", "--import", "-", stdin=more, code=2).stderr
+    size = json.loads(run("shop", "--limit-keys", "2", "--json").stdout)["keys"]["bytes"]
+    assert "--limit-keys" in run("shop", "--import", "-", "--overwrite", stdin=more, code=1).stderr
+    run("shop", "--limit-keys", "3", "--limit-bytes", str(size + 47))
+    assert "--limit-bytes" in run("shop", "--import", "-", "--overwrite", stdin=more, code=1).stderr
+    assert exported(run) == sorted(LINES.split("\n"))
+    run("shop", "--limit-bytes", str(size + 48))
+    assert "1 created, 1 replaced" in run("shop", "--import", "-", "--overwrite", stdin=more).stdout
+    limits = json.loads(run("shop", "--limit-response-bytes", "1.5G", "--json").stdout)
+    assert (limits["keys"]["count_max"], limits["responses"]["bytes_max"]) == (3, 3 << 29)
+    with shop() as client:
+        assert client.post("/items/d").status_code == 507
+        assert client.post("/items/b").json() == {"stock": 4}
+        for words in (("--import", "-"), ("--delete", "--yes")):
+            assert "in use by 1 of its instances" in run("shop", *words, stdin=LINES, code=2).stderr
+
+
+def test_an_import_keeps_expiry(run):
+    with shop(state_ttl_s=3600) as client:
+        client.post("/items/x")
+    text = run("shop", "--export").stdout
+    past = '{"key":"/items/old","state":{"a":1},"expires_at":"2020-01-01T08:00:00+08:00"}\n'
+    assert "1 created, 0 replaced, 0 unchanged, 1 expired" in run("copy", "--import", "-", stdin=text + past).stdout
+    [original], [copy] = parse_lines(text.encode(), ""), parse_lines(run("copy", "--export").stdout_bytes, "")
+    assert copy.expires_at == pytest.approx(original.expires_at, abs=60)
+    assert "do not expire until they change" in run("shop", "--import", "-", stdin=LINES).stderr
+    run("shop", "--import", "-", "--ttl", "1d", "--overwrite", stdin=LINES)
+    assert run("shop", "--export").stdout.count("expires_at") == 3
+
+
+def test_deleting_needs_a_confirmation_and_leaves_nothing(run, synod_cell):
+    run("shop", "--import", "-", stdin=LINES)
+    assert "would delete 2 keys" in run("shop", "--delete", code=2).stderr
+    run("shop", "--delete", "--yes")
+    cell = synod_cell.connect_blocking()
+    assert cell.children("/state") == cell.children("/zookeeper/quota/state") == []
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be"])
+@pytest.mark.parametrize("ending", ["\n", "\r\n", "\r", " \n\n"])
+def test_files_are_read_as_people_save_them(encoding, ending):
+    assert parse_lines(LINES.replace("\n", ending).encode(encoding), "f") == parse_lines(LINES.encode(), "f")
+
+
+@pytest.mark.parametrize(
+    ("line", "why"),
+    [
+        (b'{"key":"/items/b","state":{"a":1}}', "line 3: the key '/items/b' is also in line 2"),
+        (b'{"key":"/c","state":{"a":', "line 3: not JSON at column 26"),
+        (b'{"key":"/c","state":{"a":NaN}}', "line 3: .* is nan"),
+        (b'{"key":"/c","state":{"a":1,"a":2}}', "line 3: the field 'a' occurs twice"),
+        (b'{"key":"/c","state":{"a":"%s"}}' % (b"x" * 65_536), "line 3: .* the limit is 65,536"),
+        (b'{"key":"/c","state":{}}', "line 3: the state is empty"),
+        (b'{"key":"/c","state":"{}"}', "line 3: the state must be an object"),
+        (b'{"key":5,"state":{"a":1}}', "line 3: the key must be a string"),
+        (b'{"key":"/c","state":{"a":1},"expires":1}', "line 3: unknown field 'expires'"),
+        (b'{"key":"/c","state":{"a":1},"expires_at":"2030-01-01"}', "line 3: expires_at must be a time with a zone"),
+        (b'{"key":"/caf\xe9","state":{"a":1}}', "not valid utf-8 in line 3"),
+        (b"[" * 100_000, "line 3: "),
+    ],
+    ids=itertools.count(),
+)
+def test_an_invalid_line_is_named(line, why):
+    with pytest.raises(synod.UserError, match=why):
+        parse_lines(LINES.encode() + line, "f")
+
+
+@pytest.mark.parametrize(
+    ("words", "why"),
+    [
+        ("shop --database postgresql://ann:hunter2@/db?host=/missing", "must not contain a password"),
+        ("shop --database postgresql:///db?host=/missing&password=hunter2", "must not contain a password"),
+        ("shop --database env:postgresql://ann:hunter2@/db", "the name of a variable"),
+        ("shop --export --delete", "cannot be combined"),
+        ("shop --move-to cell", "needs --database"),
+        ("shop --limit-bytes 1X", "not a positive size"),
+        ("/state/shop", "NAME must be"),
+        ("--export", "specify the service's NAME"),
+    ],
+)
+def test_a_mistake_in_the_command_is_explained(run, words, why):
+    said = run(*words.split(), code=2).stderr
+    assert why in said
+    assert "hunter2" not in said
+
+
+@with_postgres
+def test_the_procedure_of_the_guide_moves_a_service_and_back(run, url, monkeypatch):
+    def follow(name):
+        return run(*shlex.split(example(page("guide/state-operations"), name).partition(">")[0])[2:])
+
+    monkeypatch.setenv("DATABASE_URL", url)
+    retry = {"Idempotency-Key": "one"}
+    with shop(state_ttl_s=3600) as client:
+        client.post("/items/a", headers=retry)
+        assert "in use" in run("shop", "--move-to", "postgresql", "--database", url, code=2).stderr
+    before = follow("copy").stdout
+    assert "moved 1 key to PostgreSQL" in follow("move").stdout
+    assert run("shop", "--export", "--database", url).stdout == before
+    assert "Add --database" in run("shop", "--export", code=2).stderr
+    with pytest.raises(synod.UserError, match="has state=True"):
+        asyncio.run(start(True))
+    with shop(url) as client:
+        assert client.post("/items/a", headers=retry).headers["idempotent-replayed"] == "true"
+        assert client.post("/items/a").json() == {"stock": 2}
+        client.post("/items/b")
+        assert json.loads(follow("check").stdout.splitlines()[2].split()[1]) == 2
+    run("shop", "--limit-keys", "1")
+    assert "--limit-keys" in run("shop", "--move-to", "cell", "--database", url, code=1).stderr
+    run("shop", "--limit-keys", "2")
+    assert "moved 2 keys to the cell" in follow("back").stdout
+    assert sql(url, "SELECT name FROM synod_state UNION SELECT name FROM synod_state_names") == []
+    with shop() as client:
+        assert client.post("/items/a", headers=retry).json() == {"stock": 1}
+        assert client.post("/items/a").json() == {"stock": 3}
+
+
+async def start(state):
+    """Open the store as an instance does, and return a key."""
+    async with synod.connect() as cell:
+        store = await open_store(options_of(state, None), cell, "shop")
+        try:
+            return await store.read("/items/b")
+        finally:
+            await store.close()
+
+
+def interrupt(monkeypatch, step):
+    """Make a command fail after its change number `step`."""
+    steps = itertools.count()
+
+    def failing(method):
+        async def call(*given):
+            await method(*given)
+            if next(steps) == step:
+                raise synod.OutcomeUnknown("interrupted")
+
+        return call
+
+    for kind in (_cell_rows.CellRows, _postgres_tables.PostgresRows):
+        for name in ("put", "clear"):
+            monkeypatch.setattr(kind, name, failing(getattr(kind, name)))
+    monkeypatch.setattr(_location.Locator, "record", failing(_location.Locator.record))
+
+
+def test_no_instance_starts_on_half_an_import(run, monkeypatch):
+    monkeypatch.setattr(_admin, "PAGE_ROWS", 1)
+    interrupt(monkeypatch, 1)
+    run("shop", "--import", "-", stdin=LINES, code=3)
+    with pytest.raises(synod.UserError, match="--import` was interrupted"):
+        asyncio.run(start(True))
+    assert "1 created, 0 replaced, 1 unchanged" in run("shop", "--import", "-", stdin=LINES).stdout
+    assert asyncio.run(start(True)) == b'{"stock":2}'
+
+
+@with_postgres
+@pytest.mark.parametrize("step", [2, *(pytest.param(step, marks=pytest.mark.thorough) for step in (0, 1, 3, 4))])
+def test_an_interrupted_move_is_completed_or_undone(run, url, step):
+    run("shop", "--import", "-", stdin=LINES)
+    for begun, ended in (("postgresql", "cell"), ("postgresql",) * 2, ("cell", "postgresql"), ("cell",) * 2):
+        with pytest.MonkeyPatch.context() as patch:
+            interrupt(patch, step)
+            run("shop", "--move-to", begun, "--database", url, code=3)
+        for state in (True, url):
+            with pytest.raises(synod.UserError, match="was interrupted"):
+                asyncio.run(start(state))
+        run("shop", "--move-to", ended, "--database", url)
+        assert exported(run, *(() if ended == "cell" else ("--database", url))) == sorted(LINES.split("\n"))
+        assert asyncio.run(start(ended == "cell" or url)) == b'{"stock":2}'
+
+
+@with_postgres
+async def test_an_instance_that_was_cut_off_during_a_move_does_not_use_the_old_store(url, synod_cell):
+    async with synod.connect() as cell:
+        store = await open_store(options_of(True, None), cell, "shop")
+        synod_cell.cut(cell, seconds=300)
+        synod_cell.expire(cell)
+        async with synod.connect() as operator:
+            with contextlib.closing(Database(url)) as database:
+                await StateAdmin(operator, "shop", database).move("postgresql")
+        synod_cell.cut(cell)
+        await cell.wait_connected()
+        for use in (lambda: store.read("k"), lambda: store.load("k", None, None)):
+            with pytest.raises(synod.UserError, match="is in PostgreSQL"):
+                await use()
+        await store.close()
+
+
+@with_postgres
+async def test_a_command_that_has_lost_its_session_changes_no_more_rows(url, synod_cell, monkeypatch):
+    """Its operator may have suspended it, finished the work with another command, and started the service."""
+    record = _location.Locator.record
+
+    async def suspended(locator, location):
+        await record(locator, location)
+        await locator.cell.delete(locator.command_path)
+
+    monkeypatch.setattr(_location.Locator, "record", suspended)
+    async with synod.connect() as cell:
+        with contextlib.closing(Database(url)) as database:
+            for admin in (StateAdmin(cell, "a", database), StateAdmin(cell, "b")):
+                with pytest.raises(synod.NotApplied, match="lost its session"):
+                    await admin.import_rows(parse_lines(LINES.encode(), ""), overwrite=False)
+                assert await (await admin.rows(await admin.locate())).get("/items/b") is None
+
+
+@with_postgres
+def test_a_database_can_be_filled_forgotten_and_emptied(run, url):
+    run("shop", "--import", "-", "--database", url, stdin=LINES)
+    assert run("shop", "/items/b", "--database", url).stdout == '{"stock":2}\n'
+    run("shop", "--forget-database", "--yes")
+    run("shop", "--import", "-", stdin='{"key":"/items/c","state":{"a":1}}')
+    assert "already has 2 keys" in run("shop", "--move-to", "postgresql", "--database", url, code=2).stderr
+    run("shop", "--delete", "--yes")
+    assert asyncio.run(start(url)) == b'{"stock":2}'
+    run("shop", "--delete", "--yes", "--database", url)
+    assert sql(url, "SELECT name FROM synod_state UNION SELECT name FROM synod_state_names") == []
+
+
+@with_postgres
+def test_postgresql_reads_an_export_into_jsonb(run, url):
+    run("shop", "--import", "-", stdin=LINES)
+    create, copy, select = example(page("guide/state-operations"), "jsonb").splitlines()
+    with psycopg.connect(url) as connection:
+        connection.execute(create)
+        with connection.cursor().copy(copy.removeprefix("\\").replace("'shop.jsonl'", "STDIN")) as stream:
+            stream.write(run("shop", "--export").stdout_bytes)
+        found = dict(connection.execute(select).fetchall())
+    assert found == {"/items/a": {"z": 1, "a": '苹果\u2028"\\'}, "/items/b": {"stock": 2}}
