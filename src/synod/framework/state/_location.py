@@ -73,8 +73,7 @@ class Locator:
 
     async def read(self) -> Location | None:
         """Return the location, or None if the cell knows of no such state."""
-        if self.cell.is_apache_zookeeper:
-            await self.cell.sync()
+        await self.cell.sync()
         try:
             data, _ = await self.cell.get(self.path)
         except NoNode:
