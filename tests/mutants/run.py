@@ -70,7 +70,8 @@ def run(patch: Path) -> Verdict:
         copy = Path(directory)
         for name in ("src", "tests", "bench"):
             shutil.copytree(ROOT / name, copy / name, ignore=shutil.ignore_patterns("*.so"))
-        shutil.copy(ROOT / "pyproject.toml", copy)
+        for name in ("pyproject.toml", "README.md"):  # `_docs` reads the README when it is imported
+            shutil.copy(ROOT / name, copy)
         environment = {**os.environ, "PYTHONPATH": str(copy / "src"), "PYTHONDONTWRITEBYTECODE": "1"}
         try:
             apply(patch, copy)
