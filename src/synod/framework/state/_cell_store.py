@@ -405,7 +405,10 @@ class _CellEntry:
 async def _found(reply: Awaitable[tuple[bytes, Stat]]) -> Found:
     try:
         data, stat = await reply
-    except NoNode:
+    except NoNode as missing:
+        # The traceback refers to the reply, which refers to the error. Every new Idempotency-Key comes here, and would
+        # leave that cycle to the garbage collector.
+        missing.__traceback__ = None
         return None
     return data, stat.version
 
