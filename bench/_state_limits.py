@@ -86,7 +86,8 @@ def responses(cell: SynodCell, effort: Effort) -> dict[str, float]:
     environment = {_state_app.RESPONSE_KEPT_S: str(kept_s)}
     with Instance(cell.directory / "responses", "state", cell=cell, environment=environment) as front:
         ledger = Ledger(effort.keys)
-        found = measure(front, ledger, is_idempotent=True, warm_s=kept_s, measure_s=effort.sustained_s - kept_s)
+        measure(front, ledger, is_idempotent=True, warm_s=0, measure_s=kept_s)  # until the first response expires
+        found = measure(front, ledger, is_idempotent=True, warm_s=0, measure_s=effort.sustained_s - kept_s)
         usage = asyncio.run(_usage_of_responses(cell.hosts, front.name))
         audit(front, ledger)
     assert usage.entries_max is not None

@@ -153,23 +153,23 @@ def check_deduplication(front: Peer) -> None:
 
 
 def measure(front: Peer, ledger: Ledger, *, is_idempotent: bool, warm_s: float, measure_s: float) -> dict[str, float]:
-    """Load an application for one turn, and return its figures. CPU times are per acknowledged write."""
-    instance_s: list[float] = []
+    """Load an application for one turn, and return its figures; none if no write was acknowledged in the measured time.
 
-    def cost() -> float:  # called at the beginning and at the end of the measured time
-        instance, others = cpu_s_of(front)
-        instance_s.append(instance)
-        return instance + others
-
+    The CPU time per write is that of the whole turn, from the first request to the last response. A part of a short turn
+    would include the work for many writes that are acknowledged outside of that part.
+    """
     with callers_of(front, ledger, is_idempotent=is_idempotent) as callers:
-        run = drive(callers, 1, warm_s, measure_s, cost=cost)
+        before_s, acknowledged_before = cpu_s_of(front), ledger.acknowledged.total()
+        run = drive(callers, 1, warm_s, measure_s, cost=lambda: sum(cpu_s_of(front)))
     if not run.latencies:
         return {}
+    writes = ledger.acknowledged.total() - acknowledged_before
+    instance_s, servers_s = (after - before for before, after in zip(before_s, cpu_s_of(front), strict=True))
     found = run.measured()
     return {
         "rate": found.rate,
         "p99_ms": found.p99_us / 1_000,
-        "cpu_us": found.cost_us,
-        "instance_us": 1e6 * (instance_s[-1] - instance_s[0]) / len(run.latencies),
+        "cpu_us": 1e6 * (instance_s + servers_s) / writes,
+        "instance_us": 1e6 * instance_s / writes,
         "other_cores": found.others,
     }

@@ -67,7 +67,7 @@ CASES: Final = (
     Case("Restate", None, Restate, deduplicates=True),
 )
 
-FULL: Final = Effort(keys=1_000, turns=11, turn_s=0.6, stored_keys=100_000, sustained_s=15.0, kills=3)
+FULL: Final = Effort(keys=1_000, turns=9, turn_s=0.6, stored_keys=100_000, sustained_s=15.0, kills=3)
 SMOKE: Final = Effort(keys=10, turns=1, turn_s=0.2, stored_keys=2_000, sustained_s=2.0, kills=1)
 
 
