@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import shlex
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from types import SimpleNamespace
@@ -14,6 +15,7 @@ from page_world import replica
 
 import synod
 from _cells import STEADY, RealCell
+from _cells import synod as typed
 from synod.client import ACL, PERM_ALL, PERM_READ
 from synod.framework.state import CellStore, RequestId, _quotas
 from synod.server._status import host_status
@@ -110,6 +112,10 @@ async def test_a_quota_is_reported_from_80_percent_and_its_cure_works(tmp_path):
             await shop.quotas.change(directory, entries_max=usage.entries, size_max=usage.size)
         full = await running.until("now", lambda now: len(now["troubles"]) == 4 and now["troubles"])
         assert {one["kind"] for one in full} == {"act"}
+        for one in full:
+            done = await asyncio.to_thread(typed, *shlex.split(one["why"][1][1])[1:], cell=running.hosts)
+            assert done.returncode == 0, done.stderr
+            await running.until("now", lambda now, one=one: one["id"] not in [left["id"] for left in now["troubles"]])
 
 
 async def test_the_work_of_the_dashboard_does_not_grow_with_the_keys(tmp_path, monkeypatch):

@@ -148,7 +148,7 @@ class Demo:
     def _start(self, hosts: str) -> None:
         from synod.server import free_ports
 
-        environment = {"SYNOD_DEMO_WITHOUT": self._broken or ""}
+        environment: dict[str, str] = {"SYNOD_DEMO_WITHOUT": self._broken or ""}
         if self._broken == "guard":
             # A missing guard shows only when an owner is late, so pause one owner of a busy key.
             environment["SYNOD_DEMO_PAUSE_ON"] = self._busiest_key()
