@@ -104,4 +104,4 @@ async def test_a_cancel_button_logs_no_error(local_hosts, unique, caplog, monkey
                     await response.aread()
     assert [record.getMessage() for record in caplog.records if record.levelno >= logging.ERROR] == []
     assert "the background task of POST /chats/a/background was stopped" in caplog.text
-    assert "the response to a write to /chats/a broke off" in caplog.text
+    assert "the response to a write to /chats/a was cut short" in caplog.text

@@ -119,7 +119,7 @@ async def test_a_run_that_ignores_cancelling_is_logged(local_hosts, unique, capl
     keys = {"/items/{sku}": synod.Keyed(wait_s=0.1, run_s=0.1)}
     async with synod.Service(unique, app, keys=keys, cell=local_hosts) as service, outside(service) as http:
         first = asyncio.create_task(http.post("/items/1"))
-        await wait_until(lambda: "the key stays taken until it ends: POST /items/1" in caplog.text, "the line")
+        await wait_until(lambda: "The key stays busy until it finishes: POST /items/1" in caplog.text, "the line")
         assert (await http.post("/items/1")).status_code == 423
         gate.set()
         assert (await first).text == '"done"'

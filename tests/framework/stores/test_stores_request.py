@@ -214,7 +214,7 @@ async def test_a_thread_that_outlives_its_request_writes_nothing(store: Store) -
                 async with kind.fenced(connection):
                     await store.set_stock(connection, 5)
             with pytest.raises(
-                synod.LockLost, match=r"lost /items/a: it took more than 60 s; this block has written nothing"
+                synod.LockLost, match=r"lost /items/a: it took more than 60 s\. This block has written nothing"
             ):
                 async with kind.fenced(connection):
                     pytest.fail(f"the body ran, and would write {stock + 1}")
