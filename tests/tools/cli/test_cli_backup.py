@@ -300,9 +300,9 @@ def test_a_restored_replica_without_its_snapshot_does_not_start_empty(good, tmp_
     [snapshot] = (tmp_path / "data").glob("*.snap")
     snapshot.unlink()
     done = synod("serve", config)
-    assert (done.returncode, "there is none" in sentence(done.stderr)) == (3, True)
+    assert (done.returncode, "a snapshot that is missing" in sentence(done.stderr)) == (3, True)
     done = synod("verify", str(tmp_path / "data"))
-    assert (done.returncode, "there is none" in sentence(done.stderr)) == (1, True)
+    assert (done.returncode, "a snapshot that is missing" in sentence(done.stderr)) == (1, True)
 
 
 @pytest.mark.slow

@@ -105,7 +105,7 @@ def test_init_prints_what_to_copy_where(run: Run, tmp_path: Path, monkeypatch: p
     before = (tmp_path / "prod" / "ca" / "ca.key").read_bytes()
     code, out, err = run("init", "prod", "db1")
     assert (code, out) == (2, "")
-    assert sentence(err).startswith("prod exists; nothing was changed")
+    assert sentence(err).startswith("prod already exists. Nothing was changed")
     assert (tmp_path / "prod" / "ca" / "ca.key").read_bytes() == before
 
 
@@ -284,7 +284,7 @@ MISTAKES = {
     "host name": (another_host, "replica.pem is not valid for db1.example.com. .*--name db1.example.com"),
     "usage": (shown(usage="user"), "replica.pem cannot be used as a server certificate"),
     "wrong key": (another_key, "replica.key does not belong to .*replica.pem"),
-    "readable": (readable, r"every user can read .*replica.key: run `chmod 600"),
+    "readable": (readable, r"every user can read .*replica.key\. Run `chmod 600"),
     "no TLS": (
         no_tls,
         r"listen.client = 10.0.0.1:\d+ is reachable from other machines, which requires TLS. Create certificates with",
@@ -326,8 +326,8 @@ def test_the_advice_for_a_readable_key_keeps_it_readable_to_the_service(
     monkeypatch.setattr("os.getgroups", list)
     key.chmod(0o644)
     for gid, told in (
-        (service.pw_gid, f"run `sudo chmod 640 {key}`"),
-        (0, f"run `sudo chgrp {group} {key} && sudo chmod 640 {key}`"),
+        (service.pw_gid, f"Run `sudo chmod 640 {key}`"),
+        (0, f"Run `sudo chgrp {group} {key} && sudo chmod 640 {key}`"),
     ):
         os.chown(key, 0, gid)
         with pytest.raises(CertError, match=re.escape(told)):
