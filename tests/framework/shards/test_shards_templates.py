@@ -121,7 +121,7 @@ def test_the_most_specific_template_wins_in_any_order(path, key):
         (["/items/{sku"], "a parameter is a whole path segment"),
         (["/items/{sku}.json"], "a parameter is a whole path segment"),
         (["/items/{}"], "a parameter is a whole path segment"),
-        (["/items/{sku:number}"], "unknown; there are float, int"),
+        (["/items/{sku:number}"], "unknown; the types are float, int"),
         (["/files/{name:path}/publish"], "only its last segment"),
         (["/items/{sku} key=/items/{id}"], "no parameter 'id'"),
         (["/items/{sku} key=/"], "no parameter|empty segment"),
