@@ -216,7 +216,8 @@ def test_rolled_back_until_the_level_is_raised_and_refused_afterwards(version, n
         assert process is not None
         assert process.wait(timeout=PATIENCE_S) == 3
         last = cell.whole_output(0).splitlines()[-1]
-        assert f"feature level {after}, but this version of synod only supports levels 1 to {before}" in last
+        assert f"the cell runs at feature level {after}," in last  # the rest is in the previous version's words
+        assert f"levels 1 to {before}" in last
         progressed([writer], 10)
         cell.processes.running[0] = None
         choose(cell, 0, next_one)

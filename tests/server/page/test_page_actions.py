@@ -80,7 +80,7 @@ def test_a_setting_is_changed_and_an_instance_drained(tmp_path, browser):
             page.keyboard.press("3")
             page.get_by_role("button", name="Drain").click()
             dialog.get_by_text("No other instance is serving").wait_for()
-            dialog.get_by_label("Why").fill("<b>new disk</b>")
+            dialog.get_by_label("Reason").fill("<b>new disk</b>")
             dialog.get_by_role("button", name="Drain").click()
             page.get_by_text("drained by an operator: <b>new disk</b>").wait_for()
             page.get_by_role("button", name="Resume").click()
