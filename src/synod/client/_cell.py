@@ -22,7 +22,7 @@ from collections.abc import Awaitable, Callable, Coroutine, Generator, Iterable,
 from datetime import datetime
 from functools import partial
 from types import TracebackType
-from typing import Any, Final, Literal, NamedTuple, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Final, Literal, NamedTuple, Self, TypeVar
 
 from synod.base import (
     MILLISECOND,
@@ -108,6 +108,7 @@ from ._session import DEFAULT_SESSION_TIMEOUT_MS, DEFAULT_TIMEOUT_S, Session, Se
 from ._transaction import Transaction
 from ._watch import Changes
 from ._watches import CHILD, DATA, Watcher
+from ._wrong_with import WrongWith
 
 _log = logging.getLogger("synod.client._operations")
 
@@ -399,6 +400,12 @@ class Cell:
         """Connect."""
         yield from self.start().__await__()
         return self
+
+    if not TYPE_CHECKING:
+        __enter__ = WrongWith(
+            "is an asyncio client, so it does not support `with`. Use `async with synod.connect()`, or in sync code "
+            "`with synod.BlockingCell()`."
+        )
 
     async def __aenter__(self) -> Self:
         """Connect."""

@@ -53,6 +53,7 @@ from ._lock_blocks import LockBlocks, enclosing_locks
 from ._lock_owner import caller, has_owner
 from ._self_deadlock import ALREADY_HELD, Ownership, would_deadlock
 from ._waiting import FIRST_REPLY_S, child_of, parent_of, wait_changed
+from ._wrong_with import WrongWith
 
 if TYPE_CHECKING:
     from ._cell import Cell
@@ -112,14 +113,16 @@ class Lock:
     """The kinds of earlier contenders that this lock waits for."""
     STAYS_WITH_CALLER: ClassVar[bool] = True
     """Whether the task or thread that calls `acquire` is expected to call `release` as well."""
-    FOR_THREADS: ClassVar[str] = "BlockingLock(cell, ...) around one of `cell.cell`"
+    FOR_THREADS: ClassVar[str] = "`BlockingLock(cell, {lock})` after `from synod.client import BlockingLock`"
+    """What to use with a `BlockingCell`; `{lock}` stands for the call that creates the asyncio lock."""
 
     def __init__(self, cell: Cell, path: str, *, identifier: str = "", timeout: float | None = None) -> None:
         validate_path(path)
         self.path = path
         self.timeout = arguments.seconds_or_none(timeout)
         self.is_always_released = False
-        self._cell = arguments.asyncio_client(cell, type(self).__name__, self.FOR_THREADS)
+        kind = type(self).__name__
+        self._cell = arguments.asyncio_client(cell, kind, self.FOR_THREADS.format(lock=f"{kind}(cell.cell, ...)"))
         self._data = arguments.text(identifier, "identifier").encode(errors="surrogatepass")
         self._contender: Contender | None = None
         self._hold: Hold | None = None  # set from a successful `acquire` until the release, even after a loss
@@ -447,6 +450,12 @@ class Lock:
             self._lost_next, self._is_next_watched = asyncio.Event(), False
 
     # -- async with -----------------------------------------------------------------------------------
+
+    if not TYPE_CHECKING:
+        __enter__ = WrongWith(
+            "belongs to an asyncio client, so it does not support `with`. Nothing is held. Use `async with`, or in sync "
+            "code use a BlockingCell, as in `with synod.process_cell().lock(path)`."
+        )
 
     @has_owner
     async def __aenter__(self) -> Self:

@@ -82,6 +82,11 @@ class ReplyBuffer:
                     break
                 replies.append(data[at + 4 : at + 4 + length])
             elif not 0 <= length <= self._claim_max:
+                if data[at : at + 4] == b"HTTP":
+                    raise RemoteProtocolError(
+                        "this is an HTTP port, which does not speak the ZooKeeper protocol. Use the replica's client "
+                        "port, such as 2181"
+                    )
                 raise RemoteProtocolError(
                     f"a reply claims {length} bytes, so this server does not speak the ZooKeeper protocol"
                 )

@@ -157,6 +157,18 @@ def test_a_client_of_the_wrong_kind_is_refused(local_hosts):
             BlockingLock(cell.cell, cell.cell.lock("/x"))
 
 
+def test_the_error_for_a_blocking_cell_quotes_code_that_works(local_hosts, root):
+    with BlockingCell(local_hosts) as cell:
+        for kind, rest in (Semaphore, (f"{root}/a", 3)), (RWLock, (f"{root}/b",)), (Lock, (f"{root}/c",)):
+            with pytest.raises(UserError) as refusal:
+                kind(cell, *rest)
+            call, statement = str(refusal.value).split("`")[1:4:2]
+            names = {"cell": cell, kind.__name__: kind, "rest": rest}
+            exec(f"{statement}\nlock = {call.replace('...', '*rest')}", names)
+            with names["lock"] as lock:
+                assert lock.fencing_token > 0
+
+
 def test_a_local_cell_is_a_client_for_threads():
     """Recipes for threads accept the client that `with synod.local()` returns."""
     with synod.local() as cell:

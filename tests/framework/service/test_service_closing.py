@@ -66,7 +66,9 @@ def what_lives():
     gc.collect()
     kinds = map(type, gc.get_objects())
     parts = sum(str(kind.__module__).startswith(("synod.framework.service", "synod.client.recipes")) for kind in kinds)
-    clients = sum(type(one) is synod.Cell and not one.is_closed for one in gc.get_objects())
+    cells = (one for one in gc.get_objects() if type(one) is synod.Cell)
+    # An earlier test's traceback can keep a client whose constructor raised, and which has no `is_closed`.
+    clients = sum(not getattr(one, "is_closed", True) for one in cells)
     threads = sum(thread.name.startswith("synod") for thread in threading.enumerate())
     return {"tasks": len(asyncio.all_tasks()), "parts": parts, "clients": clients, "threads": threads}
 

@@ -63,6 +63,36 @@ def warnings_of(app, **options):
     return synod.Service("shop", app, **options).route_keys()[1]
 
 
+@pytest.mark.parametrize(
+    ("key", "routes", "function", "is_unused"),
+    [
+        ("/item/{sku}", {"POST /items/{sku}": None}, None, True),
+        ("/items/{sku}", {"GET /items/{sku}": None}, None, True),
+        ("/item/{sku}", {"POST /items/{sku}": None}, "/orders/{id}", True),
+        ("/items/{sku}", {"POST /items/{sku}/reserve": None}, None, False),
+        ("/items/{sku}", {"POST /api/v2/items/{sku}": None}, None, False),
+        ("/items/{sku}", {"POST /items/{sku}": synod.writes()}, None, False),
+        ("/orders/{id}", {"POST /items/{sku}": None}, "/orders/{id}", False),
+        ("/orders/{order}", {"POST /items/{sku}": None}, "/orders/{id}", False),
+        ("/orders/{id}", {"POST /items/{sku}": None}, "/orders/{id}/payment", True),
+        ("/item/{sku}", None, None, False),
+    ],
+)
+def test_a_template_that_protects_nothing_is_logged(caplog, key, routes, function, is_unused):
+    """Without `routes`, the application is a bare ASGI function, whose routes cannot be read."""
+
+    async def bare(scope, receive, send): ...
+
+    service = synod.Service("shop", bare if routes is None else api(routes), key=key)
+    if function:
+
+        @service.writes(key=function)
+        async def pay(id: str): ...  # noqa: A002
+
+    service._keys.decide()
+    assert (f"a key template matches no route that writes, so it protects nothing: {key}." in caplog.text) == is_unused
+
+
 # -- nesting --------------------------------------------------------------------------------------------
 
 

@@ -262,7 +262,8 @@ def test_the_wait_for_a_held_lock_can_be_limited(cell, path, tmp_path):
         ):
             done = locked(cell, path, "echo", "ran", options=options)
             assert (done.returncode, done.stdout) == (code, "")
-            assert f"the lock {path} was not acquired in time. The command was not run" in sentence(done.stderr)
+            why = "is held by another client" if "--try" in options else "was not acquired in time"
+            assert f"the lock {path} {why}. The command was not run" in sentence(done.stderr)
         with Holding(cell.hosts, path, "echo", "my turn") as waiting:
             with BlockingCell(cell.hosts) as client:
                 wait_for(lambda: len(client.children(path)) == 2, "somebody who waits")

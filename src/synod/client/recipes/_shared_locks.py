@@ -72,7 +72,8 @@ class RWLock:
 
     def __init__(self, cell: Cell, path: str, *, identifier: str = "") -> None:
         validate_path(path)
-        self._cell = arguments.asyncio_client(cell, "RWLock", Lock.FOR_THREADS)
+        instead = Lock.FOR_THREADS.format(lock="RWLock(cell.cell, ...).write()")
+        self._cell = arguments.asyncio_client(cell, "RWLock", instead)
         self.path = path
         self._identifier = identifier
 

@@ -215,7 +215,8 @@ def current_run() -> Run:
     if run is None:
         raise UserError(
             "this code is not running in a request that holds a key. Give the route a key with `key=` of "
-            "synod.Service, or with @synod.writes()."
+            "synod.Service, or with @synod.writes(). If it has one, check that the server runs the Service, and not "
+            "the application inside it (`uvicorn shop:app`, not `uvicorn shop:api`)."
         )
     return run
 

@@ -177,7 +177,10 @@ def _present_run() -> Run:
     try:
         return current_run()
     except UserError as error:
-        raise UserError(f"{_BOTH_WAYS} Nothing was written.") from error
+        raise UserError(
+            f"{_BOTH_WAYS} Nothing was written. If this is such a request, check that the server runs the Service, and "
+            "not the application inside it (`uvicorn shop:app`, not `uvicorn shop:api`)."
+        ) from error
 
 
 def _milliseconds(seconds: object) -> int:

@@ -143,7 +143,9 @@ async def run_locked(
             print_error(f"the lock {path} was not acquired: {failure}")
             return failure_code
         if not got:
-            print_error(f"the lock {path} was not acquired in time. The command was not run.")
+            is_taken = not blocking and acquiring.exception() is None and cell.state == "connected"
+            why = "is held by another client" if is_taken else f"was not acquired{' in time' * blocking}"
+            print_error(f"the lock {path} {why}. The command was not run.")
             return failure_code
         until = asyncio.get_running_loop().time() + at_least
         ended = await run_command(cell, lock, command, signals, name=path)

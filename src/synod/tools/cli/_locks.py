@@ -135,7 +135,10 @@ def locks_text(found: dict[str, Any], path: str, *, finds: bool = False) -> str:
     idle = found["idle"]
     if idle:
         more = "lock is" if idle == 1 else "more locks are" if rows else "locks are"
-        lines.append(f"{idle} {more} held with no waiters; pass a path to see one")
+        lines.append(
+            f"{idle} {more} held with no waiters. Locks that services hold on their shards of keys count too.\n"
+            "To see a lock, pass its path, or search with --find TEXT."
+        )
     return "\n".join(lines or ["no lock is held"])
 
 

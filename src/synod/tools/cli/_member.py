@@ -356,9 +356,10 @@ def show_machine(answer: dict[str, Any], path: Path, *, as_json: bool, has_data:
             f"directory to {DATA_DIR} on the new machine, and run `sudo synod install FILE` there with this file.\n"
         )
         return
+    is_observer = any(one["id"] == id_ and one["role"] == "observer" for one in answer["members"])
+    promote = "" if is_observer else f" When the replica has caught up, run: synod member promote {id_}"
     sys.stderr.write(
-        f"copy this file to the machine of replica {id_} and run `sudo synod install FILE` there. When the replica "
-        f"has caught up, run: synod member promote {id_}\n"
+        f"copy this file to the machine of replica {id_} and run `sudo synod install FILE` there.{promote}\n"
     )
 
 

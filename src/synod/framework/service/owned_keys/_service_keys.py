@@ -94,6 +94,13 @@ class ServiceKeys:
             self.table = table = self._checked()
             for warning in self._declarations.warnings(table):
                 _log.warning("%s: one resource may have two keys: %s", self._service, warning)
+            for template in self._declarations.unused(routes_of(self._app), self._function_rules(), root_of(self._app)):
+                _log.warning(
+                    "%s: a key template matches no route that writes, so it protects nothing: %s. Check its spelling. "
+                    "`synod routes` shows the key of each route.",
+                    self._service,
+                    template,
+                )
             describe_all(table.rules)
         return self.table
 
@@ -106,7 +113,7 @@ class ServiceKeys:
         return max((keyed.run_s for keyed in options if keyed is not None and keyed.run_s is not RUN_S), default=None)
 
     def report(self) -> tuple[list[RouteKey], list[str]]:
-        """Return each route with its key, and the warnings that the service would log at startup.
+        """Return each route with its key, and the warnings about resources that may have two keys.
 
         Raises:
             UserError: the service would not start.
@@ -125,8 +132,10 @@ class ServiceKeys:
         return self.table.rules or self._planned().rules
 
     def _planned(self) -> KeyTable:
-        functions = [declared(function.template, function.keyed) for function in self.functions.functions.values()]
-        return self._declarations.table(routes_of(self._app), functions, root_of(self._app))
+        return self._declarations.table(routes_of(self._app), self._function_rules(), root_of(self._app))
+
+    def _function_rules(self) -> list[RouteRule]:
+        return [declared(function.template, function.keyed) for function in self.functions.functions.values()]
 
     def _checked(self) -> KeyTable:
         table = self._planned()

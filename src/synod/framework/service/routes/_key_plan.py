@@ -60,10 +60,7 @@ class Declarations:
         Raises:
             UserError: a mark cannot be applied, or the keys of two routes contradict each other.
         """
-        overridden = {_typed_shape(rule.route) for rule in self._given}
-        own = [_rule_of(replace(route, mark=None) if _typed_shape(route) in overridden else route) for route in routes]
-        marked = {_typed_shape(rule.route) for rule in own if rule.key}  # `key` has no options, so a mark wins
-        templates = [*self._given, *(rule for rule in self._plain if _typed_shape(rule.route) not in marked)]
+        templates, own = self._rules(routes)
         aliases, idle = _prefixed(templates, own, root)
         covers = KeyTable([rule for rule in (*templates, *aliases) if not rule.route.method and rule.key])
         rules = [_inheriting(rule, covers) for rule in (*functions, *templates, *aliases, *own)]
@@ -71,6 +68,20 @@ class Declarations:
         moved = merged(active)
         rules = [moved.get(rule.route, rule) for rule in rules]
         return KeyTable(_without_differing_suffixes(_derived(rules)), root)
+
+    def unused(self, routes: Sequence[Route], functions: Sequence[RouteRule], root: str) -> list[str]:
+        """Return the templates of `key` that apply to no write and no function; none if some routes cannot be read."""
+        _, idle = _prefixed(*self._rules(routes), root)
+        keys = {paths.shape(function.key) for function in functions}
+        return [str(rule.route) for rule in self._plain if rule.route in idle and paths.shape(rule.key) not in keys]
+
+    def _rules(self, routes: Sequence[Route]) -> tuple[list[RouteRule], list[RouteRule]]:
+        """Return the templates that no mark replaces, and the rule that each route's own mark gives it."""
+        overridden = {_typed_shape(rule.route) for rule in self._given}
+        own = [_rule_of(replace(route, mark=None) if _typed_shape(route) in overridden else route) for route in routes]
+        marked = {_typed_shape(rule.route) for rule in own if rule.key}  # `key` has no options, so a mark wins
+        templates = [*self._given, *(rule for rule in self._plain if _typed_shape(rule.route) not in marked)]
+        return templates, own
 
     def warnings(self, table: KeyTable) -> list[str]:
         """Return a message for each pair of keys that may belong to one resource."""

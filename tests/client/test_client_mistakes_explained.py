@@ -1,0 +1,43 @@
+"""A beginner's mistake gets an error that says what to use instead."""
+
+from __future__ import annotations
+
+import inspect
+import sys
+from contextlib import AbstractAsyncContextManager, AbstractContextManager
+
+import pytest
+
+import synod
+from synod.base import RemoteProtocolError
+from synod.client._replies import ReplyBuffer
+
+HAS_OWN_HINT = sys.version_info >= (3, 14)
+
+
+async def test_with_on_an_asyncio_object_names_async_with(local_hosts):
+    async with synod.connect(local_hosts) as cell:
+        for one in (synod.connect(local_hosts), cell.lock("/wrong"), synod.Semaphore(cell, "/wrong", 2)):
+            with pytest.raises(TypeError, match="async with" if HAS_OWN_HINT else "Use `async with.*BlockingCell"), one:
+                pytest.fail("the block ran")
+            assert not hasattr(one, "__enter__")
+            assert not isinstance(one, AbstractContextManager)
+            assert "__aenter__" in dict(inspect.getmembers(type(one)))
+
+
+def test_async_with_on_a_blocking_object_names_with(local_hosts):
+    async def enter(one):
+        async with one:
+            pytest.fail("the block ran")
+
+    with synod.BlockingCell(local_hosts) as cell:
+        for one in (cell, cell.lock("/wrong")):
+            with pytest.raises(TypeError, match="'with'" if HAS_OWN_HINT else r"Use `with`.*synod\.connect"):
+                enter(one).send(None)
+            assert not hasattr(one, "__aenter__")
+            assert not isinstance(one, AbstractAsyncContextManager)
+
+
+def test_an_http_port_is_called_one():
+    with pytest.raises(RemoteProtocolError, match=r"this is an HTTP port.*client port"):
+        ReplyBuffer(1_000).feed(b"HTTP/1.1 400 Bad Request\r\n\r\n")
