@@ -159,6 +159,7 @@ def test_an_invalid_line_is_named(line, why):
         ("shop --database postgresql:///db?host=/missing&password=hunter2", "must not contain a password"),
         ("shop --database env:postgresql://ann:hunter2@/db", "the name of a variable"),
         ("shop --export --delete", "cannot be combined"),
+        ("shop --import -", "contains no keys"),
         ("shop --move-to cell", "needs --database"),
         ("shop --limit-bytes 1X", "not a positive size"),
         ("/state/shop", "NAME must be"),

@@ -144,7 +144,7 @@ def state(
         if as_json:
             print_json(result[0])
         else:
-            print(result[1])
+            sys.stdout.buffer.write(f"{result[1]}\n".encode())  # JSON is UTF-8, whatever the locale
 
 
 def _is_name(name: str) -> bool:
@@ -183,8 +183,8 @@ def _read(file: str, name: str, ttl_s: float | None) -> list[Row]:
     source = "standard input" if file == "-" else file
     rows = parse_lines(data, source, ttl_s)
     if not rows:
-        print_error(f"{source} contains no keys")
-    elif not name.startswith("system:") and not any(row.key.startswith("/") for row in rows):
+        raise UserError(f"{source} contains no keys. Nothing was imported. Check that the export succeeded.")
+    if not name.startswith("system:") and not any(row.key.startswith("/") for row in rows):
         print_error(
             f"no key starts with a slash. A handler finds its state only under its whole key, such as /items/5, and "
             f"{source} has keys such as {rows[0].key!r:.60}"
