@@ -17,6 +17,7 @@ from state_databases import server, sql, url
 
 import synod
 from _docs import example, page
+from _peers import JVM, ZooKeeper
 from synod.framework.state import (
     Database,
     StateAdmin,
@@ -315,3 +316,18 @@ def test_postgresql_reads_an_export_into_jsonb(run, url):
             stream.write(run("shop", "--export").stdout_bytes)
         found = dict(connection.execute(select).fetchall())
     assert found == {"/items/a": {"z": 1, "a": '苹果\u2028"\\'}, "/items/b": {"stock": 2}}
+
+
+@pytest.mark.thorough
+@pytest.mark.requires("postgres", "zookeeper")
+def test_the_commands_work_on_zookeeper(run, url, tmp_path, monkeypatch):
+    with ZooKeeper(tmp_path, 1, tick_ms=1_000, jvm=(*JVM, "-Dzookeeper.extendedTypesEnabled=true")) as zookeeper:
+        monkeypatch.setenv("SYNOD_CELL", zookeeper.hosts)
+        run("shop", "--import", "-", "--ttl", "1h", stdin=LINES)
+        keys = json.loads(run("shop", "--limit-keys", "5", "--json").stdout)["keys"]
+        assert (keys["count"], keys["count_max"]) == (2, 5)
+        for store in ("postgresql", "cell"):
+            assert "moved 2 keys" in run("shop", "--move-to", store, "--database", url).stdout
+        assert asyncio.run(start(True)) == b'{"stock":2}'
+        run("shop", "--delete", "--yes")
+        assert run().stdout == "no service has state\n"
