@@ -1,6 +1,6 @@
 """The znodes that hold the state of one service or system, and the format of their values.
 
-    /state/NAME              the `state_ttl_s` of the latest start, such as "86400 s" or "forever"
+    /state/NAME                  the `state_ttl_s` of the latest start, such as "86400 s" or "forever"
     /state/NAME/keys/XX/KEY      {"write":"ID","state":{...}}, with "ttl_ms" before "state" if the znode expires
     /state/NAME/answers/XX/HASH  ID and the stored response to a request with the caller's `Idempotency-Key`
     /state/NAME/retries/XX/HASH  the same for an idempotency key that synod's client generated
