@@ -54,7 +54,7 @@ COUNTER = "counter"
 
 WRITES = ("add", "add", "replace", "thread", "delete", "delete", "refuse", "login", "steps", "stream")
 
-TRAPS = ("paused owner", "lost transaction", "lost response", "killed after the commit")
+TRAPS = ("paused owner", "lost transaction", "lost response", "killed after the commit", "broken after a save")
 """What can happen to the owner between the load and the save. See `StatefulShop.spring` and `StatefulShop.trapper`."""
 
 STALE_REPLICA = "stale replica"
@@ -111,7 +111,7 @@ class StatefulShop:
         start = {"type": "http.response.start", "status": status, "headers": headers}
 
         async def step() -> None:
-            await self.work(request, instance)
+            await self.work(request, instance, is_saved=len(execution.states) > 1)
             if request.kind == "delete":
                 state.clear()
             else:
@@ -137,10 +137,10 @@ class StatefulShop:
             await send(start)
         await send({"type": "http.response.body", "body": execution.states[-1].encode()})
 
-    async def work(self, request: Request, instance: int) -> None:
+    async def work(self, request: Request, instance: int, *, is_saved: bool) -> None:
         """Take some time, now and then enough for the shard to move."""
         if request.number in self._traps:
-            await self.spring(request, instance)
+            await self.spring(request, instance, is_saved=is_saved)
             return
         rng, run = self.world.rng, synod.current_run()
         first = self._fence_of(run)
@@ -154,9 +154,9 @@ class StatefulShop:
             return self._fences[-1]
         return None
 
-    async def spring(self, request: Request, instance: int) -> None:
+    async def spring(self, request: Request, instance: int, *, is_saved: bool) -> None:
         """Inject a fault into the instance that has loaded a key, and is about to save it."""
-        if request.number in self._sprung:
+        if request.number in self._sprung or (request.kind == "steps" and not is_saved):
             return
         self._sprung.add(request.number)
         trap, rng, loop = self._traps[request.number], self.world.rng, asyncio.get_running_loop()
@@ -169,6 +169,9 @@ class StatefulShop:
                 await asyncio.sleep(0.001)
                 await self._services[instance].cell.wait_connected()
                 await asyncio.sleep(rng.uniform(0.0, 0.012))
+        elif trap == "broken after a save":
+            with contextlib.suppress(synod.SynodError):
+                await self._services[instance].cell.delete(synod.current_run().fence())
         elif trap == "lost transaction":
             process.cut(3.5)
         else:
@@ -276,7 +279,7 @@ class StatefulShop:
                 await self.insist(client, item, kind)
             owner = self._owners[item]
             has_key = trap == "killed after the commit" or (trap != "lost transaction" and rng.random() < 0.3)
-            victim = self.request(item, "add", has_key=has_key)
+            victim = self.request(item, "steps" if trap == "broken after a save" else "add", has_key=has_key)
             self._traps[victim.number] = trap
             sending = asyncio.create_task(self.send(client, victim, door=owner))
             await asyncio.sleep(2.5 if trap in ("paused owner", "lost transaction") else 0.0)
@@ -284,6 +287,7 @@ class StatefulShop:
                 for kind in changes:
                     await self.send(client, self.request(item, kind), door=(owner + 1) % INSTANCES)
             await sending
+            await asyncio.sleep(0.5)
             await self.insist(client, item, "read")
 
     async def site_splitter(self) -> None:
