@@ -54,6 +54,14 @@ async def test_without_the_cell_keyed_requests_get_503_and_others_continue(synod
         assert (await client.get("/items/a")).json() == {"stock": 1}
 
 
+async def test_a_read_that_arrives_during_shutdown_gets_503(synod_cell):
+    """The caller can retry at another instance. Closing the client takes long if the cell is unreachable."""
+    service = shop()
+    async with serving(service) as client:
+        await service.cell.close()
+        assert problem(await client.get("/items/a")) == (503, "no")
+
+
 async def test_a_write_whose_fence_is_gone_saves_neither_state_nor_response(synod_cell):
     other = synod_cell.connect_blocking()
     service = interrupted_shop(lambda: other.delete(synod.current_run().fence()), fenced=True)

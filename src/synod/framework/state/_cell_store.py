@@ -245,6 +245,11 @@ class CellStore:
                     reply.cancel()  # also keeps asyncio from logging an error that nobody has read
                 raise
         except (UserError, NoAuth):
+            if self.cell.is_closed:  # a request can still arrive while its instance closes the client
+                raise Unavailable(
+                    f"the state of {key} could not be read, because this instance is shutting down. Nothing was "
+                    "changed. Retry the request."
+                ) from None
             raise
         except SynodError as error:
             raise Unavailable(
