@@ -33,6 +33,7 @@ import pytest
 import synod
 from framework.service.shop_world import repeatable
 from framework.state.state_history import Attempt, Execution, Request, violation_in
+from synod.base import SECOND
 from synod.framework.service.asgi import UNAPPLIED
 from synod.framework.service.owned_keys import _instance
 from synod.framework.service.owned_keys._internal_port import InternalPort
@@ -46,6 +47,7 @@ from synod.sim import Outcome, Plan, Simulation, run
 INSTANCES = 3
 CALLERS = 4
 SESSION_MS = 2_000
+START_S = 5.0
 FAULTS_S = 20.0
 
 ITEMS = ("a", "b", "c")
@@ -54,7 +56,14 @@ COUNTER = "counter"
 
 WRITES = ("add", "add", "replace", "thread", "delete", "delete", "refuse", "login", "steps", "stream")
 
-TRAPS = ("paused owner", "lost transaction", "lost response", "killed after the commit", "broken after a save")
+TRAPS = (
+    "paused owner",
+    "lost transaction",
+    "lost response",
+    "killed after the commit",
+    "broken after a save",
+    "shard move",
+)
 """What can happen to the owner between the load and the save. See `StatefulShop.spring` and `StatefulShop.trapper`."""
 
 STALE_REPLICA = "stale replica"
@@ -96,6 +105,8 @@ class StatefulShop:
                 world.process(self.caller)
             world.process(self.faults)
             world.process(self.operator)
+        if world.seed % 4:  # under many plans, a service that is not running yet cannot start before the faults end
+            world._world.calm_until = round(START_S * SECOND)
         world.at_end(self.check)
 
     # -- the application ------------------------------------------------------------------------------------
@@ -162,13 +173,19 @@ class StatefulShop:
         trap, rng, loop = self._traps[request.number], self.world.rng, asyncio.get_running_loop()
         process = self._instances[instance]
         self.seen[trap] += 1
-        if trap == "paused owner":  # it then saves before, while or after it finds out that its lock is gone
+        if trap == "paused owner":  # it saves as soon as it wakes, or once it has written an entry to keep its run
             process.pause(3.5)
             await asyncio.sleep(0.001)
-            if rng.random() < 0.8:
-                await asyncio.sleep(0.001)
-                await self._services[instance].cell.wait_connected()
-                await asyncio.sleep(rng.uniform(0.0, 0.012))
+            with contextlib.suppress(synod.SynodError):
+                for _ in range(rng.choice((0, 50, 50))):
+                    if await self._services[instance].cell.children("/shards/shop/kept"):
+                        await asyncio.sleep(0.0002)  # less than a round trip
+                        break
+        elif trap == "shard move":
+            self._must_restart.add(instance)
+            first = self._fence_of(synod.current_run())
+            await asyncio.sleep(2.0)
+            self.seen["outlived its shard"] += self._fence_of(synod.current_run()) not in (first, None)
         elif trap == "broken after a save":
             with contextlib.suppress(synod.SynodError):
                 await self._services[instance].cell.delete(synod.current_run().fence())
@@ -282,8 +299,8 @@ class StatefulShop:
             victim = self.request(item, "steps" if trap == "broken after a save" else "add", has_key=has_key)
             self._traps[victim.number] = trap
             sending = asyncio.create_task(self.send(client, victim, door=owner))
-            await asyncio.sleep(2.5 if trap in ("paused owner", "lost transaction") else 0.0)
-            if trap in ("paused owner", "lost transaction"):
+            if trap in ("paused owner", "lost transaction", "shard move"):
+                await asyncio.sleep(1.2 if trap == "shard move" else 2.5)
                 for kind in changes:
                     await self.send(client, self.request(item, kind), door=(owner + 1) % INSTANCES)
             await sending
