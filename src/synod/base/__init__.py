@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from ._address import Address, host_of, is_host, is_ip_address, is_loopback, parse_address, split_address
 from ._change import is_change
-from ._configuration import BY_CLOCK, CELL_ID_DIGITS, MOVE_LEVEL, Change, Configuration, Member, Role
+from ._configuration import BY_CLOCK, CELL_ID_DIGITS, MOVE_LEVEL, VOTERS_MAX, Change, Configuration, Member, Role
 from ._core import is_compiled
 from ._errors import (
     AuthFailed,
@@ -104,6 +104,7 @@ __all__ = [
     "SHARDS_PATH",
     "STATE_BUCKETS",
     "STATE_PATH",
+    "VOTERS_MAX",
     "ZXIDS_PER_MILLISECOND",
     "Address",
     "Attributes",

@@ -229,6 +229,7 @@ class Host:
         known = {member.id: member.address for member in replica.configuration.members}
         if not (replica.configuration.holds(replica.id, replica.incarnation) or replica.has_left):
             known |= {member.id: member.address for member in self.config.known_members}
+        known |= {member.id: member.address for member in self.config.moved_peers}
         known.pop(replica.id, None)
         return known
 
@@ -358,9 +359,11 @@ class Host:
         self.measures.loop_lag_seconds.observe(lag / 1_000_000)
         if lag > LOOP_STALL:
             self.measures.stalls["loop"] += 1
-            self.warn_limited(
-                "loop", f"the event loop stalled for {lag / 1000:.0f} ms: the machine is overloaded or was suspended"
-            )
+            if not self.config.moved_peers:  # replicas that share a process stall together, which harms none of them
+                self.warn_limited(
+                    "loop",
+                    f"the event loop stalled for {lag / 1000:.0f} ms: the machine is overloaded or was suspended",
+                )
         # Read the sockets first: after a stall they hold the clients' pings, and the core needs these before it decides
         # which sessions have expired.
         self.poke()

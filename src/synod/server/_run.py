@@ -93,6 +93,11 @@ class Server:
             raise RuntimeError("the server has not been started")
         return self._host
 
+    @property
+    def sockets(self) -> tuple[socket.socket, ...]:
+        """The listening sockets, once the server has started."""
+        return tuple(self._sockets)
+
     async def start(self) -> None:
         """Open the sockets and the data directory, recover the state, and serve.
 

@@ -60,6 +60,8 @@ SYSTEM_CALLS = {
     "get_lock": 'system.get_lock("k", timeout=0)',
     "release_lock": 'system.release_lock("k")',
     "process_request": 'system.process_request(Request("read", "k"))',
+    "stop_node": 'system.stop_node("a")',
+    "start_node": 'system.start_node("a")',
 }
 
 

@@ -66,7 +66,7 @@ def test_long_keys_end_in_their_digest():
     assert len(key_name("x" * 201)) == len(one)
 
 
-@pytest.mark.parametrize("key", [None, 17, ("a",)])
+@pytest.mark.parametrize("key", [None, True, 1.0, ("a",)])
 def test_other_types_are_refused(key):
     """Programs could disagree on the bytes of a key of another type."""
     with pytest.raises(BadArguments, match="str or bytes"):

@@ -624,7 +624,7 @@ def test_a_system_that_the_thread_of_its_cell_collects_is_closed():
 def test_wrong_arguments_are_refused_at_once(system):
     """A key of another type, a negative timeout, no nodes, an invalid node, an unknown policy."""
     with pytest.raises(BadArguments, match="str or bytes"):
-        system.get_lock(17)
+        system.get_lock(1.5)
     with pytest.raises(BadArguments, match="number of seconds"):
         system.get_lock("x", timeout=-1)
     with pytest.raises(UserError, match="at least one node"):
@@ -731,7 +731,7 @@ def test_any_object_with_type_and_key_is_a_request(system, unique):
         with pytest.raises(ValueError, match='"write" or "read"'):
             system.process_request(wrong)
     with pytest.raises(BadArguments, match="str or bytes"):
-        system.process_request(SimpleNamespace(type="write", key=3))
+        system.process_request(SimpleNamespace(type="write", key=None))
 
 
 def test_without_the_lock_the_outcome_is_false_and_has_the_reason(hosts, unique):

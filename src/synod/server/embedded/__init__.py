@@ -1,11 +1,12 @@
 """`synod.local()`: a single-replica cell inside this process, for development and tests.
 
 It runs the regular server and storage on a free loopback port, with an event loop in a dedicated thread. Its data is in
-memory or in a directory.
+memory or in a directory. `LocalReplicas` runs several replicas in this way, for the named nodes of a `DistributedSystem`.
 """
 
 from __future__ import annotations
 
 from ._local_cell import LocalCell, local
+from ._local_replicas import LocalReplicas
 
-__all__ = ["LocalCell", "local"]
+__all__ = ["LocalCell", "LocalReplicas", "local"]

@@ -6,6 +6,9 @@ Either side of a request can take the lock:
                  HTTP request (`_sender`). `_dispatch` decides whether to retry, and `_loop_thread` serves the blocking API.
     the server   `KeyedRequests` (`_keyed_requests`) is ASGI middleware that locks the key around the application.
 
+Named nodes (`_node_list`) are replicas inside the process (`_own_cell`) that store the values of writes (`_values`).
+`_system_state` loads and saves those values, and the state of node functions.
+
 `_locks` and `_lock_paths` implement the locks for both. A server lists itself with a `Registration` (`_registration`),
 so that callers can discover it.
 """
@@ -16,6 +19,7 @@ from ._dispatch import Request, RequestOutcome
 from ._keyed_requests import KeyedRequests
 from ._lock_paths import LOCKS, NAMESPACE_DEFAULT, key_name, lock_path
 from ._locks import KeyLock
+from ._nodes import Node
 from ._registration import Registration
 from ._sender import NodeError, NodeFailed, NodeLost, NodeRefused, NodeUnreachable
 from ._system import AsyncDistributedSystem, DistributedSystem, fencing_token
@@ -27,6 +31,7 @@ __all__ = [
     "DistributedSystem",
     "KeyLock",
     "KeyedRequests",
+    "Node",
     "NodeError",
     "NodeFailed",
     "NodeLost",

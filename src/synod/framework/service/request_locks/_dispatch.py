@@ -18,14 +18,15 @@ from synod.framework.service.transport import (
     CONNECT_S,
     CONNECT_SOON_S,
     Attempts,
-    key_bytes,
     needs_short_connect_timeout,
     now_micros,
     outcome_of_status,
 )
 
+from ._lock_paths import Key, key_bytes
 from ._locks import KeyLock
-from ._nodes import Handler, Nodes
+from ._node_list import Handler
+from ._nodes import Nodes
 from ._sender import HttpSender, NodeError, NodeLost, NodeUnreachable
 
 FOREVER_S: Final = 1e9  # maximum timeout: a huge int would overflow a float
@@ -40,8 +41,10 @@ class Request:
 
     Attributes:
         type: `"write"` or `"read"`. A write runs under the lock on its key.
-        key: The key that the request reads or writes.
-        value: Any value for the node function. An HTTP node receives it as the body, unless `body` is set.
+        key: The key that the request reads or writes: a string, bytes or an integer. `17`, `"17"` and `b"17"` are the
+            same key. A read may have no key.
+        value: What a write stores at named nodes: bytes or JSON data, or `None` to delete the key. A node function may
+            get any value. An HTTP node receives the value as the body, unless `body` is set.
         body: The body for an HTTP node. Bytes are sent unchanged, and any other value is sent as JSON.
         method: The HTTP method. The default is PUT for a write and GET for a read.
         path: The path, relative to the node's URL. The default is the percent-encoded key.
@@ -54,7 +57,7 @@ class Request:
     """
 
     type: str
-    key: str | bytes
+    key: Key | None = None
     value: Any = None
     body: Any = None
     method: str | None = None
@@ -66,19 +69,22 @@ class RequestOutcome:
     """The result of `DistributedSystem.process_request`. It is true if a node handled the request.
 
     Attributes:
-        handled: Whether a node handled the request. If this is false, no node received the request.
-        value: What the node function returned, or the body of the HTTP response: decoded if it is JSON, else bytes.
-        node: The function or address that handled the request.
+        handled: Whether a node handled the request. If this is false, no node received the request, or its
+            changes to the state were not saved.
+        value: The key's value at a named node, what the node function returned, or the body of the HTTP response:
+            decoded if it is JSON, else bytes.
+        node: The name, function or address that handled the request.
         fencing_token: The token of the lock that a write ran under. It is `None` for a read.
-        reason: Why the request was not handled. If `handled` is true, `reason` is empty unless the lock was lost while
-            the node ran. Another write to the key may then have run concurrently.
+        reason: Why the request was not handled. If `handled` is true, `reason` is empty unless `lock_lost` is true.
+        lock_lost: Whether the write lost its lock, so that another write to the key may have run concurrently. With
+            named nodes or `state=`, such a write is not saved, and `handled` is false.
 
     Example:
         ```python
         outcome = system.process_request(Request("write", "sku-17", 2))
         if not outcome:
             print("not applied:", outcome.reason)
-        elif outcome.reason:
+        elif outcome.lock_lost:
             print("applied, but the lock was lost")
         ```
     """
@@ -88,6 +94,7 @@ class RequestOutcome:
     node: Handler | str | None = None
     fencing_token: int | None = None
     reason: str = ""
+    lock_lost: bool = False
 
     def __bool__(self) -> bool:
         return self.handled
@@ -172,12 +179,12 @@ class Dispatcher:
     """
 
     def __init__(
-        self, nodes: Nodes, key: str | bytes, lock: KeyLock | None, deadline: RequestDeadline, *, is_write: bool
+        self, nodes: Nodes, key: Key | None, lock: KeyLock | None, deadline: RequestDeadline, *, is_write: bool
     ) -> None:
         self._is_write = is_write
         self._nodes = nodes
         self._deadline = deadline
-        self._key = key_bytes(key)
+        self._key = None if key is None else key_bytes(key)
         self._lock = lock
         self._attempts = Attempts()
         self.outcome: RequestOutcome | None = None
@@ -216,7 +223,7 @@ class Dispatcher:
                 raise
             self._attempts.failure = unreachable
             if self._lock is not None and not self._lock.is_held:
-                self.outcome = RequestOutcome(handled=False, reason=LOST_BEFORE)
+                self.outcome = RequestOutcome(handled=False, reason=LOST_BEFORE, lock_lost=True)
         except NodeLost as lost:
             health = self._attempts.record_loss(lost.outcome)
             if self._is_write or self._attempts.is_exhausted:
@@ -254,4 +261,5 @@ class Dispatcher:
             node=self._nodes.node(attempt.lease),
             fencing_token=attempt.token,
             reason=LOST_MEANWHILE if is_lost else "",
+            lock_lost=is_lost,
         )

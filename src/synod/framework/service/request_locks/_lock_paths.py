@@ -1,8 +1,8 @@
 """Maps a key to the path of its lock: `/locks/NAMESPACE/KEY`.
 
 Every key has a path of valid length, and different keys have different paths. A str is treated as its UTF-8 bytes, so
-`"a"` and `b"a"` are the same key. This is deliberate: two applications that use different types for one key must still
-exclude each other.
+`"a"` and `b"a"` are the same key, and an integer as its decimal digits, so `17` and `"17"` are too. This is deliberate:
+two applications that use different types for one key must still exclude each other.
 """
 
 from __future__ import annotations
@@ -11,7 +11,10 @@ import hashlib
 from typing import Final
 from urllib.parse import quote_from_bytes
 
-from synod.framework.service.transport import key_bytes
+from synod.base import BadArguments
+from synod.framework.service.transport import key_bytes as text_bytes
+
+Key = str | bytes | int
 
 LOCKS: Final = "/locks"
 NAMESPACE_DEFAULT: Final = "default"
@@ -23,7 +26,20 @@ paths far below 1 MiB."""
 DIGEST_BYTES: Final = 32  # 256 bits, against collisions
 
 
-def key_name(key: str | bytes) -> str:
+def key_bytes(key: Key) -> bytes:
+    """The bytes that a key stands for.
+
+    Raises:
+        BadArguments: the key has another type.
+    """
+    if isinstance(key, str | bytes):
+        return text_bytes(key)
+    if isinstance(key, int) and not isinstance(key, bool):
+        return b"%d" % key
+    raise BadArguments(f"a key must be an int, str or bytes, got {type(key).__name__}")
+
+
+def key_name(key: Key) -> str:
     """The name of a key as one component of a path.
 
     Letters, digits and `_-~.` stand for themselves, everything else is %XX; the empty key is `%`, a leading dot
@@ -31,7 +47,7 @@ def key_name(key: str | bytes) -> str:
     have different names, since no escape begins with `%` and ends there or in another `%`.
 
     Raises:
-        BadArguments: the key is neither str nor bytes.
+        BadArguments: the key is not an int, str or bytes.
     """
     raw = key_bytes(key)
     name = quote_from_bytes(raw, safe="~")
@@ -43,7 +59,7 @@ def key_name(key: str | bytes) -> str:
     return f"%2E{name[1:]}" if name[0] == "." else name
 
 
-def lock_path(key: str | bytes, namespace: str = NAMESPACE_DEFAULT) -> str:
+def lock_path(key: Key, namespace: str = NAMESPACE_DEFAULT) -> str:
     """The path of the lock on a key.
 
     Args:
@@ -51,6 +67,6 @@ def lock_path(key: str | bytes, namespace: str = NAMESPACE_DEFAULT) -> str:
         namespace: any text; equal keys of different namespaces have different locks.
 
     Raises:
-        BadArguments: the key is neither str nor bytes.
+        BadArguments: the key is not an int, str or bytes.
     """
     return f"{LOCKS}/{key_name(namespace)}/{key_name(key)}"

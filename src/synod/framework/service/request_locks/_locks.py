@@ -18,12 +18,11 @@ from contextvars import ContextVar
 from types import FrameType
 from typing import TYPE_CHECKING, ClassVar, Final, Self
 
-from synod.base import BadArguments, NotApplied, OutcomeUnknown, SessionExpired, SynodError, UserError
+from synod.base import BadArguments, LockLost, NotApplied, OutcomeUnknown, SessionExpired, SynodError, UserError
 from synod.client import Block, Cell, Exit, ForkGuard, WithBlock, arguments, threads
 from synod.client.recipes import Lock
-from synod.framework.service.transport import key_bytes
 
-from ._lock_paths import lock_path
+from ._lock_paths import Key, key_bytes, lock_path
 
 _log = logging.getLogger("synod.service._locks")
 
@@ -102,7 +101,7 @@ class KeyLock(WithBlock):
     IS_HELD_BEFORE: ClassVar[bool] = True
 
     def __init__(
-        self, key: str | bytes, lock: Lock, owner: object, *, locks: Locks | None = None, is_requests: bool = False
+        self, key: Key, lock: Lock, owner: object, *, locks: Locks | None = None, is_requests: bool = False
     ) -> None:
         super().__init__()
         self._locks = locks
@@ -114,6 +113,7 @@ class KeyLock(WithBlock):
         self.owner = owner  # the task or `ThreadCaller` that acquired it
         self.generators: tuple[FrameType, ...] = ()  # those in which a thread has acquired it
         self.is_requests = is_requests  # released at the end of a request, whatever the handler does
+        self.is_lent = False  # a write of its owner runs under it
         # One object for each release that is due. Changes of a list are atomic.
         self.dues: list[object] = [] if is_requests else [object()]
 
@@ -202,6 +202,16 @@ class KeyLock(WithBlock):
         """Whether the lease is still valid by this machine's clock, so that no other client can hold the lock."""
         return not self._fork_guard.is_forked_child and self._lock.is_valid
 
+    def fence(self) -> str:
+        """Return the znode by which the lock is held, for the transaction that saves the key's state.
+
+        Raises:
+            LockLost: the lock is not held any more.
+        """
+        if not self.is_held:
+            raise LockLost(f"the lock on {self.key!r} was lost. Nothing was saved.")
+        return self._lock.holder_path
+
     async def release(self) -> None:
         """Release the lock. Call this on the event loop of the cell's client."""
         await release_in_time(self._lock)
@@ -243,14 +253,22 @@ class Locks:
         """
         self._cell.check_owner()
 
-    def _of(self, key: str | bytes, owner: object) -> KeyLock | None:
+    def _of(self, key: Key, owner: object) -> KeyLock | None:
         """The lock on a key that this owner holds."""
         for lock in self._held.get(key_bytes(key), ()):
             if lock.owner is owner and lock.is_held:
                 return lock
         return None
 
-    def again(self, key: str | bytes, owner: object) -> KeyLock | None:
+    def lendable(self, key: Key, owner: object) -> KeyLock | None:
+        """Return the lock that this owner has from `get_lock`, for a write to run under, unless a write does already.
+
+        A lost lock counts too: the write may depend on what the owner has read under it, so it must not get a new lock.
+        """
+        own = [lock for lock in self._held.get(key_bytes(key), ()) if lock.owner is owner]
+        return own[-1] if own and not (own[-1].is_requests or own[-1].is_lent) else None
+
+    def again(self, key: Key, owner: object) -> KeyLock | None:
         """Return the lock that this owner already holds, and count one more release as due."""
         lock = self._of(key, owner)
         if lock is not None:
@@ -262,9 +280,7 @@ class Locks:
                 raise
         return lock
 
-    async def acquire(
-        self, key: str | bytes, seconds: float, owner: object, *, is_requests: bool = False
-    ) -> KeyLock | str:
+    async def acquire(self, key: Key, seconds: float, owner: object, *, is_requests: bool = False) -> KeyLock | str:
         """Acquire the lock on a key. On failure, hold nothing and return the reason as a string.
 
         Args:
@@ -328,7 +344,7 @@ class Locks:
 
     def take(
         self,
-        key: str | bytes | KeyLock,
+        key: Key | KeyLock,
         owner: object,
         generators: tuple[FrameType, ...] = (),
         *,

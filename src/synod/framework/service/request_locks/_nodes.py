@@ -1,26 +1,39 @@
-"""The nodes of a `DistributedSystem`: local functions, URLs, or the registered instances of a service.
+"""The nodes of a `DistributedSystem`: names, local functions, URLs, or the registered instances of a service.
 
 A balancing policy picks among them. This module is thread-safe, because a `DistributedSystem` is.
 """
 
 from __future__ import annotations
 
+import logging
 import threading
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, Final, Literal, TypeVar
 
-from synod.base import BadArguments, UserError, call_locked
+from synod.base import UserError, call_locked
 from synod.client import ForkGuard
-from synod.framework.balance import Endpoint, Lease, LoadReport, MemberStatistics, NoEndpoint, Outcome, View
+from synod.framework.balance import (
+    Endpoint,
+    HealthState,
+    Lease,
+    LoadReport,
+    MemberStatistics,
+    NoEndpoint,
+    Outcome,
+    View,
+)
 from synod.framework.service.transport import PolicyChoice, make_balancer, now_micros
+
+from ._lock_paths import Key, key_bytes
+from ._node_list import Handler, NodeChoice, integer_weights, is_name, label, listed
+
+_log = logging.getLogger("synod.service._system")
 
 T = TypeVar("T")
 
-Handler = Callable[[Any], Any]
-NodeChoice = str | Iterable[Handler | str]
-
-URL_SCHEMES = ("http://", "https://")
+_HEALTHY: Final = HealthState.HEALTHY
 
 
 class SignalSafeMutex:
@@ -57,46 +70,94 @@ class SignalSafeMutex:
             self._is_taken = False
 
 
+@dataclass(frozen=True, slots=True)
+class Node:
+    """One node at one moment, as `DistributedSystem.nodes` shows it.
+
+    Attributes:
+        name: The node's name or address, or the name of its function.
+        state: `"up"`; `"stopped"` for a named node whose replica does not run; or `"failing"` for a node that the
+            policy avoids because its requests have failed.
+        weight: The node's capacity relative to the others. The default is 100.
+        requests: How many requests this system has sent to the node, including failed ones.
+
+    Example:
+        ```python
+        for node in system.nodes:
+            print(node.name, node.state, node.requests)
+        ```
+    """
+
+    name: str
+    state: Literal["up", "stopped", "failing"]
+    weight: float
+    requests: int
+
+
 class Nodes:
     """The nodes to which requests can be sent, and the policy that picks one.
 
     Args:
-        nodes: handlers and URLs, or the name of a registered service, or one URL.
-        policy: a name of `synod.balance.POLICY_NAMES`, or a function that makes a rule.
+        nodes: names, or handlers and URLs, perhaps with weights; or the name of a registered service, or one URL.
+        policy: a name of `synod.balance.POLICY_NAMES`, or a function that makes a rule. None follows the weights of a
+            mapping, and is round robin otherwise.
 
     Attributes:
         service: the name of the service to discover, or None if the nodes were listed.
+        names: the nodes, if they are names.
+        stopped: returns the names of the nodes that are known to be down.
 
     Raises:
-        UserError: the list is empty, an item is neither a function nor a URL, or the policy does not exist.
+        UserError: the list is empty, a node or a weight is not valid, or the policy does not exist.
     """
 
-    def __init__(self, nodes: NodeChoice, policy: PolicyChoice, *, seed: int | None = None) -> None:
+    def __init__(self, nodes: NodeChoice, policy: PolicyChoice | None, *, seed: int | None = None) -> None:
+        if policy is None:
+            policy = "weighted_round_robin" if isinstance(nodes, Mapping) else "round_robin"
         self._turn = SignalSafeMutex()
         self._make_balancer = partial(make_balancer, policy, seed=seed)
         self._balancer = self._make_balancer()
         self._view = View()
         self._fork_guard = ForkGuard("this system")
         self._handlers: dict[str, Handler] = {}
+        self._weights: dict[str, float] = {}  # as they were given
         self.service: str | None = None
-        if isinstance(nodes, str) and not nodes.startswith(URL_SCHEMES):
+        self.names: tuple[str, ...] = ()
+        self.stopped: Callable[[], frozenset[str]] = frozenset
+        if isinstance(nodes, str) and is_name(nodes):
             self.service = nodes
             return
-        listed = [nodes] if isinstance(nodes, str) else list(nodes)
-        if not listed:
-            raise UserError("a system needs at least one node: a function, a URL, or the name of a service")
-        digits = len(str(len(listed)))  # so that names sort in the order of the list
-        self.take_view(View.of(self._listed(f"{i:0{digits}}", node) for i, node in enumerate(listed)))
+        given, weights = zip(*listed(nodes), strict=True)
+        if policy in ("random", "round_robin") and len(set(weights) - {0}) > 1:
+            _log.warning(
+                "the weights of the nodes have no effect, because the policy %s ignores them. Use "
+                "weighted_round_robin or weighted.",
+                policy,
+            )
+        self.names = tuple(filter(is_name, given))
+        digits = len(str(len(given)))  # so that names sort in the order of the list
+        ids = [f"{i:0{digits}}" for i in range(len(given))]
+        self._handlers = {id_: node for id_, node in zip(ids, given, strict=True) if callable(node)}
+        self._weights = dict(zip(ids, weights, strict=True))
+        self.take_view(View.of(map(Endpoint, ids, map(label, given), integer_weights(weights))))
 
-    def _listed(self, name: str, node: Handler | str) -> Endpoint:
-        if callable(node):
-            self._handlers[name] = node
-            return Endpoint(name, getattr(node, "__name__", repr(node)))
-        if isinstance(node, str) and node.startswith(URL_SCHEMES):
-            return Endpoint(name, node)
-        raise UserError(
-            f"{node!r} is not a node. Pass a function that takes a request, or a URL such as http://host:port"
-        )
+    @property
+    def has_servers(self) -> bool:
+        """Whether a node is reached over HTTP."""
+        return self.service is not None or (not self.names and len(self._handlers) < len(self._view))
+
+    def shown(self) -> list[Node]:
+        """Return the nodes for `DistributedSystem.nodes`."""
+        stopped = self.stopped()
+        return [
+            Node(
+                one.endpoint.address,
+                "stopped" if one.endpoint.address in stopped else "up" if one.state is _HEALTHY else "failing",
+                self._weights.get(one.endpoint.name, one.endpoint.weight),
+                one.picks,
+            )
+            for one in self.statistics()
+        ]
 
     def take_view(self, view: View) -> None:
         """Replace the nodes."""
@@ -117,14 +178,16 @@ class Nodes:
             )
             self.take_view(self._view)
 
-    def pick(self, key: bytes, tried: set[str]) -> Lease:
+    def pick(self, key: bytes | None, tried: set[str]) -> Lease:
         """Choose a node that is not in `tried`, and add it there.
 
         Raises:
             NoEndpoint: there is no node, or none that is not in `tried`.
         """
+        stopped = self.stopped()
+        skipped = tried | {one.name for one in self._view if one.address in stopped} if stopped else tried
         try:
-            lease = self._turn(self._balancer.pick, now_micros(), key, tried)
+            lease = self._turn(self._balancer.pick, now_micros(), key, skipped)
         except NoEndpoint as none:
             raise none if self.service is None else NoEndpoint(f"{self.service}: {none}") from None
         tried.add(lease.endpoint.name)
@@ -136,25 +199,25 @@ class Nodes:
         self._turn(lease.done, outcome, now, now - began, report)
 
     def handler(self, lease: Lease) -> Handler | None:
-        """The function that was picked, or None if the node is an address."""
+        """The function that was picked, or None if the node is a name or an address."""
         return self._handlers.get(lease.endpoint.name)
 
     def node(self, lease: Lease) -> Handler | str:
-        """The picked node in the form in which it was given: the function or the address."""
+        """The picked node in the form in which it was given: the name, the function or the address."""
         return self._handlers.get(lease.endpoint.name) or lease.endpoint.address
 
 
-def check_request(request: Any) -> tuple[bool, str | bytes]:  # noqa: ANN401 - any object with these attributes
+def check_request(request: Any) -> tuple[bool, Key | None]:  # noqa: ANN401 - any object with these attributes
     """Whether a request writes, and its key.
 
     Raises:
         ValueError: the type is neither "write" nor "read".
-        BadArguments: the key is neither str nor bytes.
+        BadArguments: the key is not an int, str or bytes; only a read may have none.
     """
     kind = getattr(request, "type", None)
     if kind not in ("write", "read"):
         raise ValueError(f'a request\'s type must be "write" or "read", got {kind!r}')
-    key = getattr(request, "key", None)
-    if not isinstance(key, str | bytes):
-        raise BadArguments(f"a request's key must be str or bytes, got {type(key).__name__}")
+    key: Any = getattr(request, "key", None)
+    if key is not None or kind == "write":
+        key_bytes(key)
     return kind == "write", key

@@ -31,9 +31,10 @@ from synod.framework.service.transport import (
     RequestProgress,
     classify_failure,
     http_module,
-    key_bytes,
     make_client,
 )
+
+from ._lock_paths import key_bytes
 
 REQUEST_TIMEOUT_S: Final = 10.0  # equal to the default timeout of a lock
 LOCATION_SHOWN: Final = 200  # characters of a redirect's location in an error message
@@ -161,7 +162,7 @@ class HttpSender:
         method = (getattr(request, "method", None) or ("PUT" if is_write else "GET")).upper()
         call = _HttpCall(self._client, http, address, self._timeout, connect, longest, is_write=is_write)
         if self.transport is not None and not is_write:
-            call.leave_attempts_to_transport(key_bytes(request.key))
+            call.leave_attempts_to_transport(_key_of(request))
         if getattr(request, "path", None) is None and "%" in path:
             call.quoted_key = unquote(path)
         try:
@@ -360,10 +361,16 @@ def below(address: str, path: str) -> str:
     return address.partition("#")[0].partition("?")[0].rstrip("/") + "/" + path.removeprefix("/")
 
 
+def _key_of(request: object) -> bytes:
+    """The key of a request; empty for a read without one."""
+    key = getattr(request, "key", None)
+    return b"" if key is None else key_bytes(key)
+
+
 def _path_of(request: Any, http: Any) -> str:  # noqa: ANN401 - any object with these attributes
     path = getattr(request, "path", None)
     if path is None:
-        path = quote_from_bytes(key_bytes(request.key), safe="")
+        path = quote_from_bytes(_key_of(request), safe="")
         if path in (".", ".."):  # relative path segments, unless they are quoted
             path = path.replace(".", "%2E")
     try:

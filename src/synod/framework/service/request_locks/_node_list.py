@@ -1,0 +1,117 @@
+"""Parses the `nodes` argument of a `DistributedSystem`, and rejects what would silently do something else."""
+
+from __future__ import annotations
+
+import ipaddress
+import math
+import re
+import socket
+from collections.abc import Callable, Collection, Iterable, Mapping
+from typing import Any, Final
+
+from synod.base import UserError
+from synod.framework.balance import WEIGHT_DEFAULT, WEIGHT_MAX
+
+Handler = Callable[[Any], Any]
+NodeChoice = str | Iterable[Handler | str] | Mapping[Any, float]
+
+URL_SCHEMES: Final = ("http://", "https://")
+
+_SCALED_MAX: Final = 10_000
+"""What the largest weight becomes if the weights are not all integers in the balancer's range."""
+
+_ADDRESS: Final = re.compile(r"/|:\d+$")
+_DOMAIN: Final = re.compile(r"[\w-]+(\.[\w-]+)*\.[a-z]{2,}\.?", re.IGNORECASE)
+
+
+def is_name(node: object) -> bool:
+    """Whether a listed node is a name, and neither a function nor a URL."""
+    return isinstance(node, str) and not node.startswith(URL_SCHEMES)
+
+
+def listed(nodes: NodeChoice) -> list[tuple[Handler | str, float]]:
+    """Return each listed node with its weight.
+
+    Raises:
+        UserError: there is no node, or a node or a weight is not valid.
+    """
+    if isinstance(nodes, Mapping):
+        pairs = list(nodes.items())
+    elif isinstance(nodes, Iterable):
+        pairs = [(node, WEIGHT_DEFAULT) for node in ([nodes] if isinstance(nodes, str) else nodes)]
+    else:
+        raise UserError(f'nodes must be a list, such as ["node1", "node2", "node3"] or [function], got {nodes!r}')
+    if not pairs:
+        raise UserError("a system needs at least one node: a name, a function, a URL, or the name of a service")
+    for node, weight in pairs:
+        _check_node(node)
+        if isinstance(weight, bool) or not isinstance(weight, int | float) or not 0 <= weight < math.inf:
+            raise UserError(f"the weight of {label(node)} must be a non-negative number, got {weight!r}")
+    if not any(weight for _, weight in pairs):
+        raise UserError("all weights are 0. Give at least one node a positive weight.")
+    names = [node for node, _ in pairs if is_name(node)]
+    if names and len(names) < len(pairs):
+        raise UserError(
+            f"{names[0]!r} is not a node in a list of functions or URLs, because a named node would not see their "
+            "writes. List only names, or only functions and URLs such as http://host:port."
+        )
+    if len(set(names)) < len(names):
+        raise UserError(f"the node {max(names, key=names.count)!r} is listed twice. Give each node its own name.")
+    return pairs
+
+
+def _check_node(node: object) -> None:
+    if callable(node) or (isinstance(node, str) and not is_name(node)):
+        return
+    if not isinstance(node, str) or not node.strip() or not node.isprintable():
+        raise UserError(
+            f'{node!r} is not a node. Pass a name such as "node1", a function that takes a request, or a URL such as '
+            "http://host:port. To set weights, pass a dict from node to weight."
+        )
+    if _ADDRESS.search(node) and not _is_ip_address(node):
+        raise UserError(
+            f"{node!r} is not a node: it looks like an address. For an HTTP server, write http://host:port. For the "
+            "replicas of a cell, pass their addresses as `cell` or in SYNOD_CELL, and give the nodes plain names."
+        )
+
+
+def label(node: object) -> str:
+    """Return a node's name or URL, or the name of its function."""
+    return node if isinstance(node, str) else getattr(node, "__name__", repr(node))
+
+
+def integer_weights(weights: Collection[float]) -> list[int]:
+    """Return weights in the same proportion that the balancer accepts. A positive weight stays positive."""
+    largest = max(weights)
+    if largest <= WEIGHT_MAX and all(weight == int(weight) for weight in weights):
+        return [int(weight) for weight in weights]
+    return [max(1, round(weight / largest * _SCALED_MAX)) if weight else 0 for weight in weights]
+
+
+def refuse_machines(names: Iterable[str]) -> None:
+    """Check that no name is evidently a machine: each machine would run a private system, and nothing would say so.
+
+    Raises:
+        UserError: a name is an IP address, a domain name, or this machine's own name.
+    """
+    host = socket.gethostname().casefold()
+    for name in names:
+        if name.casefold() in ("localhost", host, host.partition(".")[0]):
+            what = "this machine"
+        elif _is_ip_address(name) or _DOMAIN.fullmatch(name):
+            what = "a machine"
+        else:
+            continue
+        raise UserError(
+            f"{name!r} names {what}, but without a cell all named nodes run inside this process, so each machine "
+            "would have its own data and locks. To share them, start a cell on the machines, and set SYNOD_CELL or "
+            "the `cell` argument to its addresses. For a system inside this process, choose other names."
+        )
+
+
+def _is_ip_address(name: str) -> bool:
+    try:
+        ipaddress.ip_address(name.strip("[]"))
+    except ValueError:
+        return False
+    return True

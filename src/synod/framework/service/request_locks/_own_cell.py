@@ -1,0 +1,148 @@
+"""The cell of a system whose nodes are names: one replica for each name inside this process, and the clients of that cell.
+
+The system's client holds the locks and sends the writes. It moves to another replica when its own stops, so a write
+survives that. Each node also has a client that only ever connects to that node's replica, and serves the node's reads.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Sequence
+from typing import Final
+
+from synod.base import SynodError, UserError
+from synod.client import Cell, Unavailable, connect
+from synod.framework.balance import Outcome
+from synod.framework.state import CellStore
+
+from ._sender import NodeUnreachable
+
+START_S: Final = 60.0
+"""Maximum wait for a node to serve. It may have to fetch all data, on a busy machine."""
+
+_CLOSE_S: Final = 1.0
+"""Maximum wait for the sessions to end. The next start expires those that remain."""
+
+
+class OwnCell:
+    """Starts, stops and reads the replicas of named nodes. Its coroutines run on the system's event loop.
+
+    Args:
+        names: of the nodes.
+        data_dir: where the replicas keep their data; None is memory.
+        state_name: under which the values are stored.
+
+    Attributes:
+        client: for locks and writes; `open` starts it.
+    """
+
+    def __init__(self, names: Sequence[str], data_dir: str | None, state_name: str) -> None:
+        from synod.server.embedded import LocalReplicas  # only here: other systems need not load the server
+
+        self._names = tuple(names)
+        self._replicas = LocalReplicas(names, data_dir)
+        self.client = _client(*map(self._replicas.address, names))
+        self._copies = {name: CellStore(_client(self._replicas.address(name)), state_name) for name in names}
+        self._reads: dict[asyncio.Timeout, str] = {}  # those in flight, with their node
+
+    @property
+    def stopped(self) -> frozenset[str]:
+        """The nodes that do not run. Any thread may read this."""
+        return frozenset(self._names) - self._replicas.running
+
+    async def open(self) -> None:
+        """Start the replicas, and wait until each serves."""
+        await self._replicas.open()
+        self.check_majority()
+        await self.client.start()
+        async with asyncio.timeout(START_S):
+            await self._replicas.expire_sessions(keep=self.client.session_id)
+        await self._wait_serving()
+
+    async def close(self) -> None:
+        """End the sessions, and stop the replicas."""
+        clients = [self.client, *(copy.cell for copy in self._copies.values())]
+        closing = asyncio.gather(*(client.close() for client in clients), return_exceptions=True)
+        try:
+            await asyncio.wait([closing], timeout=_CLOSE_S)
+        finally:
+            self._replicas.close()
+        await closing
+
+    def check_majority(self) -> None:
+        """Fail immediately where a request could only wait for its timeout. Any thread may call this.
+
+        Raises:
+            Unavailable: too few nodes run.
+        """
+        if not self._has_majority:
+            stopped, count = self.stopped, len(self._names)
+            raise Unavailable(
+                f"no majority: {count - len(stopped)} of {count} nodes running, and {count // 2 + 1} needed. The "
+                f"request was not applied. Start a stopped node with start_node: {', '.join(sorted(stopped))}."
+            )
+
+    @property
+    def _has_majority(self) -> bool:
+        return 2 * len(self._replicas.running) > len(self._names)
+
+    async def stop(self, name: str) -> None:
+        """Stop a node, and send the reads that wait for it to other nodes."""
+        await self._replicas.stop(self._known(name))
+        for limit, node in self._reads.items():
+            if node == name and not limit.expired():
+                limit.reschedule(0)
+
+    async def start(self, name: str) -> None:
+        """Start a node. If a majority runs then, wait until all running nodes serve."""
+        await self._replicas.start(self._known(name))
+        await self._wait_serving()
+
+    async def _wait_serving(self) -> None:
+        async def serving(client: Cell, name: str | None) -> None:
+            until = asyncio.get_running_loop().time() + START_S
+            while self._has_majority and name not in self.stopped:  # another thread or task may stop a node
+                try:
+                    if client.session_id or name is None:
+                        await client.sync(timeout=1.0)
+                    else:
+                        await client.start()
+                        continue
+                except SynodError:
+                    if client.is_closed or asyncio.get_running_loop().time() > until:
+                        raise
+                else:
+                    return
+
+        await serving(self.client, None)
+        for name, copy in self._copies.items():
+            await serving(copy.cell, name)
+
+    def _known(self, name: str) -> str:
+        if name not in self._names:
+            raise UserError(f"there is no node {name!r}. The nodes are {', '.join(self._names)}.")
+        return name
+
+    async def read(self, name: str, key: str, seconds: float | None) -> bytes:
+        """Return the state of a key from one node's copy, once that copy has every acknowledged write.
+
+        Raises:
+            NodeUnreachable: the node is stopped, or did not respond.
+            Unavailable: too few nodes run.
+        """
+        with contextlib.suppress(TimeoutError, Unavailable):
+            async with asyncio.timeout(seconds) as limit:
+                self._reads[limit] = name
+                try:
+                    if name not in self.stopped:
+                        return await self._copies[name].read(key)
+                finally:
+                    del self._reads[limit]
+        self.check_majority()
+        # A stopped node is skipped anyway, and must get requests again as soon as it returns.
+        raise NodeUnreachable(f"{name} did not respond. Nothing was changed.", Outcome.CANCELLED)
+
+
+def _client(*addresses: str) -> Cell:
+    return connect(",".join(addresses), tls=False)

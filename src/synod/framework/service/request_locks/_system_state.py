@@ -1,0 +1,82 @@
+"""The state of a `DistributedSystem`'s keys: loaded before a node runs, and saved under the key's lock afterwards."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import dataclasses
+from contextlib import AbstractContextManager
+from typing import Final
+
+from synod.base import LockLost, NotApplied, SynodError
+from synod.client import Cell, Unavailable
+from synod.framework.state import Entry, KeyState, Store, without_state
+
+from ._dispatch import RequestDeadline, RequestOutcome
+from ._lock_paths import Key, key_bytes
+from ._locks import TRY_S, KeyLock
+
+LOST_UNSAVED: Final = "the lock was lost while the node ran, so the write was not saved. It is safe to retry"
+
+
+def state_key(key: Key) -> str:
+    """Return the key in the store. Two keys have the same state exactly if they have the same lock."""
+    return key_bytes(key).decode("utf-8", "surrogateescape")
+
+
+class RequestState:
+    """The state of one request's key. Without `load`, the request has no state."""
+
+    __slots__ = ("_key", "_loaded", "current")
+
+    def __init__(self) -> None:
+        self._key = ""
+        self._loaded: Entry | bytes | None = None
+        self.current: KeyState | None = None
+
+    async def load(self, store: Store, key: Key, lock: KeyLock | None, deadline: RequestDeadline) -> None:
+        """Load the key: for a write if there is a lock, otherwise for a read.
+
+        Raises:
+            NotApplied: the store did not respond in time.
+        """
+        self._key = state_key(key)
+        try:
+            async with asyncio.timeout(deadline.left):
+                self._loaded = await (store.read(self._key) if lock is None else store.load(self._key, lock, None))
+        except TimeoutError:
+            raise Unavailable(
+                f"the state of {self._key} was not read within {deadline.seconds:g} s. The request was not applied."
+            ) from None
+
+    def for_attempt(self) -> AbstractContextManager[None]:
+        """Give a node a fresh copy, without the changes of a node that has passed the request on."""
+        if self._loaded is None:
+            return without_state()
+        self.current = KeyState(self._key, self._loaded)
+        return self.current.as_current()
+
+    async def save(self, outcome: RequestOutcome, lock: KeyLock, cell: Cell) -> RequestOutcome:
+        """Save the changes of a handled write, and return its final outcome.
+
+        Raises:
+            NotApplied: nothing was saved, for another reason than a lost lock.
+            OutcomeUnknown: the store did not confirm the write.
+        """
+        assert self.current is not None
+        if not outcome.lock_lost:
+            try:
+                await self.current.save()
+            except (LockLost, NotApplied) as error:
+                if not (isinstance(error, LockLost) or await _is_lost(lock, cell)):
+                    raise
+            else:
+                return outcome
+        return dataclasses.replace(outcome, handled=False, value=None, reason=LOST_UNSAVED, lock_lost=True)
+
+
+async def _is_lost(lock: KeyLock, cell: Cell) -> bool:
+    """Whether a lock is lost. The cell may know that before the lock's own client does."""
+    with contextlib.suppress(SynodError):
+        return await cell.exists(lock.fence(), timeout=TRY_S) is None
+    return not lock.is_held
