@@ -78,6 +78,7 @@ class LocalReplicas:
         self._is_in_memory = directory is None
         self._replicas = _prepared(sorted(names), directory)
         self._changing = asyncio.Lock()
+        self._failures: list[Exception] = []
         self._runner = threads.LoopThread("synod-nodes", event_loop())
 
     def address(self, name: str) -> str:
@@ -112,6 +113,8 @@ class LocalReplicas:
         """Stop all replicas and their thread. This starts no thread, so it works while the interpreter exits."""
         self._runner.end(self._stop_all)
         self._runner.wait_ended(None)
+        if self._failures:
+            raise self._failures.pop()
 
     async def _on_own_loop(self, work: Coroutine[Any, Any, None]) -> None:
         """Run a change to its end, even if the caller is canceled: half a start would leave sockets open."""
@@ -151,7 +154,10 @@ class LocalReplicas:
 
     async def _stop_all(self) -> None:
         for name in self._replicas:
-            await self._stop(name)
+            try:
+                await self._stop(name)
+            except Exception as failure:  # noqa: BLE001 -- `close` raises it in the thread that has called it
+                self._failures.append(failure)
         others = asyncio.all_tasks() - {asyncio.current_task()}
         for task in others:
             task.cancel()
@@ -179,8 +185,9 @@ def _hang_up(server: Server) -> None:
     connections: list[Any] = [*server.host.clients.open.values(), *server.host.plain_peers()]
     lines = [one.transport.get_extra_info("socket") for one in connections if one.transport is not None]
     for line in filter(None, [*lines, *server.sockets]):
-        with contextlib.suppress(OSError):  # it is closed already
-            line.shutdown(socket.SHUT_RDWR)
+        # It may be closed already. A duplicate, because the sockets of uvloop's transports have no `shutdown`.
+        with contextlib.suppress(OSError), socket.fromfd(line.fileno(), socket.AF_INET, socket.SOCK_STREAM) as same:
+            same.shutdown(socket.SHUT_RDWR)
 
 
 def _is_formatted(fs: FileSystem, path: str) -> bool:
