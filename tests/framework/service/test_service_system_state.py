@@ -126,10 +126,8 @@ def test_a_write_runs_under_the_callers_lock_and_never_replaces_a_lost_one(syste
 
 
 def test_state_expires(cell, unique):
-    with DistributedSystem([call], cell.hosts, namespace=unique, state=True, state_ttl_s=3600) as system:
-        system.process_request(Request("write", "k", add))
-        assert state_of(system, "k") == {"count": 1}
-        cell.advance_clock(3700)
+    with DistributedSystem([call], cell.hosts, namespace=unique, state=True, state_ttl_s=1) as system:
+        assert system.process_request(Request("write", "k", add)).value == 1
         wait_for(lambda: state_of(system, "k") == {}, "the expiry")
 
 

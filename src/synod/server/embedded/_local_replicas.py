@@ -31,7 +31,7 @@ from synod.core.storage import (
     format_directory,
     load_identity,
 )
-from synod.server import Address, Config, Limits, Server, event_loop, free_ports
+from synod.server import Address, Config, Limits, Server, free_ports
 
 from ._local_cell import MEMORY_LOG_BYTES, MEMORY_SEGMENT_BYTES
 
@@ -79,7 +79,7 @@ class LocalReplicas:
         self._replicas = _prepared(sorted(names), directory)
         self._changing = asyncio.Lock()
         self._failures: list[Exception] = []
-        self._runner = threads.LoopThread("synod-nodes", event_loop())
+        self._runner = threads.LoopThread("synod-nodes")  # not uvloop: its handles crash a forked child at exit
 
     def address(self, name: str) -> str:
         """Return where a replica accepts clients."""
@@ -185,7 +185,7 @@ def _hang_up(server: Server) -> None:
     connections: list[Any] = [*server.host.clients.open.values(), *server.host.plain_peers()]
     lines = [one.transport.get_extra_info("socket") for one in connections if one.transport is not None]
     for line in filter(None, [*lines, *server.sockets]):
-        # It may be closed already. A duplicate, because the sockets of uvloop's transports have no `shutdown`.
+        # It may be closed already. A duplicate, because the transports of some event loops have no `shutdown`.
         with contextlib.suppress(OSError), socket.fromfd(line.fileno(), socket.AF_INET, socket.SOCK_STREAM) as same:
             same.shutdown(socket.SHUT_RDWR)
 
