@@ -58,9 +58,18 @@ def test_the_readme_begins_with_two_commands() -> None:
     assert [line.split("#")[0].strip() for line in blocks("sh")[0].splitlines()] == ["make demo", "make test"]
 
 
-def test_the_example_of_the_readme_prints_what_it_says(hosts: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_the_basic_program_prints_what_it_says_and_exits_quietly() -> None:
+    """The README and the tutorial have the same program. It needs no cell, and never closes its system."""
     [code] = [block for block in blocks("python") if "DistributedSystem" in block]
-    paste(code, hosts)
+    assert code == example(TUTORIAL, "system-basic")
+    command = [sys.executable, "-W", "error::ResourceWarning", "-c", code]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=2 * PATIENCE_S, check=False)
+    assert (done.returncode, done.stdout.splitlines(), done.stderr) == (0, printed(code), "")
+
+
+def test_a_node_of_the_tutorial_fails_and_recovers(capsys: pytest.CaptureFixture[str]) -> None:
+    code = example(TUTORIAL, "system-failure")
+    exec(code, {})
     assert capsys.readouterr().out.splitlines() == printed(code) != []
 
 

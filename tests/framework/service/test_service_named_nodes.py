@@ -55,18 +55,6 @@ def system(three):
         three.start_node(name)
 
 
-def test_a_program_that_never_closes_its_system_exits_quietly():
-    code = """
-        import synod
-        system = synod.DistributedSystem(["node1", "node2", "node3"])
-        system.process_request(synod.Request("write", "sku-17", 5))
-        print(system.process_request(synod.Request("read", "sku-17")).value)
-        if system.get_lock("report"):
-            system.release_lock("report")
-        """
-    assert script(code) == (0, "5\n", "")
-
-
 def test_any_one_node_may_be_down_and_catches_up(system):
     for count, name in enumerate(NAMES):
         system.stop_node(name)

@@ -145,4 +145,4 @@ class OwnCell:
 
 
 def _client(*addresses: str) -> Cell:
-    return connect(",".join(addresses), tls=False)
+    return connect(",".join(addresses), tls=False, timeout=START_S)
