@@ -36,3 +36,14 @@ def _on_postgres(url, monkeypatch):
 def client(synod_cell):
     with TestClient(shop()) as client:
         yield client
+
+
+def test_the_functions_of_a_system_keep_their_state_in_the_database(synod_cell, url):
+    def add(request):
+        item = synod.state()
+        item["count"] = item.get("count", 0) + 1
+        return item["count"]
+
+    for count in (1, 2):
+        with synod.DistributedSystem([add], synod_cell.hosts, state=url) as system:
+            assert system.process_request(synod.Request("write", 17)).value == count
