@@ -406,6 +406,7 @@ def parse_config(document: Mapping[str, Any], path: str) -> Config:
         open_metrics=_flag(auth, "open_metrics", path, "auth.", default=False),
         advertised_client=_advertised(document, "client", client, own, path),
         advertised_http=None if http is None else _advertised(document, "http", http, own, path),
+        moved_peers=(),
         **session,
         **timing,
     )
