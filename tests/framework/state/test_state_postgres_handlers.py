@@ -47,3 +47,17 @@ def test_the_functions_of_a_system_keep_their_state_in_the_database(synod_cell, 
     for count in (1, 2):
         with synod.DistributedSystem([add], synod_cell.hosts, state=url) as system:
             assert system.process_request(synod.Request("write", 17)).value == count
+
+
+def test_the_handlers_of_a_distributed_system_share_their_state(url, synod_cell):
+    def count(request):
+        state = synod.state()
+        if request.type == "write":
+            state["count"] = state.get("count", 0) + 1
+        return state["count"]
+
+    for expected in (1, 2):
+        with synod.DistributedSystem([count, count], synod_cell.hosts, state=url) as system:
+            assert system.process_request(synod.Request("write", b"\0\xff")).value == expected
+            assert system.process_request(synod.Request("read", b"\0\xff")).value == expected
+    assert sql(url, "SELECT name, value->>'count' FROM synod_state") == [("system:default", "2")]
