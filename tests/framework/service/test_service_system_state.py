@@ -182,3 +182,20 @@ def test_weighted_measures_the_latency_of_listed_nodes(cell, monkeypatch):
     with DistributedSystem({taking(60_000): 3, taking(5_000): 1}, cell.hosts, policy="weighted") as system:
         shares(system, 100)
         assert abs(shares(system, 500)[60_000] - 100) <= 5
+
+
+def test_a_slow_first_request_does_not_starve_a_node(cell, monkeypatch):
+    """A node that opens a connection or imports a module in its first request is as fast as the other one afterwards."""
+    now, first = [0], [20_000]
+    for module in ("_nodes", "_dispatch"):
+        monkeypatch.setattr(f"synod.framework.service.request_locks.{module}.now_micros", lambda: now[0])
+
+    def warm(_request):
+        now[0] += 2_000
+
+    def cold(_request):
+        now[0] += first.pop() if first else 2_000
+        return "cold"
+
+    with DistributedSystem([warm, cold], cell.hosts, policy="weighted") as system:
+        assert shares(system, 1_500)["cold"] > 700

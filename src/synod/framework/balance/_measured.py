@@ -182,10 +182,11 @@ class Weighted(WeightedRoundRobin):
 class _Measured:
     """The measurements of one endpoint: its decayed mean latency and its last load report."""
 
-    __slots__ = ("_reported", "_reported_at", "_reported_since", "_timed_at", "latency")
+    __slots__ = ("_reported", "_reported_at", "_reported_since", "_timed", "_timed_at", "latency")
 
     def __init__(self) -> None:
         self.latency = 0.0  # in microseconds; 0 if unknown
+        self._timed = 0  # number of measurements
         self._timed_at: Micros = 0
         self._reported = 0.0
         self._reported_at: Micros = 0
@@ -196,7 +197,10 @@ class _Measured:
             self.latency = float(max(1, latency))
         else:
             kept = math.exp(-max(0, now - self._timed_at) / DECAY)
+            # A plain mean at first: the first request is often slow, and must not outweigh those of the next seconds.
+            kept = min(kept, self._timed / (self._timed + 1))
             self.latency = max(1.0, kept * self.latency + (1.0 - kept) * latency)
+        self._timed += 1
         self._timed_at = now
 
     def report(self, report: LoadReport, now: Micros) -> None:
