@@ -235,7 +235,7 @@ class CellStore:
         """
         try:
             submit = partial(self.cell.submit, timeout=REQUEST_S, repeatable=True)  # a task for each would cost more
-            synced = submit(Sync("/"), "/", None)
+            synced: asyncio.Future[object] = submit(Sync("/"), "/", None)
             replies = [submit(GetData(path), path, take_data) for path in paths]
             try:
                 await synced
