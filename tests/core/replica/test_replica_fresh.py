@@ -240,6 +240,19 @@ def test_the_first_state_of_a_disk_votes_no_more_once_a_peer_has_refused_it() ->
     assert old.replica is None or not old.replica.admitted
 
 
+@pytest.mark.parametrize("is_refused", [False, True])
+def test_no_timeout_overrules_the_refusal_of_an_empty_disk(is_refused: bool) -> None:
+    """A founder that knows the disk lets it vote after a wait, but not if another peer has seen a vote that it lacks."""
+    admission = Admission([2, 3], fresh=True, timeout=1_000_000, timeout_if_known=1_000_000)
+    if is_refused:
+        admission.refused(2, "this disk has voted before")
+    admission.disk_accepted(3)
+    admission.is_known()
+    for now in range(0, 10_000_000, 10_000):
+        admission.tick(now)
+    assert admission.ended() != is_refused
+
+
 def test_a_refusal_of_an_empty_disk_outlives_a_restart() -> None:
     """The peer that knows its votes may be down by then, and another one would accept the disk by its number."""
     world, leader, other, old = with_a_first_state()

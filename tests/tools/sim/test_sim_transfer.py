@@ -128,6 +128,11 @@ def test_a_snapshot_of_ones_own_is_given_up_for_one_from_a_peer() -> None:
     snapshots._begin(replica.tree)
     snapshots._next_step_at = world.now + 20 * SECOND  # as a large one, it is still under way when the peer's has come
     assert snapshots.next_deadline() is not None
+    for _ in range(100_000):
+        world.run(world.now + MILLISECOND // 10)
+        if replica.transfer.download is None:
+            break
+    assert not snapshots.is_under_way, "its own is given up as soon as the peer's has arrived"
     for _ in range(100):
         world.run(world.now + 100 * MILLISECOND)
         if replica.transfer.download is None and replica.transfer.installing is None:
