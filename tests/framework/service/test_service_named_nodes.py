@@ -130,6 +130,35 @@ def test_a_value_that_cannot_be_stored_changes_nothing(system):
     assert copies(system, "kept") == dict.fromkeys(NAMES, 1)
 
 
+def test_a_request_without_a_value_does_not_delete_its_key(system, caplog):
+    class Order(SimpleNamespace):
+        """Its payload has another name."""
+
+    write(system, "stock", 100)
+    assert system.process_request(Order(type="write", key="stock", amount=5)).value == 100
+    assert read(system, "stock").value == 100
+    assert "Add `value` to Order" in caplog.text
+
+
+@pytest.mark.usefixtures("synod_cell")
+def test_a_named_node_does_not_replace_the_state_of_a_function():
+    """All systems on a cell share the default namespace."""
+    with (
+        DistributedSystem([lambda _: synod.state().update(stock=9)], state=True) as functions,
+        DistributedSystem(NAMES) as named,
+    ):
+        write(functions, "a", None)
+        with pytest.raises(UserError, match="`namespace`"):
+            write(named, "a", 1)
+        assert read(named, "a").value == {"stock": 9}
+
+
+def test_a_lock_of_another_thread_is_not_blamed_on_another_client(system):
+    with ThreadPoolExecutor(1) as pool, pool.submit(system.get_lock, "busy").result():
+        outcome = system.process_request(Request("write", "busy", 1), timeout=0.5)
+    assert "another thread or task of this process holds it" in outcome.reason
+
+
 def test_keys_are_strings_bytes_or_integers_and_a_read_needs_none(system):
     keys = [17, "", "..", "a/b", b"\xff", "\udcff", "x" * 1000]
     for number, key in enumerate(keys):

@@ -215,8 +215,9 @@ def _prepared(names: Sequence[str], directory: str | None) -> dict[str, _Replica
     )
     if first.members != members or not set(stored) <= set(paths):
         raise DataDirError(
-            f"{root} holds the data of the nodes {', '.join(Path(path).name for path in stored)}, and the nodes of a "
-            "data_dir cannot change. Nothing was changed. Pass the same names, or another data_dir."
+            f"{root} holds the data of the nodes {', '.join(Path(path).name for path in stored)}, from a system of "
+            f"{len(first.members)} nodes. The nodes of a data_dir cannot change. Nothing was changed. Pass all of the "
+            "original names, including any whose directory is missing, or use another data_dir."
         )
     is_new = not any(identity.has_log for identity in identities)
     ports = free_ports(2 * len(names))

@@ -322,7 +322,8 @@ class Locks:
             if not got:
                 if self._cell.state != "connected" or (left > 0 and not lock.has_waited):
                     return f"the lock on the key was not acquired within {round(seconds, 3):g} s: the cell could not be reached"
-                return f"the lock on the key was not acquired within {round(seconds, 3):g} s: another client holds it"
+                holder = "another thread or task of this process" if key_bytes(key) in self._held else "another client"
+                return f"the lock on the key was not acquired within {round(seconds, 3):g} s: {holder} holds it"
             held = KeyLock(key, lock, owner, locks=self, is_requests=is_requests)
             if not self._is_closed:
                 self._held[key_bytes(key)] = (*self._held.get(key_bytes(key), ()), held)

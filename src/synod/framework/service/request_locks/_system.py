@@ -38,7 +38,7 @@ from ._nodes import Node, Nodes, check_request
 from ._own_cell import OwnCell
 from ._sender import REQUEST_TIMEOUT_S, HttpSender
 from ._system_state import RequestState, state_key
-from ._values import state_for, value_in
+from ._values import store_value, value_in
 
 _log = logging.getLogger("synod.service._system")
 
@@ -486,8 +486,7 @@ class AsyncDistributedSystem:
             return None
         if attempt.is_write:
             stored = current_state()
-            stored.clear()
-            stored.update(state_for(state_key(key), request))
+            store_value(stored, state_key(key), request)
         elif self._own is None:
             stored = current_state()
         else:

@@ -7,27 +7,47 @@ from __future__ import annotations
 
 import base64
 import json
+import logging
+from functools import cache
 from typing import Any
 
 from synod.base import UserError
 from synod.framework.state import encode
 
+_log = logging.getLogger("synod.service._system")
 
-def state_for(key: str, request: object) -> dict[str, Any]:
-    """Return the state that holds a copy of a write's value.
+
+def store_value(state: dict[str, Any], key: str, request: object) -> None:
+    """Replace a key's state with a copy of a write's value.
 
     Raises:
-        UserError: the value is too large, or is neither JSON nor bytes.
+        UserError: the value is too large, or is neither JSON nor bytes; or the state belongs to a node function.
     """
     if getattr(request, "body", None) is not None:
         raise UserError("a named node stores a request's `value`, and has no use for a `body`. Nothing was saved.")
-    value = getattr(request, "value", None)
-    if value is None:
-        return {}
+    if not state.keys() <= {"value", "bytes"}:
+        raise UserError(
+            f"the key {key} holds the state of another system's node function, which this write would replace. Nothing "
+            "was saved. Give each system a `namespace` of its own."
+        )
+    if not hasattr(request, "value"):  # deleting the key would punish a field that merely has another name
+        _warn_without_value(type(request).__name__)
+        return
+    value = request.value
     is_binary = isinstance(value, bytes | bytearray | memoryview)
-    state = {"bytes": base64.b64encode(bytes(value)).decode()} if is_binary else {"value": value}
-    copy: dict[str, Any] = json.loads(encode(key, state))
-    return copy
+    new = {"bytes": base64.b64encode(bytes(value)).decode()} if is_binary else {"value": value}
+    encoded = encode(key, {} if value is None else new)
+    state.clear()
+    state.update(json.loads(encoded))
+
+
+@cache  # once for each class
+def _warn_without_value(kind: str) -> None:
+    _log.warning(
+        "a write request has no attribute `value`, so it stores nothing, and its key keeps its value. Add `value` to "
+        "%s, or use synod.Request.",
+        kind,
+    )
 
 
 def value_in(state: dict[str, Any]) -> Any:  # noqa: ANN401 - what JSON can represent, or bytes
