@@ -4,12 +4,13 @@ import asyncio
 
 import httpx2
 import pytest
+from fastapi import HTTPException
 from state_world import once, problem, serving, shop, shop_api
 
 import synod
 from client.client_systems import wait_until
 from synod.framework.service.owned_keys import _stateful
-from synod.framework.state import Layout, Quotas, _cell_store
+from synod.framework.state import Layout, Quotas, StateAdmin, _cell_store
 
 LAYOUT = Layout("shop")
 
@@ -198,3 +199,35 @@ async def test_keys_and_responses_expire_and_a_new_ttl_applies_from_the_next_cha
 def test_invalid_options_are_rejected(options, why):
     with pytest.raises(synod.UserError, match=why):
         synod.Service("shop", shop_api(), key="/items/{sku}", **options)
+
+
+@pytest.mark.parametrize(
+    ("other", "caught", "applied"),
+    [("old", [], "perhaps"), ("bad", [synod.service.CallFailed], "perhaps"), ("new", [synod.NotApplied], "no")],
+)
+async def test_a_failed_save_after_a_keyed_function_may_have_been_applied(synod_cell, other, caught, applied):
+    api, errors = shop_api(), []
+
+    @api.post("/items/{sku}/take")
+    async def take():
+        try:
+            await add(other)
+        except synod.SynodError as error:
+            errors.append(type(error))
+        synod.state()["stock"] = 1
+
+    service = shop(api)
+
+    @service.writes(key="/items/{sku}")
+    async def add(sku):
+        if sku == "bad":
+            raise HTTPException(409)
+        synod.state()["stock"] = 5
+
+    async with serving(service) as client:
+        await client.post("/items/old")
+        await StateAdmin(service.cell, "shop").in_cell.set_limits("keys", entries_max=1, size_max=None)
+        response = await client.post("/items/a/take")
+        assert (problem(response), errors) == ((507, applied), caught)
+        assert ("synod-applied" in response.headers) == ("Nothing was saved" in response.text) == (applied == "no")
+        assert await service.state_of("/items/old") == {"stock": 5 if other == "old" else 1}

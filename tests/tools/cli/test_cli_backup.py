@@ -540,6 +540,17 @@ async def test_sequential_znodes_go_on_after_a_restore(capsys, present):
     assert "/times: the next sequential child will get the number 1" in capsys.readouterr().err
 
 
+@pytest.mark.parametrize("chroot", ["", "/staging"])
+async def test_a_key_of_state_is_not_taken_for_a_sequential_znode(capsys, chroot):
+    parts = f"{chroot}/state/shop/keys/0a/%2Fitems%2F4496223079".split("/")
+    wanted = {"/".join(parts[:end]): RestorableZnode(b"", OPEN_ACL) for end in range(2, len(parts) + 1)}
+    with local() as started_here:
+        async with synod_connect(started_here.hosts) as cell:
+            await OnlineRestore(cell, wanted, "/", force=True).run()
+            assert await cell.exists("/".join(parts))
+    assert "sequential" not in capsys.readouterr().err
+
+
 @pytest.mark.parametrize(
     "others",
     [

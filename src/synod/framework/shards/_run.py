@@ -51,6 +51,7 @@ class Run:
         "_unaware",
         "answered",
         "blocks",
+        "calls",
         "chain",
         "fingerprint",
         "has_responded",
@@ -92,6 +93,8 @@ class Run:
         """Why `synod.fenced` has refused this run. Some frameworks answer for the error, and do not pass it on."""
         self.has_written = False
         """Whether a block of `synod.fenced` was committed, or may have been: the connection broke during the commit."""
+        self.calls: list[str] = []
+        """The keyed functions that the request has called, except for calls that were certainly not applied."""
         self.has_responded = False
         """Whether the caller was sent a response that reports success and is not a stream."""
         self.blocks = 0
@@ -110,6 +113,11 @@ class Run:
         self._released = ""
         self._unaware: tuple[Future[Any], ...] = ()
         """The threads that were working when the run was cancelled, until the handler has learned of the cancellation."""
+
+    @property
+    def has_effects(self) -> bool:
+        """Whether the request may have written through `synod.fenced` or a keyed function."""
+        return self.has_written or bool(self.calls)
 
     @property
     def left(self) -> float:

@@ -11,6 +11,7 @@
     state in PostgreSQL, and why it is safe              `_postgres_store`
     its tables and connections                           `_postgres_tables`, `_postgres_pool`
     which store holds a state                            `_location`
+    which keys a service had at its latest start         `_shapes`
     import, move and deletion of a whole state           `_admin`, `_rows`, `_cell_rows`
     the format of an export                              `_lines`
 
@@ -29,6 +30,7 @@ from ._options import TTL_S_MAX, StateOptions, open_store, options_of
 from ._postgres_pool import Database, split_url
 from ._quotas import Quotas, Usage
 from ._rows import KEYS, KINDS, Row
+from ._shapes import pattern_of, record_shapes
 from ._store import EMPTY, RESPONSE_KEPT_S, Entry, Holder, RequestId, Store
 
 __all__ = [
@@ -56,6 +58,8 @@ __all__ = [
     "open_store",
     "options_of",
     "parse_lines",
+    "pattern_of",
+    "record_shapes",
     "split_url",
     "state",
     "state_names",

@@ -24,6 +24,7 @@ from ._location import CELL, POSTGRESQL, Location, Locator
 from ._postgres_pool import Database
 from ._postgres_tables import PostgresRows
 from ._rows import KEYS, KINDS, PAGE_ROWS, RESPONSES, Kind, Row, Rows
+from ._shapes import recorded_shapes
 
 _IMPORT: Final = "--import"
 _MOVE: Final = "--move-to"
@@ -99,6 +100,10 @@ class StateAdmin:
         """Return whether the service last used the cell with `state_ttl_s`."""
         recorded, _ = await self._cell.get(Layout(self.name).root)
         return recorded[:1].isdigit()
+
+    async def shapes(self) -> set[str]:
+        """Return the shapes of the keys that the service last started with; none if they are unknown."""
+        return await recorded_shapes(self._cell, self.name)
 
     async def rows(self, location: Location) -> Rows:
         """Return the rows at a location.

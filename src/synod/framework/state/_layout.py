@@ -42,6 +42,7 @@ class Layout:
         self.keys = f"{self.root}/keys"
         self.answers = f"{self.root}/answers"
         self.retries = f"{self.root}/retries"
+        self.shapes = f"{self.root}/shapes"
 
     def key_path(self, key: str) -> str:
         """Return the znode of a key's state."""

@@ -26,6 +26,7 @@ _KEY_BYTES_MAX: Final = 65_536
 
 _PROBLEMS_SHOWN: Final = 10
 _SHAPE: Final = 'expected one object such as {"key": "/items/5", "state": {"stock": 3}} in each line'
+_PATH: Final = re.compile("(?:/[^/]+)+")
 _FIELDS: Final = ("key", "state", "expires_at")
 
 
@@ -38,13 +39,14 @@ def line_of(row: Row) -> bytes:
     return b'{"key":%s,"state":%s%s}\n' % (to_text(row.key).encode("utf-8", "backslashreplace"), row.value, expiry)
 
 
-def parse_lines(data: bytes, source: str, ttl_s: float | None = None) -> list[Row]:
+def parse_lines(data: bytes, source: str, ttl_s: float | None = None, *, has_paths: bool = False) -> list[Row]:
     """Return the keys of a whole file.
 
     Args:
         data: its content.
         source: its name, for messages.
         ttl_s: after how long a key without `expires_at` expires; None keeps it.
+        has_paths: whether the keys must be paths, as those of a service are.
 
     Raises:
         UserError: a line is invalid, or a key occurs twice. The message lists the first such lines.
@@ -62,7 +64,12 @@ def parse_lines(data: bytes, source: str, ttl_s: float | None = None) -> list[Ro
         except (ValueError, RecursionError, UserError) as error:
             problems.append(f"line {number}: {str(error).partition(' Nothing was saved.')[0].rstrip('.')}")
             continue
-        if (first := numbers.setdefault(row.key, number)) != number:
+        if has_paths and not _PATH.fullmatch(row.key):
+            problems.append(
+                f"line {number}: no request can have the key {row.key!r:.100}; write it like /items/5, with a leading "
+                "slash, and without a trailing or double slash"
+            )
+        elif (first := numbers.setdefault(row.key, number)) != number:
             problems.append(f"line {number}: the key {row.key!r:.100} is also in line {first}")
         rows.append(row)
     if problems:

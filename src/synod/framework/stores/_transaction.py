@@ -276,7 +276,7 @@ class Transaction:
     @property
     def _written(self) -> str:
         """What was written if this block is refused, for error messages. `synod.Service` passes them on to its callers."""
-        if self._claim.request is None or not self._claim.request.has_written:
+        if self._claim.request is None or not self._claim.request.has_effects:
             return "Nothing was written"
         return "This block has written nothing, but an earlier block of the request may have written"
 

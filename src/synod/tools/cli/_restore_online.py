@@ -42,6 +42,9 @@ if TYPE_CHECKING:
 OPERATIONS_MAX: Final = 500
 """Most changes in one transaction, so that a replica applies it in a few milliseconds."""
 
+_STATE_BUCKET: Final = re.compile(r"/state/[^/]+/(?:keys|answers|retries)/[0-9a-f]{2}$")
+"""A directory of a service's state, in any chroot. Its children may end in ten digits, but are never sequential."""
+
 BYTES_MAX: Final = 512 * 1024
 """Most bytes in one transaction; a frame can hold twice as much."""
 
@@ -343,7 +346,7 @@ class OnlineRestore:
         highest: dict[str, int] = {}
         for path in self._wanted:
             parent, _, name = path.rpartition("/")
-            if NUMBERED.search(name) and not self._is_hidden(path):
+            if NUMBERED.search(name) and not _STATE_BUCKET.search(parent) and not self._is_hidden(path):
                 highest[parent] = max(highest.get(parent, 0), int(name[-10:]))
         for parent, number in highest.items():
             stat = await self._cell.exists(parent or "/")

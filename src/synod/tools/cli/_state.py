@@ -181,14 +181,9 @@ def _read(file: str, name: str, ttl_s: float | None) -> list[Row]:
     except OSError as error:
         raise UserError(f"cannot read {file}: {error.strerror}. Nothing was imported.") from None
     source = "standard input" if file == "-" else file
-    rows = parse_lines(data, source, ttl_s)
+    rows = parse_lines(data, source, ttl_s, has_paths=not name.startswith("system:"))
     if not rows:
         raise UserError(f"{source} contains no keys. Nothing was imported. Check that the export succeeded.")
-    if not name.startswith("system:") and not any(row.key.startswith("/") for row in rows):
-        print_error(
-            f"no key starts with a slash. A handler finds its state only under its whole key, such as /items/5, and "
-            f"{source} has keys such as {rows[0].key!r:.60}"
-        )
     return rows
 
 
@@ -287,7 +282,10 @@ async def _export(admin: StateAdmin) -> Result:
 
 
 async def _import(rows: list[Row], admin: StateAdmin, *, overwrite: bool) -> Result:
+    from synod.framework.state import pattern_of
+
     is_new = await admin.find() is None
+    shapes = await admin.shapes()
     counts = (await admin.import_rows(rows, overwrite=overwrite))._asdict()
     if is_new:
         print_error(f"{admin.name} had no state before. If you expected some, check the name and the chroot")
@@ -295,6 +293,13 @@ async def _import(rows: list[Row], admin: StateAdmin, *, overwrite: bool) -> Res
         print_error(
             f"{admin.name} has state_ttl_s, but imported keys without expires_at do not expire until they change. To "
             "give them an expiry, repeat the import with --ttl and --overwrite"
+        )
+    matches = pattern_of(shapes).fullmatch
+    if shapes and (strays := [row.key for row in rows if not matches(row.key)]):
+        print_error(
+            f"no route or function of {admin.name} matches {len(strays):,} of the imported keys, such as "
+            f"{strays[0]!r:.100}. At its latest start, its keys were {printable(', '.join(sorted(shapes)))}. Unless "
+            "the next release has such keys, no request will find their state"
         )
     return counts, f"{admin.name}: " + ", ".join(f"{count:,} {what}" for what, count in counts.items())
 

@@ -24,7 +24,7 @@ from synod.base import LockLost, NotApplied, OutcomeUnknown, SynodError, UserErr
 from synod.framework.service.asgi import Message, Receive, Scope, Send
 from synod.framework.service.peers import Broken, own_chain
 from synod.framework.service.routes import Keyed
-from synod.framework.shards import RunCancelled, current_run
+from synod.framework.shards import RunCancelled, current_run, run_if_any
 
 from ._instance import LocalInstance
 
@@ -153,6 +153,16 @@ class KeyedFunction(Generic[P, R]):
             ) from error
         sent = json.loads(body)  # the key is made of what the function gets: for an enum, that is its value
         path = FUNCTIONS_PREFIX + "/".join([self.name, *(_segment(sent[name]) for name in self._names)])
+        run = run_if_any()
+        calls = [] if run is None else run.calls
+        calls.append(self.name)  # beforehand, because the request may fail while this call is in flight
+        try:
+            return await self._call(path, body)
+        except NotApplied:
+            calls.remove(self.name)
+            raise
+
+    async def _call(self, path: str, body: bytes) -> R:
         outcome = _CallResult()
         try:
             await self._caller.request(_scope(path), body, outcome.send)

@@ -14,7 +14,7 @@ import secrets
 import socket
 import weakref
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from functools import partial
 from typing import Any, Final
 
@@ -34,7 +34,7 @@ from synod.client import (
 from synod.framework.service.asgi import App
 from synod.framework.service.peers import PeerClient
 from synod.framework.shards import Instance, KeyRules, Ownership, Stalls
-from synod.framework.state import StateOptions, open_store
+from synod.framework.state import StateOptions, open_store, record_shapes
 
 from ._instance_options import SESSION_TIMEOUT_MS_MAX, internal_ports_of, session_timeout_of
 from ._internal_port import InternalPort
@@ -84,6 +84,7 @@ class LocalInstance:
         session_timeout_ms: None uses `SYNOD_SESSION_TIMEOUT_MS`, else `SESSION_MS`.
         internal_ports: a range such as "7200-7210"; None uses `SYNOD_INTERNAL_PORTS`, else any free port.
         state: where the state of its keys is kept; None if they have none.
+        key_shapes: the shapes of its keys, which are recorded beside the state.
 
     Raises:
         UserError: the session timeout or the range of ports is not valid.
@@ -102,6 +103,7 @@ class LocalInstance:
         session_timeout_ms: int | None = None,
         internal_ports: str | int | range | None = None,
         state: StateOptions | None = None,
+        key_shapes: Collection[str] = (),
     ) -> None:
         self.name = f"{socket.gethostname()}-{os.getpid()}-{secrets.token_hex(4)}"
         self.peer_client = PeerClient()
@@ -115,6 +117,7 @@ class LocalInstance:
         self._session_timeout_ms = session_timeout_of(session_timeout_ms)
         self._internal_ports = internal_ports_of(internal_ports)
         self._state_options = state
+        self._key_shapes = key_shapes
         self.stateful: StatefulApp | None = None
         """Runs requests with their state, if the service has any."""
         self._cell: Cell | None = None
@@ -191,6 +194,7 @@ class LocalInstance:
             return
         store = await open_store(options, cell, self.service)
         self.stateful = StatefulApp(self.service, store, cell.session_timeout_ms / 1000)
+        await record_shapes(cell, self.service, store, self._key_shapes)
         is_supervisors = self._named_cell is not None and self._named_cell == os.environ.get(PRIVATE_CELL)
         if options.url is None and (cell.is_in_process or is_supervisors):
             _log.warning(

@@ -104,7 +104,7 @@ def problem_of(error: Exception, hold: KeyTurn, run: Run | None, *, is_fenced: b
     it for the whole request only if the run was rejected before any other block was committed, and if the service
     guarantees that all its writes are checked (`is_fenced`).
     """
-    has_written = run is None or run.has_written or error is not run.refusal
+    has_written = run is None or run.has_effects or error is not run.refusal
     if isinstance(error, IdempotencyKeyReused):
         return Problem(422, str(error), applied=has_written or not is_fenced)
     if isinstance(error, StaleToken):

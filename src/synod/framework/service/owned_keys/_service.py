@@ -463,9 +463,9 @@ class Service:
         return self._lifecycle.instance
 
     def _make_instance(self) -> LocalInstance:
-        rules = self._keys.decide().published()
+        table = self._keys.decide()
         self._lifecycle.drain_s = self.drain_s
-        return self._new_instance(self.name, rules, self._serve_internal)
+        return self._new_instance(self.name, table.published(), self._serve_internal, key_shapes=table.shapes())
 
     # -- requests -------------------------------------------------------------------------------------
 

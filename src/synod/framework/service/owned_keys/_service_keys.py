@@ -24,6 +24,7 @@ from synod.framework.service.routes import (
     describe,
     describe_all,
     is_write,
+    misspellings,
     options_of,
     routes_of,
 )
@@ -103,6 +104,14 @@ class ServiceKeys:
                     "`synod routes` shows the key of each route.",
                     self._service,
                     template,
+                )
+            for key, similar in misspellings(self._function_rules(), table.rules):
+                _log.warning(
+                    "%s: the key of a function resembles another key: %s and %s. They do not exclude each other, and "
+                    "share no state. Correct the function's key. If it is right, add it to Service(key=[...]).",
+                    self._service,
+                    key,
+                    similar,
                 )
             describe_all(table.rules)
         return self.table

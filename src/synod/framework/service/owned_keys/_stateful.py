@@ -14,12 +14,13 @@ from __future__ import annotations
 
 import asyncio
 import logging
+import re
 from collections.abc import Coroutine
 from typing import Any, Final, TypeVar
 
 from synod.base import NoAuth, OutcomeUnknown, QuotaExceeded, SynodError, UserError
 from synod.framework.service.asgi import GENERATED_KEY_PREFIX, App, Message, Problem, Receive, Scope, Send, layer_with
-from synod.framework.shards import Run, current_run
+from synod.framework.shards import Run, current_run, run_if_any
 from synod.framework.state import KeyState, RequestId, Store
 
 from . import _stored_response as stored
@@ -135,7 +136,10 @@ class StatefulApp:
     def _problem_of(self, error: SynodError, *, is_applied: bool) -> Problem:
         if isinstance(error, OutcomeUnknown):
             return Problem(502, str(error), applied=True)
-        detail = f"{error} An earlier part of this request was saved." if is_applied else str(error)
+        detail = str(error)
+        if is_applied:
+            cause = re.sub(r" (?:Nothing was (?:saved|changed)|Retry the request)\.", "", detail)
+            detail = f"{cause} This change was not saved, but an earlier part of the request may have been applied."
         if isinstance(error, QuotaExceeded):
             return Problem(507, detail, applied=is_applied)
         if isinstance(error, UserError | NoAuth):
@@ -189,8 +193,9 @@ class _SavingResponse:
 
     @property
     def has_applied(self) -> bool:
-        """Whether the request has saved state, or has written to a database."""
-        return self.state.is_saved or (self.run is not None and self.run.has_written)
+        """Whether the request has saved state, or may have written to a database or through a keyed function."""
+        run = run_if_any()  # a request with `busy="share"` has one too
+        return self.state.is_saved or (run is not None and run.has_effects)
 
     async def save_now(self) -> None:
         """Save the state before the response is complete. A retry must not apply these changes again."""

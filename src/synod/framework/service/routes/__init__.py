@@ -12,6 +12,7 @@ from __future__ import annotations
 
 from ._asgi_routes import routes_of
 from ._decorators import Creates, Keyed, Mark, Unkeyed, creates, options_of, unkeyed, writes
+from ._key_aliases import misspellings
 from ._key_plan import Declarations, declared, is_write
 from ._key_table import KeyTable
 from ._openapi import describe, describe_all
@@ -34,6 +35,7 @@ __all__ = [
     "describe",
     "describe_all",
     "is_write",
+    "misspellings",
     "options_of",
     "routes_of",
     "unkeyed",

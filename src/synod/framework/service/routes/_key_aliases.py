@@ -11,7 +11,7 @@
     `/shop/orders/{order_id}` and `/admin/orders/{order_id}`                    a warning
     `/api/{version}/orders/{id}` with two versions                              a warning
 
-The last four are correct in some applications, so their keys stay. A key that the application names is never changed or reported.
+The last four are correct in some applications, so their keys stay. A key that a route or function names is never changed.
 The lowest version wins so that adding `/v2` keeps the keys of `/v1`, and the release that adds it can be rolled out.
 """
 
@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Hashable, Iterator, Sequence
+from difflib import SequenceMatcher
 from itertools import permutations
 from typing import Final
 
@@ -26,6 +27,9 @@ from synod.base import UserError
 
 from . import _paths as paths
 from ._route import Route, RouteRule
+
+_SIMILARITY_MIN: Final = 0.8
+"""Includes `item` and `items`, and two swapped letters in a word of five."""
 
 _VERSIONED: Final = re.compile(r"(/api)?/v?\{(?:api_?)?version(?::\w+)?\}(/.*\})", re.IGNORECASE)
 
@@ -49,6 +53,22 @@ def merged(rules: Sequence[RouteRule]) -> dict[Route, RouteRule]:
         if target != shape:
             moved[rule.route] = rule._replace(key=_with_parameters(target, rule.key))
     return moved
+
+
+def misspellings(functions: Sequence[RouteRule], rules: Sequence[RouteRule]) -> Iterator[tuple[str, str]]:
+    """Yield each key that only functions have, with a key of the other rules that differs by a few letters."""
+    own = {function.route.path for function in functions}
+    others = {paths.shape(rule.key): rule.key for rule in rules if rule.key and rule.route.path not in own}
+    for key in dict.fromkeys(function.key for function in functions if paths.shape(function.key) not in others):
+        if similar := [other for shape, other in others.items() if _resembles(paths.shape(key), shape)]:
+            yield key, similar[0]
+
+
+def _resembles(shape: str, other: str) -> bool:
+    parts, other_parts = paths.segments(shape.lower()), paths.segments(other.lower())
+    return len(parts) == len(other_parts) and all(
+        SequenceMatcher(None, *pair).ratio() >= _SIMILARITY_MIN for pair in zip(parts, other_parts, strict=True)
+    )
 
 
 def _with_parameters(shape: str, key: str) -> str:

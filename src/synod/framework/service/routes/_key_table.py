@@ -118,6 +118,11 @@ class KeyTable:
         """Return the templates for callers and for other versions of the service."""
         return KeyRules([*self._tree.texts, *self._hints()], self._tree.root)
 
+    def shapes(self) -> set[str]:
+        """Return the keys without the names and types of their parameters, such as `/items/{}` and `/files/{path}`."""
+        keys = (paths.joined(paths.segments(rule.key)) for rule in self.rules if rule.key)
+        return {paths.PARAMETER.sub(lambda found: "{path}" if found[2] == "path" else "{}", key) for key in keys}
+
     def _hints(self) -> Iterator[str]:
         """Yield templates for the rules that are not in the tree.
 

@@ -1,0 +1,96 @@
+"""Records which keys a service has, so that a release that renames them does not silently start with empty state.
+
+    /state/NAME/shapes  a JSON list such as ["/files/{path}", "/items/{}"], in the cell for either store
+
+A shape is a key template without names and types. `{}` stands for text within one segment, and `{path}` for any text.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import logging
+import re
+from collections.abc import Collection
+
+from synod.base import NodeExists, NoNode, UserError
+from synod.client import Cell
+
+from ._layout import Layout
+from ._store import Store
+
+_log = logging.getLogger("synod.state")
+
+
+def pattern_of(shapes: Collection[str]) -> re.Pattern[str]:
+    """Return a pattern whose `fullmatch` accepts the keys that have one of these shapes."""
+    regexes = (
+        re.escape(re.sub(r"/\{path\}$", "{rest}", shape))  # a key has no trailing slash if that path is empty
+        .replace(r"\{rest\}", "(?:/.*)?")
+        .replace(r"\{path\}", ".*")
+        .replace(r"\{\}", "[^/]+")
+        for shape in shapes
+    )
+    return re.compile("|".join(regexes) or "(?!)", re.DOTALL)
+
+
+async def recorded_shapes(cell: Cell, name: str) -> set[str]:
+    """Return the shapes of a service's latest start; none if it has never started."""
+    path = Layout(name).shapes
+    try:
+        data, _ = await cell.get(path)
+        return set(map(str, json.loads(data)))
+    except NoNode:
+        return set()
+    except (ValueError, TypeError):
+        raise UserError(f"the znode {path} was not written by synod. Delete it.") from None
+
+
+async def record_shapes(cell: Cell, name: str, store: Store, shapes: Collection[str]) -> None:
+    """Record the shapes of a starting instance, and warn if they leave stored keys unreachable.
+
+    Raises:
+        UserError: stored keys seem to have been renamed. Nothing was recorded.
+    """
+    recorded, current = await recorded_shapes(cell, name), set(shapes)
+    if recorded == current:
+        return
+    if recorded - current:
+        await _check_stored_keys(name, store, recorded, current)
+    path, data = Layout(name).shapes, json.dumps(sorted(current)).encode()
+    if recorded:
+        await cell.set(path, data)
+    else:
+        with contextlib.suppress(NodeExists):  # another instance was faster
+            await cell.create(path, data)
+
+
+async def _check_stored_keys(name: str, store: Store, recorded: set[str], current: set[str]) -> None:
+    before, now = pattern_of(recorded), pattern_of(current)
+    gone = {shape: pattern_of([shape]) for shape in sorted(recorded - current)}
+    unused = {shape: pattern_of([shape]) for shape in sorted(current - recorded)}
+    orphans: dict[str, str] = {}  # an example key for each shape
+    async for page in store.pages():
+        for key, _ in page:
+            if not now.fullmatch(key):
+                orphans = {shape: key for shape, pattern in gone.items() if pattern.fullmatch(key)} | orphans
+            elif unused and not before.fullmatch(key):  # imported for this release, so the rename is intended
+                unused = {shape: pattern for shape, pattern in unused.items() if not pattern.fullmatch(key)}
+    if not orphans:
+        return
+    old, example = " and ".join(orphans), next(iter(orphans.values()))
+    if unused:
+        raise UserError(
+            f"the keys of {name} have changed from {old} to {' and '.join(unused)}, so requests would no longer find "
+            f"stored keys such as {example!r:.100}. Nothing was changed. Keep the old keys with key= on the routes and "
+            f"functions. Or run `synod state {name} --export`, rewrite the keys in the file, delete the state with "
+            "--delete, and --import the file. If you have removed one route and added an unrelated one, deploy the "
+            "removal first."
+        )
+    _log.warning(
+        "%s no longer has the key %s, so no request can reach stored keys such as %.100r. They still count toward the "
+        "limits. To remove them, export the state with `synod state`, delete it, and import the other keys.",
+        name,
+        old,
+        example,
+    )
