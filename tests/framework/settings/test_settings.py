@@ -192,8 +192,9 @@ async def test_a_proposal_is_checked_for_all_processes(cell, monkeypatch):
         for where in ("", "staging"):
             with pytest.raises(UserError, match=f"less than or equal to 50 .for {where}"):
                 await Editor(client, PATH, check).change({"discount": 99}, environment=where)
-        with pytest.raises(UserError, match="token is a secret"):
-            await Editor(client, PATH, check).change({"token": "12345"})
+        for force in (False, True):  # `force` skips the editor's own check, and leaves that of the running process
+            with pytest.raises(UserError, match="token is a secret"):
+                await Editor(client, PATH, check).change({"token": "12345"}, force=force)
         assert await shop.editor.history() == []
         # A value that is wrong already, in another environment, does not keep others from being changed.
         await Editor(client, PATH).change({"discount": 99}, environment="staging")
