@@ -66,6 +66,7 @@ from ._hold import Hold
 from ._hold_reaper import Leftover
 from ._hosts import PORT_DEFAULT, Hosts, is_local, parse_hosts, split_chroot
 from ._in_process import hosted_here
+from ._in_process import keep_running as keep_in_process_cell
 from ._job_path import job_path
 from ._lease import Lease
 from ._limit import BlockingLimit, Limit
@@ -178,6 +179,7 @@ __all__ = [
     "is_local",
     "is_simulated",
     "job_path",
+    "keep_in_process_cell",
     "not_connected",
     "open_cell",
     "parse_hosts",

@@ -156,6 +156,13 @@ def leave(user: User | None) -> None:
     shared.stop()
 
 
+def keep_running() -> None:
+    """Keep the cell and its data after its last client has left, until `stop_when_unused`."""
+    with _mutex:
+        if _shared is not None:
+            _shared.is_kept = True
+
+
 def is_running() -> bool:
     """Whether the in-process cell is running."""
     return _shared is not None

@@ -168,10 +168,14 @@ def test_a_stream_is_saved_at_its_end_and_applied_once(client):
 
 WITHOUT_LIFESPAN = """
 from starlette.testclient import TestClient
+from synod.client import _in_process
 from test_state_service import shop
 
 client = TestClient(shop())
-print([client.post("/items/a?count=1").json()["stock"] for _ in range(3)], client.get("/items/a").json())
+stocks = [client.post("/items/a?count=1").json()["stock"] for _ in range(3)]
+if _in_process._shared is not None:
+    _in_process._shared.expire_abandoned(float("inf"))  # as after a pause between two requests
+print(stocks, client.get("/items/a").json())
 """
 
 

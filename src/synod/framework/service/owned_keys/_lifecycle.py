@@ -17,6 +17,7 @@ from collections.abc import Callable
 from typing import Any
 
 from synod.base import NotApplied, SynodError, UserError
+from synod.client import keep_in_process_cell
 from synod.framework.service.asgi import Problem, Send
 
 from ._instance import LocalInstance
@@ -96,6 +97,8 @@ class InstanceLifecycle:
     async def _start(self, instance: LocalInstance, state: dict[str, Any]) -> LocalInstance:
         await self._leave()  # an instance that is stranded, or whose `close` was interrupted
         await instance.start(state)
+        if self.is_unattended and instance.stateful is not None and instance.cell.is_in_process:
+            keep_in_process_cell()  # a test client without a lifespan needs a new instance for each request
         self.is_leaving = False
         self._closed_on = None
         self.instance = instance
