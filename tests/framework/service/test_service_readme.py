@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import importlib.util
 import os
 import subprocess
 import sys
@@ -13,6 +14,11 @@ from bench.peers import free_ports
 
 import synod
 from _docs import example, page, printed
+
+needs_fastapi = pytest.mark.skipif(
+    importlib.util.find_spec("fastapi") is None,
+    reason="`make test-lowest` and `make test-newest` do not install FastAPI",
+)
 
 KEYED, BALANCING, DISCOVERY = (
     page(f"guide/{name}") for name in ("keyed-requests", "load-balancing", "service-discovery")
@@ -43,6 +49,7 @@ def test_a_service_of_functions_runs_when_pasted(tmp_path):
     assert run(code, tmp_path) == printed(code)
 
 
+@needs_fastapi
 def test_the_http_service_runs_when_pasted(tmp_path, environment):
     """The middleware locks the key, and passes the fencing token to the route."""
     ask = """
@@ -53,6 +60,7 @@ with TestClient(app) as client:
     assert run(example(KEYED, "middleware") + ask, tmp_path, environment) == ["True"]
 
 
+@needs_fastapi
 def test_the_service_of_fastapi_runs_with_its_own_lifespan(tmp_path, environment):
     """The instance is registered while the application runs."""
     ask = """
@@ -64,6 +72,7 @@ with TestClient(app), synod.BlockingCell() as cell:
     assert said == [f"http://127.0.0.1:{environment['PORT']} 1"]
 
 
+@needs_fastapi
 def test_the_drain_route_of_the_service_drains_it(tmp_path, environment):
     """The route accepts GET, which is what a preStop hook sends."""
     ask = """
@@ -109,6 +118,7 @@ asyncio.run(stop())
 """
 
 
+@needs_fastapi
 def test_the_service_can_be_tested_and_drains_before_its_connections_close(tmp_path, environment):
     """Each test starts and stops the service. In a deployment, clients leave an instance before it stops serving."""
     (tmp_path / "inventory.py").write_text(example(KEYED, "inventory"))
