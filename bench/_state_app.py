@@ -60,7 +60,7 @@ def _api(add: Add) -> FastAPI:
     return api
 
 
-def _service(setup: Setup, add: Add, **options: Any) -> synod.Service:  # noqa: ANN401
+def _service(setup: Setup, add: Add, **options: Any) -> synod.Service:  # noqa: ANN401 -- any option of Service
     return synod.Service(setup.name, _api(add), key="/items/{sku}", cell=setup.cell, **options)
 
 
@@ -91,7 +91,7 @@ async def state(setup: Setup) -> object:
     return _service(setup, add, state=setup.postgres_url if setup.store else True, fenced=True)
 
 
-async def _pool_with_table(setup: Setup) -> Any:  # noqa: ANN401
+async def _pool_with_table(setup: Setup) -> Any:  # noqa: ANN401 -- asyncpg has no annotations
     import asyncpg
 
     async def no_reset(_connection: object) -> None:
@@ -181,7 +181,7 @@ async def restate(_setup: Setup) -> object:
     items = VirtualObject("items")
 
     @items.handler()
-    async def add(context: Any) -> dict:  # noqa: ANN401
+    async def add(context: Any) -> dict:  # noqa: ANN401 -- Restate is optional
         count = (await context.get("count") or 0) + 1
         context.set("count", count)
         return {"count": count}

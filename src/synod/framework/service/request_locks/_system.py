@@ -770,7 +770,7 @@ class DistributedSystem:
             self._loop.finish(taking.give_back)
             raise
 
-    def _run(self, request: Any, key: Key | None, lock: KeyLock | None, deadline: RequestDeadline) -> RequestOutcome:  # noqa: ANN401
+    def _run(self, request: Any, key: Key | None, lock: KeyLock | None, deadline: RequestDeadline) -> RequestOutcome:  # noqa: ANN401 - any object with type and key
         twin, state = self._twin, RequestState()
         if self._nodes.names:  # none of the caller's code runs
             return self._loop.run(twin._run(request, key, lock, deadline))  # noqa: SLF001 - the twin
