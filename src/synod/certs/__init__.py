@@ -3,6 +3,7 @@
 `load` reads a replica's three files (CA, certificate and key) and returns its TLS contexts. It rejects files that the other
 side of a connection would reject, with an error that says what to do. `explain` does the same for a failed handshake. `Bundle`
 is the directory that `synod init` creates, with a cell's certificate authority (CA) and a file for each machine.
+`Keyring` issues the certificates of a cell that has a `Secret` instead of that directory.
 
 Using certificates needs only Python's `ssl`. `issue` and `self_signed` import the `cryptography` package when they are called.
 """
@@ -15,7 +16,9 @@ from ._explain import explain
 from ._files import Pem, add_certificate, certificates_in, closing, read_pem
 from ._identity import Files, Identity, demand_host, expires_soon, load, names_of, replica_uri
 from ._issue import Pair, Request, checked_host, checked_name, issue, self_signed
+from ._keyring import OPERATOR_SUBJECT, Keyring, find_keyring, fingerprint_in, require_keyring
 from ._login import client_context, validity_of_login
+from ._secret import NEW_CELL_WITHIN_S, SECRET, SECRET_FILE, Secret, parse_secrets
 from ._subject import subject_in, subject_of
 from ._writing import inherit, write_file
 
@@ -23,15 +26,21 @@ __all__ = [
     "BACKUP",
     "DATA_DIR",
     "MOVES",
+    "NEW_CELL_WITHIN_S",
+    "OPERATOR_SUBJECT",
+    "SECRET",
+    "SECRET_FILE",
     "SHARED",
     "Bundle",
     "CertError",
     "Files",
     "Identity",
+    "Keyring",
     "Machine",
     "Pair",
     "Pem",
     "Request",
+    "Secret",
     "add_certificate",
     "backup_in",
     "certificates_in",
@@ -42,12 +51,16 @@ __all__ = [
     "demand_host",
     "expires_soon",
     "explain",
+    "find_keyring",
+    "fingerprint_in",
     "inherit",
     "issue",
     "load",
     "names_of",
+    "parse_secrets",
     "read_pem",
     "replica_uri",
+    "require_keyring",
     "self_signed",
     "subject_in",
     "subject_of",

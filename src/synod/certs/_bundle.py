@@ -43,7 +43,7 @@ from synod.base import (
 from ._errors import CertError
 from ._files import Pem, add_authorities, add_certificate, certificates_in
 from ._identity import replica_uri
-from ._issue import DAYS, Pair, Request, checked_host, checked_name, issue
+from ._issue import DAYS, LOOPBACK_NAMES, Pair, Request, checked_host, checked_name, issue
 from ._login import client_context
 from ._writing import inherit, write_file
 
@@ -69,8 +69,6 @@ DATA_DIR: Final = "/var/lib/synod"
 
 _CA_DAYS: Final = 2 * DAYS
 """Twice the life of other certificates, so that ones of full life can be issued for ten years."""
-_HERE: Final = ("localhost", "127.0.0.1", "::1")
-"""Names in every replica's certificate, for clients on the same machine."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -479,7 +477,7 @@ class Bundle:
         Returns:
             Path of the file. It has a config, unless the cell has still to write it, or is older than this directory.
         """
-        hosts = dict.fromkeys([machine.host, *machine.names, *_HERE])
+        hosts = dict.fromkeys([machine.host, *machine.names, *LOOPBACK_NAMES])
         uris = [replica_uri(self.cell_id, machine.id)]
         pair = self._issue(Request(f"replica-{machine.id}", self.name, "replica", uris, list(hosts)), days)
         files = {AUTHORITIES: self.authorities, CERTIFICATE: pair.cert, KEY: pair.key}
@@ -528,7 +526,8 @@ class Bundle:
             A directory with the three files that a config names under `tls`.
         """
         machines = [machine for machine in self.machines if machine.is_first]
-        hosts = dict.fromkeys([name for machine in machines for name in (machine.host, *machine.names)] + list(_HERE))
+        names = [name for machine in machines for name in (machine.host, *machine.names)]
+        hosts = dict.fromkeys([*names, *LOOPBACK_NAMES])
         uris = [replica_uri(self.cell_id, machine.id) for machine in machines]
         pair = self._issue(Request("replicas", self.name, "replica", uris, list(hosts)), days)
         room = self.directory / SHARED

@@ -26,6 +26,9 @@ _LAST_DAY: Final = datetime(9999, 12, 31, tzinfo=UTC)
 _FOREVER: Final = (datetime(1970, 1, 1, tzinfo=UTC), datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC))
 """The validity of a certificate that never expires; see RFC 5280, section 4.1.2.5."""
 
+LOOPBACK_NAMES: Final = ("localhost", "127.0.0.1", "::1")
+"""Names in every replica's certificate, for clients on the same machine."""
+
 Usage = Literal["ca", "replica", "user"]
 
 _NAME: Final = re.compile(r"[A-Za-z0-9]([A-Za-z0-9 ._@-]*[A-Za-z0-9])?")
@@ -74,17 +77,28 @@ def issue(request: Request, *, signer: Pair | None, days: int = DAYS, begins: da
         CertError: `cryptography` cannot be imported, or the signer's certificate or key is unusable.
         UserError: the request has a name that is not allowed in a certificate.
     """
-    checked_name(request.name)
-    checked_name(request.organization)
     now = datetime.now(UTC)
     ends = now + timedelta(days=min(days, (_LAST_DAY - now).days))
+    return _issue(request, signer, (begins or now - _BACKDATED, ends))
+
+
+def issue_forever(request: Request, *, signer: Pair | None, key_seed: bytes | None = None) -> Pair:
+    """Like `issue`, for a certificate that is valid on any clock. With `key_seed`, the key is derived from these bytes."""
+    return _issue(request, signer, _FOREVER, key_seed)
+
+
+def _issue(
+    request: Request, signer: Pair | None, validity: tuple[datetime, datetime], key_seed: bytes | None = None
+) -> Pair:
+    checked_name(request.name)
+    checked_name(request.organization)
     hosts = [checked_host(host, or_pattern=True) for host in request.hosts]
     with _needs_cryptography():
         from . import _x509
     subject = {"O": request.organization, "CN": request.name}
-    validity = (begins or now - _BACKDATED, ends)
     by = None if signer is None else (signer.cert, signer.key)
-    return Pair(*_x509.create(subject, request.usage, validity, uris=request.uris, hosts=hosts, signer=by))
+    made = _x509.create(subject, request.usage, validity, uris=request.uris, hosts=hosts, signer=by, key_seed=key_seed)
+    return Pair(*made)
 
 
 def self_signed(name: str) -> Pair:

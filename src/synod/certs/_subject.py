@@ -28,6 +28,9 @@ _KEYWORDS: Final = {
 _ENCODINGS: Final = {0x0C: "utf-8", 0x13: "ascii", 0x14: "latin-1", 0x16: "ascii", 0x1C: "utf-32-be", 0x1E: "utf-16-be"}
 _ESCAPED: Final = ',=+<>#;"\\'
 _VERSION: Final = 0xA0
+_ISSUER: Final = 2
+_SUBJECT: Final = 4
+"""Positions among the fields that follow the version: serial number, algorithm, issuer, validity, subject."""
 
 
 def subject_of(peer: ssl.SSLObject) -> str:
@@ -38,10 +41,19 @@ def subject_of(peer: ssl.SSLObject) -> str:
 
 def subject_in(certificate: bytes) -> str:
     """Return the subject of a DER certificate that OpenSSL has accepted."""
+    return _name_in(certificate, _SUBJECT)
+
+
+def issuer_in(certificate: bytes) -> str:
+    """Return the issuer of a DER certificate that OpenSSL has parsed."""
+    return _name_in(certificate, _ISSUER)
+
+
+def _name_in(certificate: bytes, position: int) -> str:
     whole = next(_values(certificate))[1]
     fields = [value for tag, value in _values(next(_values(whole))[1]) if tag != _VERSION]
     names = []
-    for _, several in _values(fields[4]):  # serial number, algorithm, issuer, validity, subject
+    for _, several in _values(fields[position]):
         parts = []
         for _, pair in _values(several):
             (_, kind), (tag, value) = _values(pair)

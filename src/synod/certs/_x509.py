@@ -26,6 +26,7 @@ _PURPOSES: Final = {
     "server": [ExtendedKeyUsageOID.SERVER_AUTH],
 }
 """The extended key usage of each kind of certificate. A CA has none."""
+_P256_ORDER: Final = 0xFFFFFFFF00000000FFFFFFFFFFFFFFFFBCE6FAADA7179E84F3B9CAC2FC632551
 
 
 def create(
@@ -36,6 +37,7 @@ def create(
     uris: Sequence[str] = (),
     hosts: Sequence[str] = (),
     signer: tuple[str, str] | None = None,
+    key_seed: bytes | None = None,
 ) -> tuple[str, str]:
     """Create an ECDSA P-256 key and its certificate. Returns the certificate and the key as PEM.
 
@@ -46,11 +48,12 @@ def create(
         uris: subject alternative names.
         hosts: subject alternative names: host names and IP addresses.
         signer: the CA's certificate and key as PEM; None creates a self-signed certificate.
+        key_seed: 64 secret bytes from which the key is derived; None draws a random key.
 
     Raises:
         CertError: the signer is unusable.
     """
-    key = ec.generate_private_key(ec.SECP256R1())
+    key = ec.generate_private_key(ec.SECP256R1()) if key_seed is None else _derived_key(key_seed)
     name = x509.Name([x509.NameAttribute(_ATTRIBUTES[kind], value) for kind, value in subject.items()])
     key_id = x509.SubjectKeyIdentifier.from_public_key(key.public_key())
     issuer, issuer_key_id, signing_key = (name, key_id, key) if signer is None else _load_signer(*signer)
@@ -72,6 +75,11 @@ def create(
     pem = serialization.Encoding.PEM
     private = key.private_bytes(pem, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
     return certificate.public_bytes(pem).decode(), private.decode()
+
+
+def _derived_key(seed: bytes) -> ec.EllipticCurvePrivateKey:
+    """Reduce the seed to a P-256 key. Its extra bits make the bias negligible; see FIPS 186-5, appendix A.2.1."""
+    return ec.derive_private_key(int.from_bytes(seed) % (_P256_ORDER - 1) + 1, ec.SECP256R1())
 
 
 def _extensions(usage: str, uris: Sequence[str], hosts: Sequence[str]) -> Iterator[tuple[x509.ExtensionType, bool]]:
