@@ -27,7 +27,8 @@ from synod.framework.service import AsyncDistributedSystem, CallFailed, fencing_
 from synod.framework.service.asgi._problems import Problem
 from synod.framework.service.owned_keys import _keyed_write
 from synod.framework.service.peers._connection import Broken
-from synod.framework.shards import Ownership, run_if_any, shard_of
+from synod.framework.shards import Ownership, _key_turn, run_if_any, shard_of
+from synod.framework.shards._queue import ShardQueue
 from synod.service import Request as Item
 
 PATIENT = {"/items/{sku}": synod.Keyed(wait_s=60.0)}
@@ -197,6 +198,55 @@ async def test_a_busy_key_is_answered_as_its_mark_says(launch, busy, second):
     assert refused.json()["request"] == "POST /items/1"
     instance.shelf.gate.set()
     assert (await first).status_code == 200
+
+
+@pytest.mark.parametrize("is_forwarded", [False, True])
+@pytest.mark.parametrize(
+    ("status", "headers", "bodies"),
+    [
+        pytest.param(200, [(b"content-length", b"2")], [{"body": b"ok"}], id="plain"),
+        pytest.param(200, [], [{"body": b"ok", "more_body": True}, {}], id="streamed"),
+        pytest.param(200, [(b"content-length", b"2")], [{"body": b"ok", "more_body": True}], id="before-its-end"),
+        pytest.param(204, [], [], id="empty"),
+    ],
+)
+async def test_a_caller_with_its_response_is_not_refused(
+    local_hosts, unique, monkeypatch, status, headers, bodies, is_forwarded
+):
+    """The first run ends only when the next request has met it, which on a busy machine happens by chance."""
+    responded, met = asyncio.Event(), asyncio.Event()
+    meet = ShardQueue._meet
+
+    def meet_and_tell(queue, key, turn):
+        meet(queue, key, turn)
+        if responded.is_set():
+            met.set()
+
+    async def app(scope, _receive, send):
+        if scope["type"] != "http":
+            return
+        await send({"type": "http.response.start", "status": status, "headers": headers})
+        for body in bodies:
+            await send({"type": "http.response.body", **body})
+        responded.set()
+        await met.wait()
+        if not bodies or bodies[-1].get("more_body"):
+            await send({"type": "http.response.body"})
+
+    monkeypatch.setattr(ShardQueue, "_meet", meet_and_tell)
+    monkeypatch.setattr(_key_turn, "ENDING_S", 60.0)
+    keys = {"/items/{sku}": synod.Keyed(busy="refuse", wait_s=60.0)}
+    async with (
+        synod.Service(unique, app, keys=keys, cell=local_hosts) as owner,
+        synod.Service(unique, app, keys=keys, cell=local_hosts) as other,
+    ):
+        await other._instance.ownership.drain()
+        outside = httpx2.ASGITransport(other if is_forwarded else owner)
+        async with httpx2.AsyncClient(transport=outside, base_url="http://outside") as http:
+            first = asyncio.create_task(http.post("/items/1"))
+            await responded.wait()
+            second = await http.post("/items/1")
+            assert [(await first).status_code, second.status_code] == [status, status]
 
 
 @pytest.mark.parametrize(("busy", "status"), [("refuse", 409), ("wait", 423)])

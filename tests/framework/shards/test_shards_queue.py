@@ -48,6 +48,18 @@ def test_a_request_that_does_not_wait_is_refused_only_when_the_key_is_busy():
     assert asked.ask(busy="refuse").phase is Phase.RUNNING
 
 
+@pytest.mark.parametrize("is_open", [True, False])
+def test_a_request_that_does_not_wait_follows_a_run_on_the_previous_owner(is_open):
+    """That run may have responded: the news of its end comes through the cell, and the caller's next request directly."""
+    asked = Requests(is_open=is_open)
+    asked.queue.block("a", "entry", Holder("long", 1.0), lambda: None)
+    first, second = asked.ask(busy="refuse"), asked.ask(busy="refuse")
+    asked.queue.open()
+    assert (first.phase, second.phase) == (Phase.NEXT, Phase.REFUSED)
+    asked.queue.unblock("a", "entry")
+    assert first.phase is Phase.RUNNING
+
+
 def test_a_replacement_starts_when_the_replaced_run_has_ended():
     """Cancelling takes time, and two runs of a key must not overlap. Of several replacements the last one wins."""
     asked = Requests()
@@ -161,7 +173,7 @@ def test_a_key_never_has_two_runs_and_no_request_is_forgotten(steps):
             if turn.phase is Phase.RUNNING:
                 asked.queue.leave(turn)
                 left.add(turn)
-    assert all(turn.phase is not Phase.WAITING or turn in left for turn in turns)
+    assert all(turn.phase not in (Phase.WAITING, Phase.NEXT) or turn in left for turn in turns)
     assert not asked.queue._keys
 
 

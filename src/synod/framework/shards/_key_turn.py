@@ -27,6 +27,9 @@ if TYPE_CHECKING:
 WAIT_S: Final = 4.0
 """Maximum wait for a key: below httpx's timeout of 5 s, so that the caller still hears of it."""
 
+ENDING_S: Final = 1.0
+"""Maximum wait of a `busy="refuse"` request for a run that has responded. Without background tasks, it ends in milliseconds."""
+
 RUN_S: Final = 60.0
 """Maximum time of a run, its answer included."""
 
@@ -224,6 +227,8 @@ class KeyTurn:
             if turn.phase is Phase.WAITING:
                 until = until or asyncio.get_running_loop().time() + self._wait_s
                 await self._wait(until)
+            while turn.phase is Phase.NEXT:
+                await self._wait(asyncio.get_running_loop().time() + min(ENDING_S, self._wait_s))
             if turn.phase is Phase.RUNNING:
                 if turn.busy == "share" and self.follows_run:
                     self._follow_run()
@@ -238,10 +243,13 @@ class KeyTurn:
             elif turn.phase is Phase.REFUSED:
                 holder = shard.queue.holder_of(self._key)
                 if turn.busy == "refuse":
-                    raise KeyBusy(f"{self._key} is in use by another request", holder, refused=True)
+                    raise self._refusal(holder)
                 raise KeyBusy(f"{WAITING_MAX} requests are already waiting for {self._key}", holder)
             elif turn.phase is Phase.REPLACED:
                 raise KeyBusy(f"a newer request to {self._key} has replaced this one", None, refused=True)
+
+    def _refusal(self, holder: Holder | None) -> KeyBusy:
+        return KeyBusy(f"{self._key} is in use by another request", holder, refused=True)
 
     def _follow_run(self) -> None:
         """Give up this turn if another instance has kept the run of the key: the state of a run is in its memory.
@@ -266,6 +274,8 @@ class KeyTurn:
         except TimeoutError:
             holder = shard.queue.holder_of(self._key)
             shard.leave(turn)
+            if turn.busy == "refuse" and holder:
+                raise self._refusal(holder) from None
             raise KeyBusy(
                 f"{self._key} did not become free within {self._wait_s:g} s"
                 if holder

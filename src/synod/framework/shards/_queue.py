@@ -6,14 +6,16 @@ A `QueueEntry` is one request's place in the queue of its key. It moves through 
     ---------  --------------  -------------------------------------------------------------------------------
     WAITING    RUNNING         the shard is open, and the key has no other run
                REFUSED         the key is busy and the request does not wait, or the queue is full
+               NEXT            the request does not wait, but the caller of the key's run may have its response
                REPLACED        a newer request with busy="replace" has arrived
                MOVED           the shard is moving to another instance, so the request must be forwarded
+    NEXT       as WAITING      the request gives up after a short time
     RUNNING    (removed)       the request has ended, with any outcome: `leave`
 
 The option `busy` says what a request does when its key already has a run:
 
     "wait"     waits
-    "refuse"   is rejected
+    "refuse"   is rejected. A run ends a moment after its response, and its caller's next request waits for that
     "replace"  cancels that run, and waits for it to end. A retry waits for its own first attempt instead
     "share"    runs immediately and concurrently, and delays no other request
 
@@ -40,6 +42,7 @@ class Phase(Enum):
     """The state of a queue entry."""
 
     WAITING = "waiting"
+    NEXT = "next"
     RUNNING = "running"
     REFUSED = "refused"
     REPLACED = "replaced"
@@ -76,7 +79,7 @@ class QueueEntry:
         idempotency_key: of the request.
     """
 
-    __slots__ = ("busy", "cancel", "changed", "idempotency_key", "key", "phase", "since", "what")
+    __slots__ = ("busy", "cancel", "changed", "idempotency_key", "is_answered", "key", "phase", "since", "what")
 
     def __init__(
         self,
@@ -96,6 +99,8 @@ class QueueEntry:
         self.cancel = cancel
         self.idempotency_key = idempotency_key
         self.phase = Phase.WAITING
+        self.is_answered = False
+        """Whether the caller may have the whole response, although the run has not ended."""
 
     def settle(self, phase: Phase) -> None:
         """Change the phase, and tell the request."""
@@ -160,7 +165,7 @@ class ShardQueue:
                 older.settle(Phase.REPLACED)
         if self.is_open:
             self._meet(key, turn)
-        if turn.phase is Phase.WAITING:
+        if turn.phase in (Phase.WAITING, Phase.NEXT):
             if turn.busy == "replace":
                 key.waiting.appendleft(turn)  # it takes the place of the run that it has cancelled
             else:
@@ -179,7 +184,8 @@ class ShardQueue:
             key.shared.add(turn)
             turn.phase = Phase.RUNNING
         elif turn.busy == "refuse" and (key.holder is not None or key.waiting):
-            turn.phase = Phase.REFUSED
+            may_be_answered = key.run is None or key.run.is_answered  # of a run elsewhere, that is not known here
+            turn.phase = Phase.NEXT if may_be_answered and not key.waiting else Phase.REFUSED
         elif turn.busy == "replace":
             if key.run is not None:
                 key.run.cancel(f"{REPLACED}: {turn.what}")
@@ -217,11 +223,11 @@ class ShardQueue:
             for turn in early:
                 self._wait_for_first_attempt(key, turn)
                 self._meet(key, turn)
-                if turn.phase is Phase.WAITING:
+                if turn.phase is not Phase.WAITING:
+                    turn.changed()
+                if turn.phase in (Phase.WAITING, Phase.NEXT):
                     key.waiting.append(turn)
                     self._start_next(key)
-                else:
-                    turn.changed()
             self._forget(name, key)
 
     def pause(self) -> None:

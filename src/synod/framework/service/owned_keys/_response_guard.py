@@ -56,7 +56,7 @@ class ResponseGuard:
         if kind == "http.response.body" and not message.get("more_body"):
             if self._is_stream and self._hold.cancelled is not None:
                 return _nothing()
-            self.is_over = True
+            self.is_over = self._hold.turn.is_answered = True
         self.is_begun = True
         return self._send(message)
 
@@ -71,6 +71,8 @@ class ResponseGuard:
             elif lower == APPLIED_HEADER:
                 start["headers"] = [pair for pair in start["headers"] if pair[0] != name]
         self._is_stream = not has_length and start.get("status") != 500 and self._hold.cancelled is None
+        if has_length or self.status in (204, 304):  # the caller does not wait for the last message
+            self._hold.turn.is_answered = True
         if self.status < 400 and (has_length or self.status == 204) and (run := run_if_any()) is not None:
             run.has_responded = True
 
