@@ -296,6 +296,8 @@ def drive(clients: Sequence[Client], pipe: int, warm_s: float, measure_s: float,
         own, theirs, all_ = _cpu(), cost(), busy_s()
         began = time.perf_counter()
         latencies = load.run(measure_s)
+        while not latencies and time.perf_counter() < began + DRAIN_S:  # a short measurement on a busy machine
+            latencies = load.run(measure_s)
         took = time.perf_counter() - began
         return Run(latencies, took, _cpu() - own, cost() - theirs, busy_s() - all_)
 

@@ -173,7 +173,7 @@ class Owners(Instances):
         """Return the writes to the keys of each instance, with its internal port."""
         assert self.servers is not None
         found: dict[Instance, list[bytes]] = defaultdict(list)
-        directory = asyncio.run(_directory(self.servers.hosts))
+        directory = asyncio.run(_directory(self.servers.hosts, self.replicas))
         for request in requests:
             owner = directory.owner_of(request.split(b" ", 2)[1].decode())
             assert owner is not None
@@ -181,13 +181,16 @@ class Owners(Instances):
         return [(int(owner.address.rpartition(":")[2]), own) for owner, own in found.items()]
 
 
-async def _directory(hosts: str) -> Directory:
-    """Return the table of the service when each key has an owner."""
+async def _directory(hosts: str, instances: int) -> Directory:
+    """Return the table of the service when each key has an owner, and each instance has its keys."""
     async with synod.Cell(hosts) as cell:
         directory = Directory(cell, SERVICE)
         await directory.start()
         async with asyncio.timeout(TABLE_S):
-            while None in directory.table.owners or not directory.instances.keys() >= set(directory.table.instances):
+            while (
+                None in directory.table.owners
+                or len(directory.instances.keys() & directory.table.instances) < instances
+            ):
                 await directory.changed()
         await directory.stop()
     return directory

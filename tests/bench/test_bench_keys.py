@@ -49,14 +49,13 @@ def test_keys_are_asked_for_as_the_row_says():
     assert 1.7 < most / second < 2.3
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize("ways", ["Service", pytest.param("Service,KeyedRequests", marks=pytest.mark.thorough)])
-def test_the_benchmark_runs(capsys, ways):
+@pytest.mark.thorough
+def test_the_benchmark_runs(capsys):
     """With real instances and a real cell. A caller that knows the table sends each write to the owner of its key."""
-    main(["--smoke", "--ways", ways, "--rows", "3 x, 500"])
+    main(["--smoke", "--ways", "Service,KeyedRequests", "--rows", "3 x, 500"])
     table = capsys.readouterr().out
     rows = {
         line.split(" | ")[1]: line.split(" | ") for line in table.splitlines() if "| 3 x, 500 keys, uniform | " in line
     }
-    assert set(rows) == {BARE, TABLE, *ways.split(",")}
+    assert set(rows) == {BARE, TABLE, "Service", "KeyedRequests"}
     assert rows[TABLE][-1] == "0 |", "no instance has refused a write"

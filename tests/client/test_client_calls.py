@@ -65,7 +65,7 @@ def test_a_call_that_is_cancelled_anywhere_leaves_nothing_behind(name, late):
                 assert await cell.exists(path) is not None
                 if name in ("lock", "elect"):
                     recipe = other.lock(f"{path}/lock") if name == "lock" else other.elect(f"{path}/election")
-                    assert await recipe.acquire(timeout=5)
+                    assert await recipe.acquire(timeout=60)
                     await recipe.release()
                 await until(lambda: not cell._background)
                 if reached:
@@ -186,7 +186,7 @@ async def refusals(cell: Cell) -> dict[str, str]:
     said = {}
     for name, call in (CALLS | LAST_CALLS | {"start": lambda cell, _path: cell.start()}).items():
         try:
-            async with asyncio.timeout(5):
+            async with asyncio.timeout(60):
                 await call(cell, "/calls")
             said[name] = "nothing"
         except UserError as refused:

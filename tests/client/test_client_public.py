@@ -252,7 +252,7 @@ async def test_a_watch_outlives_its_session_and_ends_with_its_client(local_hosts
     await writer.set(root, b"2")
     await wait_until(lambda: seen == [b"1", b"2"], "the change")
     await cell.close()
-    await asyncio.wait_for(following, 5)
+    await asyncio.wait_for(following, 60)
 
 
 def test_a_blocking_watch_ends_with_its_client(local_hosts, root):

@@ -1,10 +1,12 @@
 """A service that was correct in 0.2.0 keeps its keys, so its instances can be upgraded one by one."""
 
 import asyncio
+import itertools
 import json
 import subprocess
 import sys
 import uuid
+from functools import partial
 
 import httpx2
 import pytest
@@ -24,7 +26,9 @@ KEYS = {f"/orders/{order}/pay": f"/orders/{order}" for order in ORDERS + [order.
 
 
 @pytest.mark.slow
-async def test_old_and_new_instances_and_callers_agree_on_every_key(caplog):
+async def test_old_and_new_instances_and_callers_agree_on_every_key(caplog, monkeypatch):
+    monkeypatch.setenv("SYNOD_SESSION_TIMEOUT_MS", "20000")  # a busy machine must not cost an instance its keys
+
     async def through_old(how, path):
         old.stdin.write(json.dumps([how, path]).encode() + b"\n")
         return json.loads(await old.stdout.readline())
@@ -48,17 +52,27 @@ async def test_old_and_new_instances_and_callers_agree_on_every_key(caplog):
                 ownership = service._instance.ownership
                 await wait_until(lambda: len(ownership.directory.table.shards_of(ownership.name)) > 100, "the handoff")
                 served_by = set()
-                for path, key in KEYS.items():
-                    responses = [await through_old(how, path) for how in ("direct", "transport")]
-                    responses.append((await direct.post(path)).json())
-                    assert [response.get("key", response) for response in responses] == [key] * 3
-                    served_by.update(response["synod"] for response in responses)
-                assert len(served_by) == 2
+
+                async def is_served(how, path):
+                    """A write is not applied while its key moves, or while 0.2.0 still ends the previous write."""
+                    response = (await direct.post(path)).json() if how == "new" else await through_old(how, path)
+                    if "applied" in response:
+                        return False
+                    assert response.get("key", response) == KEYS[path]
+                    served_by.add(response["synod"])
+                    return True
+
+                async def both_serve():
+                    for path, how in itertools.product(KEYS, ("direct", "transport", "new")):
+                        await wait_until(partial(is_served, how, path), f"a write to {path} ({how})")
+                    return len(served_by) == 2
+
+                await wait_until(both_serve, "writes in both instances")
 
                 old.stdin.close()
                 await old.wait()
                 await wait_until(lambda: len(ownership.directory.instances) == 1, "the old one's exit")
-                assert (await direct.post(f"/orders/{ORDERS[0].upper()}/pay")).json()["key"] == f"/orders/{ORDERS[0]}"
+                await wait_until(partial(is_served, "new", f"/orders/{ORDERS[0].upper()}/pay"), "a write without it")
         finally:
             if old.returncode is None:
                 old.kill()

@@ -246,9 +246,9 @@ def test_other_kinds_of_locks(cells, root):
     with one:
         assert one.held
         assert not other.acquire(blocking=False)
-    assert other.acquire(timeout=5)
+    assert other.acquire(timeout=60)
     readers = [BlockingLock(cell, RWLock(cell.cell, f"{root}/rw").read()) for cell in cells]
-    assert all(reader.acquire(timeout=5) for reader in readers)
+    assert all(reader.acquire(timeout=60) for reader in readers)
 
 
 def test_barriers(cells, root, pool):

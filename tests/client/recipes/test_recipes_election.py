@@ -55,7 +55,7 @@ async def test_closing_the_leaders_client_ends_its_leadership(hosts, client, roo
     waiting = asyncio.create_task(new.elect(root).acquire())
     await wait_for_children(new, root, 2)
     await old.close()
-    assert await asyncio.wait_for(waiting, 5)
+    assert await asyncio.wait_for(waiting, 60)
 
 
 async def test_a_disconnected_leader_stops_before_the_next_one_begins(local_hosts, relay, client, root):

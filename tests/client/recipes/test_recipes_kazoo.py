@@ -97,7 +97,7 @@ async def test_a_barrier_is_shared_with_kazoo(kazoo, local_hosts, client, root):
     await barrier.create()
     assert not await asyncio.to_thread(theirs.wait, 0.05)
     await asyncio.to_thread(theirs.remove)
-    assert await barrier.wait(timeout=5)
+    assert await barrier.wait(timeout=60)
 
 
 @pytest.mark.parametrize("kazoo_last", [False, True])

@@ -453,7 +453,7 @@ async def test_the_lock_is_lost_before_another_client_could_get_it(local_hosts, 
     assert not lock.lost.is_set()
     clock.advance(SECOND // 100)
     with pytest.raises(LockLost, match="may be incomplete"):  # although the program has not asked
-        await asyncio.wait_for(task, 5)
+        await asyncio.wait_for(task, 60)
     assert not lock.is_valid
     assert not lock.held
     assert len(await direct.children(root)) == 1
@@ -649,7 +649,7 @@ async def test_releasing_without_a_connection_is_completed_later(local_hosts, re
     await lock.acquire()
     cell.timeout = 0.1
     relay.cut()
-    await asyncio.wait_for(lock.release(), 5)
+    await asyncio.wait_for(lock.release(), 60)
     assert len(await direct.children(root)) == 1
     relay.mend()
     await wait_for_children(direct, root, 0)

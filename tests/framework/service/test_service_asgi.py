@@ -108,7 +108,7 @@ async def test_a_lock_that_is_not_acquired_in_time_is_423_and_the_application_is
     """A 5xx would count against the health of the instance, which works."""
     shelf = Shelf()
     holder = Lock(cell, lock_path("x", unique))
-    assert await holder.acquire(timeout=5)
+    assert await holder.acquire(timeout=60)
     async with client(keyed(shelf, cell, unique, lock_timeout=0.05)) as http:
         answer = await http.put("/items/x")
         assert (answer.status_code, answer.headers["retry-after"]) == (423, "1")

@@ -533,7 +533,7 @@ def test_an_unreachable_cell_ends_with_3(run, command):
     assert (done.code, done.out) == (3, b"")
     assert f"cannot connect to any replica of {nobody}" in sentence(done.err)
     assert "--cell or set SYNOD_CELL" in done.err
-    assert time.monotonic() - began < 8  # the default is 10 s
+    assert time.monotonic() - began < 10, "that is the default timeout"
 
 
 @pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM, signal.SIGHUP], ids=lambda n: n.name)

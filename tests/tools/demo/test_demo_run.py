@@ -142,7 +142,7 @@ def test_ctrl_c_stops_all_processes_of_the_demo(tmp_path: Path) -> None:
         assert len(children) >= 4, "a cell and three instances"
         process.send_signal(signal.SIGINT)
         _, said = process.communicate(timeout=60)
-    assert process.returncode == 130
+    assert process.returncode == 130, said
     assert said is not None
     assert b"Traceback" not in said
     # A child that outlives its parent for a moment is reaped by process 1.

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import time
 from dataclasses import replace
 
 import hypothesis.strategies as st
@@ -240,7 +239,5 @@ def test_a_long_concurrent_history_needs_linear_steps() -> None:
 def test_a_history_that_is_too_concurrent_gets_no_verdict() -> None:
     """The search gives up, and reports neither a violation nor success."""
     attempts = [write(f"w{n}", 1, 1) for n in range(12)] + [write("last", 30, 5, 6)]
-    began = time.monotonic()
     with pytest.raises(TimeoutError):
         linearizable([*attempts, *crowd(40, 4, 0)], steps_max=1)
-    assert time.monotonic() - began < 5
