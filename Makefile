@@ -87,19 +87,20 @@ thorough: .venv/.tests .venv-compiled/.made
 # Seeds and searches do not depend on the time that passes. At the lowest priority they take the CPU time in which others wait.
 searching := -m pytest --quiet --numprocesses 2 --dist worksteal --timeout 3600 -p no:cacheprovider -m thorough
 
-# Many seeds and every crash point, on the compiled core.
+# Many seeds and every crash point, on the compiled core. A test that needs the pure core fails here, so that it is not skipped forever.
+seeds := tests/core/storage tests/tools/sim tests/framework/shards tests/core/paxos/test_paxos_model.py
 .thorough-seeds:
-	nice -n 19 .venv-compiled/bin/python $(searching) tests/core/storage tests/tools/sim tests/framework/shards tests/core/paxos/test_paxos_model.py
+	SYNOD_REQUIRE="pure,$$SYNOD_REQUIRE" nice -n 19 .venv-compiled/bin/python $(searching) $(seeds)
 
 # Searches inspect each object, so they need the pure core.
+searches := tests/core/paxos/test_paxos_exhaustive.py tests/core/model tests/client/recipes/test_recipes_worlds.py \
+  tests/framework/state/test_state_simulated.py
 .thorough-searches:
-	nice -n 19 $(bin)/python $(searching) tests/core/paxos/test_paxos_exhaustive.py tests/core/model tests/client/recipes tests/framework/state/test_state_simulated.py
+	nice -n 19 $(bin)/python $(searching) $(searches)
 
-# These mostly wait, for processes and timers.
+# All other thorough tests, wherever they are. Most of them wait for processes and timers.
 .thorough-cells:
-	$(in_memory) $(bin)/pytest --quiet --numprocesses 4 --dist worksteal -m thorough tests/bench tests/tools/cli tests/client tests/tools/demo \
-	  tests/interop tests/server tests/framework/service tests/framework/stores tests/integrations/testing tests/tools/torment tests/core/tree \
-	  tests/framework/state --ignore tests/framework/state/test_state_simulated.py
+	$(in_memory) $(bin)/pytest --quiet --numprocesses 4 --dist worksteal -m thorough $(addprefix --ignore=,$(seeds) $(searches))
 
 docs: .venv/.docs
 	$(bin)/zensical build --strict --clean
