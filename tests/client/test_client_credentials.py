@@ -230,7 +230,7 @@ async def test_a_plain_text_client_gets_a_hint_about_tls() -> None:
 
     async with await asyncio.start_server(hang_up, "127.0.0.1", 0) as server:
         cell = synod.connect(f"127.0.0.1:{server.sockets[0].getsockname()[1]}", timeout=0.5)
-        assert "Does it use TLS? Then set SYNOD_CONFIG to your client.toml." in await why_refused(cell)
+        assert "Does it use TLS? Then set SYNOD_CONFIG to your client.toml, or SYNOD_SECRET." in await why_refused(cell)
 
 
 def test_giving_up_in_the_middle_of_a_handshake_logs_nothing() -> None:

@@ -10,7 +10,7 @@ Using certificates needs only Python's `ssl`. `issue` and `self_signed` import t
 
 from __future__ import annotations
 
-from ._bundle import BACKUP, DATA_DIR, MOVES, SHARED, Bundle, Machine, backup_in, unpacked
+from ._bundle import BACKUP, DATA_DIR, MOVES, SHARED, Bundle, Machine, backup_in, unpacked, write_user
 from ._errors import CertError
 from ._explain import explain
 from ._files import Pem, add_certificate, certificates_in, closing, read_pem
@@ -67,4 +67,5 @@ __all__ = [
     "unpacked",
     "validity_of_login",
     "write_file",
+    "write_user",
 ]

@@ -546,21 +546,8 @@ class Bundle:
         Raises:
             UserError: the name cannot be used.
         """
-        room = self.directory / checked_name(name)
-        is_free = not room.exists() or (room.is_dir() and not any(room.iterdir()))
-        if name in ("ca", SHARED) or not (is_free or _is_of_user(room)):
-            raise UserError(
-                f"{room} exists and is not a user's credentials directory. Nothing was issued. Choose another name"
-            )
         pair = self._issue(Request(name, self.name, "user"), days)
-        _make_directory(room)
-        write_file(room / AUTHORITIES, self.authorities, mode=0o644)
-        write_file(room / f"{name}.pem", pair.key + pair.cert)
-        head = f"# Credentials of {name} for the cell {self.name}. Anyone who can read this file can log in.\n"
-        secrets_ = {"ca": self.authorities, "cert": pair.cert, "key": pair.key}
-        body = "".join(f'{key} = """\n{text}"""\n' for key, text in secrets_.items())
-        write_file(room / LOGIN, f"{head}cell = {_quoted(self.clients)}\n{body}")
-        return room / LOGIN
+        return write_user(self.directory / name, pair, self.authorities, hosts=self.clients, cell_name=self.name)
 
     def context(self) -> ssl.SSLContext:
         """Return a TLS context with a new login of the cell's administrator. It is in no file, and valid for a day."""
@@ -667,6 +654,31 @@ class Bundle:
         if self.backup == BY_CLOCK:
             return Commented({"clock": True}, "so that fencing tokens are higher than those of any cell before")
         return {"backup": self.backup, "slot": self.begins_at} if self.backup else None
+
+
+def write_user(directory: Path, pair: Pair, authorities: str, *, hosts: str, cell_name: str) -> Path:
+    """Write a user's `client.toml`, and PEM files for other clients, into a directory that has the user's name.
+
+    Returns:
+        The path of `client.toml`.
+
+    Raises:
+        UserError: the directory holds something else.
+    """
+    name = directory.name
+    is_free = not directory.exists() or (directory.is_dir() and not any(directory.iterdir()))
+    if name in ("ca", SHARED) or not (is_free or _is_of_user(directory)):
+        raise UserError(
+            f"{directory} exists and is not a user's credentials directory. Nothing was issued. Choose another name"
+        )
+    _make_directory(directory)
+    write_file(directory / AUTHORITIES, authorities, mode=0o644)
+    write_file(directory / f"{name}.pem", pair.key + pair.cert)
+    head = f"# Credentials of {name} for the cell {cell_name}. Anyone who can read this file can log in.\n"
+    texts = {"ca": authorities, "cert": pair.cert, "key": pair.key}
+    body = "".join(f'{key} = """\n{text}"""\n' for key, text in texts.items())
+    write_file(directory / LOGIN, f"{head}cell = {_quoted(hosts)}\n{body}")
+    return directory / LOGIN
 
 
 def _machine(id_: int, host: str) -> Machine:

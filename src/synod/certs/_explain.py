@@ -13,8 +13,10 @@ WRONG_NAME: Final = frozenset({62, 64})
 UNKNOWN_CA: Final = frozenset({2, 7, 18, 19, 20, 21})
 """No issuer, a bad signature, a certificate signed by itself, at either end of the chain."""
 
+_MEND_CA: Final = "Copy the cell's ca.pem to both machines, or give both the same SYNOD_SECRET if the cell uses --join"
+
 _REFUSED: Final = {
-    "ALERT_UNKNOWN_CA": "{peer} rejects our certificate, because its ca.pem did not sign it. Copy the cell's ca.pem to both machines",
+    "ALERT_UNKNOWN_CA": "{peer} rejects our certificate, because its ca.pem did not sign it. " + _MEND_CA,
     "ALERT_CERTIFICATE_EXPIRED": "{peer} rejects our certificate because of its dates, but it is valid here. Compare the two machines' clocks",
     # OpenSSL sends this one for a certificate that is not valid yet, and for very little else.
     "ALERT_BAD_CERTIFICATE": "{peer} rejects our certificate, most likely because its clock is behind. Compare the two machines' clocks",
@@ -38,7 +40,7 @@ _PLAIN: Final = frozenset(
 bytes."""
 
 
-_MEND_PLAIN: Final = "add `tls` to its config, or remove `ca` from client.toml"
+_MEND_PLAIN: Final = "add `tls` to its config, or remove `ca` from client.toml and unset SYNOD_SECRET"
 
 
 def explain(error: Exception, *, peer: str) -> str:
@@ -69,7 +71,7 @@ def explain(error: Exception, *, peer: str) -> str:
 def _unverified(error: ssl.SSLCertVerificationError, peer: str) -> str:
     code = error.verify_code
     if code in UNKNOWN_CA:
-        return f"{peer} has a certificate that ca.pem did not sign. Copy the cell's ca.pem to both machines"
+        return f"{peer} has a certificate that ca.pem did not sign. {_MEND_CA}"
     if code == EXPIRED:
         return (
             f"{peer} has a certificate that has expired. Run `synod certs renew` on the machine with the CA, and "

@@ -57,7 +57,7 @@ from ._cell import Cell, InnerCell, Listener, SessionInfo, connect, connect_or_l
 from ._claim import Claim
 from ._clock import SystemClock, advance_wall, boot_clock, clock_here, is_simulated, rng_here, set_when_clock_moves
 from ._contender import Contender
-from ._credentials import Credentials, credentials_file, credentials_in, find_credentials
+from ._credentials import Credentials, credentials_file, credentials_in, find_credentials, secret_variable
 from ._driver import Connect, not_connected
 from ._environment import WrongEnvironment, check_environment, current_environment
 from ._errors import Unavailable
@@ -185,6 +185,7 @@ __all__ = [
     "parse_hosts",
     "process_cell",
     "rng_here",
+    "secret_variable",
     "set_when_clock_moves",
     "split_chroot",
     "threads",

@@ -82,6 +82,8 @@ class BlockingCell:
         session: the result of `Cell.detach`, to resume that session. By default, the client opens a new session.
         read_only: create a client that cannot write or lock, and that keeps reading while its replica is partitioned
             from the cell. Its data may be stale: check `age`, or pass `max_age` to a read. The default is False.
+        prefer: the address in `hosts` to try first, such as that of the replica on this machine. The default is
+            `SYNOD_PREFER` or `prefer` in `client.toml`; without those, the client picks a replica at random.
 
     Raises:
         ConfigError: no cell is configured, `hosts` is malformed, or `client.toml` cannot be used.
@@ -108,6 +110,7 @@ class BlockingCell:
         tls: ssl.SSLContext | Literal[False] | None = None,
         session: SessionInfo | None = None,
         read_only: bool = False,
+        prefer: str | None = None,
     ) -> None:
         self._cell = Cell(
             hosts,
@@ -117,6 +120,7 @@ class BlockingCell:
             tls=tls,
             session=session,
             read_only=read_only,
+            prefer=prefer,
         )
         self._fork_guard = _fork.ForkGuard()
         self._closed = False

@@ -98,7 +98,7 @@ from ._directory import EmptyDirectories
 from ._driver import CLOSED, Connect, Context, Driver
 from ._error_messages import name_of, refused
 from ._errors import Unavailable
-from ._hosts import LOCAL, is_local, parse_hosts, split_chroot
+from ._hosts import LOCAL, is_local, parse_hosts, parse_one_host, split_chroot
 from ._lease import Lease
 from ._limit import Limit, WithoutCell, limit_of
 from ._lock import Election, Lock
@@ -205,6 +205,8 @@ class Cell:
         session: the result of `Cell.detach`, to resume that session. By default, the client opens a new session.
         read_only: create a client that cannot write or lock, and that keeps reading while its replica is partitioned
             from the cell. Its data may be stale: check `age`, or pass `max_age` to a read. The default is False.
+        prefer: the address in `hosts` to try first, such as that of the replica on this machine. The default is
+            `SYNOD_PREFER` or `prefer` in `client.toml`; without those, the client picks a replica at random.
         clock: replaces the system clock. Only the simulator needs this.
         rng: replaces the random number generator. Only the simulator needs this.
 
@@ -232,6 +234,7 @@ class Cell:
         tls: ssl.SSLContext | Literal[False] | None = None,
         session: SessionInfo | None = None,
         read_only: bool = False,
+        prefer: str | None = None,
         clock: Clock | None = None,
         rng: random.Random | None = None,
     ) -> None:
@@ -239,9 +242,10 @@ class Cell:
         self._login: Credentials | None = None
         self._has_token = False  # `_auth` is that of the login
         self._tls: Context = tls or None
+        preferred = None if prefer is None else parse_one_host(prefer, "prefer")
         if tls is not False and not is_simulated():
             self._login = login = find_credentials(hosts)
-            hosts = login.named
+            hosts, preferred = login.named, preferred or login.preferred
             if tls is None and login.has_tls:
                 self._tls = login.tls
             if not self._auth:
@@ -272,6 +276,7 @@ class Cell:
                 last_zxid_seen=session.last_zxid if session else 0,
                 read_only=read_only,
                 chroot=chroot,
+                preferred=preferred,
                 start_timeout=int(max(0, min(timeout * SECOND, _SESSION_TIMEOUT_MS_MAX * MILLISECOND))),
             ),
             rng=self._rng,
@@ -666,7 +671,11 @@ class Cell:
                         self._state_waiters.pop(waiter, None)
         except TimeoutError:
             why = self._session.failure or f"{self._session.target} has not responded yet"
-            hint = " Does it use TLS? Then set SYNOD_CONFIG to your client.toml." if self._is_hung_up_on(why) else ""
+            hint = (
+                " Does it use TLS? Then set SYNOD_CONFIG to your client.toml, or SYNOD_SECRET."
+                if self._is_hung_up_on(why)
+                else ""
+            )
             raise Unavailable(
                 f"cannot connect to any replica of {self._addresses} ({why}). Nothing was sent. Check that the cell "
                 f"is running and that a majority of its replicas is up.{hint}"
@@ -1724,6 +1733,7 @@ def connect(
     tls: ssl.SSLContext | Literal[False] | None = None,
     session: SessionInfo | None = None,
     read_only: bool = False,
+    prefer: str | None = None,
 ) -> Cell:
     """Create an asyncio client of a cell, or of an Apache ZooKeeper ensemble.
 
@@ -1746,6 +1756,8 @@ def connect(
         session: the result of `Cell.detach`, to resume that session. By default, the client opens a new session.
         read_only: create a client that cannot write or lock, and that keeps reading while its replica is partitioned
             from the cell. Its data may be stale: check `age`, or pass `max_age` to a read. The default is False.
+        prefer: the address in `hosts` to try first, such as that of the replica on this machine. The default is
+            `SYNOD_PREFER` or `prefer` in `client.toml`; without those, the client picks a replica at random.
 
     Returns:
         A `Cell` that is not connected yet.
@@ -1771,6 +1783,7 @@ def connect(
         tls=tls,
         session=session,
         read_only=read_only,
+        prefer=prefer,
     )
 
 

@@ -6,10 +6,15 @@
     key = "app.key"
     user = "app"            # or a name with a token
     token = "..."
+    prefer = "db1.example.com:2181"     # the replica to try first
 
-Arguments override variables, and variables override the file. Without a file or variables, the client uses neither
-credentials nor TLS. A file or variable that exists but specifies no cell is an error, because the cause is usually a
-failed template or a missing secret.
+Arguments override variables, and variables override the file. The cell's secret, in `SYNOD_SECRET` or
+`SYNOD_SECRET_FILE`, is an operator's login. It replaces the credentials of the user's default `client.toml`. It yields to
+credentials that `SYNOD_CONFIG` or other variables select, so a program that was given fewer rights never gets more from a
+secret that it has inherited.
+
+Without a file or variables, the client uses neither credentials nor TLS. A file or variable that exists but specifies no
+cell is an error, because the cause is usually a failed template or a missing secret.
 """
 
 from __future__ import annotations
@@ -28,7 +33,7 @@ from typing import TYPE_CHECKING, Final
 from synod._platform import is_world_readable
 from synod.base import Address, ConfigError, is_loopback, text_of
 
-from ._hosts import is_local, parse_hosts, split_chroot
+from ._hosts import is_local, parse_hosts, parse_one_host, split_chroot
 
 if TYPE_CHECKING:
     from synod.certs import Pem
@@ -43,8 +48,14 @@ _VARIABLES: Final = {
     "cert": "SYNOD_CERT",
     "key": "SYNOD_KEY",
     "user": "SYNOD_USER",
+    "prefer": "SYNOD_PREFER",
 }
-_KEYS: Final = (*_VARIABLES, "token")
+_JOIN: Final = "SYNOD_JOIN"
+"""The list of `synod run --join`, which names the cell if `SYNOD_CELL` does not."""
+_SECRETS: Final = ("SYNOD_SECRET", "SYNOD_SECRET_FILE")
+"""As in `synod.certs`, which most clients need not import."""
+_LOGIN_KEYS: Final = frozenset({"ca", "cert", "key", "user", "token"})
+_KEYS: Final = ("cell", "ca", "cert", "key", "user", "token", "prefer")
 _PEM: Final = "-----BEGIN "
 
 
@@ -79,6 +90,7 @@ class Credentials:
         hosts: the cell's addresses; None if none are named.
         is_local: whether the cell is `local`, the cell inside this process. `hosts` is None then.
         named: the cell as it was named, which may be `local`; None if none is named.
+        preferred: the replica that a client tries first, if it is among the cell's addresses; None for any.
 
     Raises:
         ConfigError: something is missing or cannot be used.
@@ -93,6 +105,8 @@ class Credentials:
         self.named = hosts if hosts is not None or named is None else named.value
         self.is_local = is_local(self.named)
         self.hosts = None if self.is_local else self.named
+        prefer = settings.get("prefer")
+        self.preferred = None if prefer is None else parse_one_host(prefer.value, prefer.source)
         self._context: ssl.SSLContext | None = None
         self._read_from: object = None
         for one, other in (("cert", "key"), ("key", "cert"), ("cert", "ca"), ("user", "token"), ("token", "user")):
@@ -106,6 +120,11 @@ class Credentials:
     def has_tls(self) -> bool:
         """Whether connections use TLS."""
         return "ca" in self._settings
+
+    @property
+    def is_from_secret(self) -> bool:
+        """Whether this is the operator's login that the cell's secret gives."""
+        return self.has_tls and self._settings["ca"].source in _SECRETS
 
     def tls(self) -> ssl.SSLContext | None:
         """Return the context for the next connection, or None for plain text.
@@ -138,7 +157,7 @@ class Credentials:
             settings = self._read()
             if any(key not in settings or settings[key].source != old.source for key, old in before.items()):
                 return
-            if self._names_hosts and "cell" in before and before["cell"].source != _VARIABLES["cell"]:
+            if self._names_hosts and "cell" in before and before["cell"].source not in (_VARIABLES["cell"], _JOIN):
                 renewed = settings["cell"].value
                 parse_hosts(renewed)
                 if is_local(renewed) or split_chroot(renewed)[1] != split_chroot(before["cell"].value)[1]:
@@ -152,7 +171,7 @@ class Credentials:
         paths = [setting.path for setting in named if not setting.is_pem]
         if self._path is not None:
             paths.append(self._path)
-        return [_stat(path) for path in paths]
+        return named, [_stat(path) for path in paths]  # a rotated secret changes the settings themselves
 
     def _make_context(self) -> ssl.SSLContext:
         from synod.certs import client_context  # only here: most clients use none
@@ -231,7 +250,11 @@ def find_credentials(hosts: str | None = None) -> Credentials:
             own = settings.get("cell")
             if own is not None and asked is not None and _is_other_cell_here(asked, own.value):
                 settings.clear()
-        return {**found, **variables}
+        chosen = {**found, **variables} if os.environ.get(CONFIG) else variables
+        is_other_cell = named is not None and asked is not None and _is_other_cell_here(asked, named.value)
+        if secret_variable() is None or is_other_cell or is_local(asked) or not _LOGIN_KEYS.isdisjoint(chosen):
+            return {**found, **variables}
+        return {key: found[key] for key in found.keys() - _LOGIN_KEYS} | variables | _login_from_secret()
 
     login = Credentials(hosts, path, read)
     if login.named is None:
@@ -248,7 +271,12 @@ def _refuse_empty_sources(path: Path | None) -> None:
             f'the client config file {path} specifies no cell. Add `cell = "host:port,..."` to the file, or set '
             "SYNOD_CELL. If a template or a secret should have filled the file, check that it did."
         )
-    for name in (_VARIABLES["cell"], CONFIG):
+    if (secret := secret_variable()) is not None:
+        raise ConfigError(
+            f"{secret} is set, but no cell is named. Set SYNOD_CELL to the cell's machines, as in SYNOD_CELL=a,b,c, or "
+            f"pass them to `synod run` with --join. To work without that cell, unset {secret}."
+        )
+    for name in (_VARIABLES["cell"], _JOIN, CONFIG):
         if os.environ.get(name) == "":
             what = (
                 "the path of a client config file"
@@ -256,6 +284,20 @@ def _refuse_empty_sources(path: Path | None) -> None:
                 else "the cell's addresses, or to `local` for development"
             )
             raise ConfigError(f"{name} is set, but empty, so no cell is configured. Set it to {what}.")
+
+
+def secret_variable() -> str | None:
+    """Return the name of the variable that holds the cell's secret or its path; None if there is no secret."""
+    return next((name for name in _SECRETS if os.environ.get(name)), None)
+
+
+def _login_from_secret() -> dict[str, _Setting]:
+    """Return an operator's login, which is issued in memory."""
+    from synod.certs import require_keyring
+
+    keyring = require_keyring("this login")
+    texts = {"ca": keyring.authorities, "cert": keyring.operator.cert, "key": keyring.operator.key}
+    return {key: _Setting(text, Path(), _SECRETS[0]) for key, text in texts.items()}
 
 
 @cache  # once for each file
@@ -333,6 +375,8 @@ def _settings_in(path: Path) -> dict[str, _Setting]:
 
 def _variables() -> dict[str, _Setting]:
     found = {key: _Setting(value, Path(), name) for key, name in _VARIABLES.items() if (value := os.environ.get(name))}
+    if "cell" not in found and (listed := os.environ.get(_JOIN)):
+        found["cell"] = _Setting(listed, Path(), _JOIN)
     if named := os.environ.get(TOKEN_FILE):
         from synod.certs import read_pem
 

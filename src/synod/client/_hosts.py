@@ -73,6 +73,19 @@ def parse_hosts(hosts: str) -> tuple[Address, ...]:
     return addresses
 
 
+def parse_one_host(text: str, source: str) -> Address:
+    """Parse the address of one replica. `source` names the setting in the message.
+
+    Raises:
+        ConfigError: it is malformed, or a list.
+    """
+    try:
+        [address] = parse_hosts(text)
+    except (ConfigError, ValueError):
+        raise ConfigError(f"{source} must be the address of one replica, got {text!r}") from None
+    return address
+
+
 def _parse_host(text: str) -> Address:
     if any(character.isspace() or character == ";" for character in text):
         raise ConfigError(
@@ -104,13 +117,17 @@ class Hosts:
 
     The order is random so that the clients of a failed replica spread over the others. A host name may resolve to
     several replicas: `resolved` adds each of their addresses to the round.
+
+    A `preferred` address comes first in each round, unless its own connection has just ended. A client never gives up a
+    working connection to return to it, because that would interrupt the session just as the loss of a replica does.
     """
 
-    def __init__(self, addresses: Sequence[Address], rng: Rng) -> None:
+    def __init__(self, addresses: Sequence[Address], rng: Rng, preferred: Address | None = None) -> None:
         if not addresses:
             raise ConfigError("a cell needs at least one address")
         self.addresses = tuple(dict.fromkeys(addresses))
         self._rng = rng
+        self._preferred = preferred
         self._round: list[Address] = []
         self._rounds_failed = 0
         self._names: dict[Address, Address] = {}  # by the address that a name was resolved to
@@ -164,7 +181,7 @@ class Hosts:
         for i in range(len(order) - 1, 0, -1):
             j = self._rng.randrange(0, i + 1)
             order[i], order[j] = order[j], order[i]
-        return order
+        return sorted(order, key=lambda address: address == self._preferred)  # a round is taken from its end
 
     def pause(self, failures: int) -> Micros:
         """Return the backoff after this number of failures in a row."""

@@ -147,6 +147,7 @@ class SessionOptions:
             connection, and the next one takes its place unnoticed.
         start_timeout: how long the caller waits for the first connection; None is no limit.
         chroot: the znode that this session sees as `/`; empty for none.
+        preferred: the replica to try first; see `Hosts`.
     """
 
     session_timeout_ms: int = DEFAULT_SESSION_TIMEOUT_MS
@@ -156,6 +157,7 @@ class SessionOptions:
     read_only: bool = False
     start_timeout: Micros | None = None
     chroot: str = ""
+    preferred: Address | None = None
 
 
 class Session:
@@ -183,7 +185,7 @@ class Session:
         password: bytes = b"",
     ) -> None:
         self.options = options
-        self.hosts = Hosts(addresses, rng)
+        self.hosts = Hosts(addresses, rng, options.preferred)
         self._chroot = Chroot(options.chroot) if options.chroot else None
         self.state: State = "connecting"
         self.session_id = session_id

@@ -16,7 +16,7 @@ from synod.base import BadArguments, UserError
 from synod.client import BlockingCell, Cell, SystemClock, advance_wall, close_process_cell
 from synod.server.embedded import local
 
-_LOGIN: Final = ("CONFIG", "CELL", "CA", "CERT", "KEY", "USER", "TOKEN_FILE")
+_LOGIN: Final = ("CONFIG", "CELL", "CA", "CERT", "KEY", "USER", "TOKEN_FILE", "SECRET", "SECRET_FILE", "JOIN")
 """Variables `SYNOD_*` with the login of the person who runs the tests, which is not for the cell of a test."""
 
 _SESSION_MS_MIN: Final = 100

@@ -65,6 +65,7 @@ SECTIONS: Final = {
     },
     "Set up a cell": {
         "plan": Subcommand("_plan:plan", "Estimate how many replicas you need, and where."),
+        "secret": Subcommand("_secret:secret", "Create the secret that the machines of a cell share."),
         "init": Subcommand("_init:init", "Create the configs and certificates of a new cell."),
         "install": Subcommand("_install:install_command", "Install a replica as a systemd service."),
         "format": Subcommand("_format:format_", "Format a replica's data directory."),
@@ -100,13 +101,14 @@ _ON_WINDOWS = {
     "plan",
     "rm",
     "routes",
+    "secret",
     "services",
     "set",
     "settings",
     "state",
     "status",
 }
-"""The commands that only query or change a cell. The others need Unix processes, signals or file locks."""
+"""The commands that only compute something, or query or change a cell. The others need Unix processes, signals or file locks."""
 
 
 class _LazyCommands(Mapping[str, click.Command]):

@@ -12,13 +12,13 @@ from typing import Final
 import click
 
 from synod.base import Configuration, SynodError, UserError, host_of
-from synod.certs import Bundle, Machine
-from synod.client import connect, credentials_in
+from synod.certs import Bundle, Machine, find_keyring, write_user
+from synod.client import connect, credentials_in, find_credentials, secret_variable
 
 from ._interrupts import raise_on_signals
 from ._options import Group, argument, days_option, flag, json_option, option
 from ._text import format_list
-from ._user import marks, marks_in, records
+from ._user import directories_here, marks, marks_in, records
 
 MANUAL_INSTALL_HINT: Final = (
     "replace ca.pem, replica.pem and replica.key next to its config with the files from the .tar"
@@ -77,7 +77,8 @@ def certs() -> None:
 def certs_user(name: str, bundle: str | None, days: int) -> None:
     """Issue a client certificate.
 
-    Writes a client config file for SYNOD_CONFIG, and PEM files for other ZooKeeper clients.
+    Writes a client config file for SYNOD_CONFIG, and PEM files for other ZooKeeper clients. For a cell that uses
+    --join, set SYNOD_SECRET and SYNOD_CELL; the files are then written to the directory NAME.
 
     Example: synod certs user app
     """
@@ -172,7 +173,19 @@ def certs_check(paths: tuple[str, ...], as_json: bool) -> None:
 
 def make_user(given: str | None, name: str, *, days: int) -> None:
     """Issue a login, and print how to use it."""
-    path = find_bundle(given).issue_user(name, days=days)
+    keyring = find_keyring() if given is None else None
+    if keyring is None:
+        path = find_bundle(given).issue_user(name, days=days)
+    elif (here := next(directories_here(), None)) is not None:
+        raise UserError(
+            f"{secret_variable()} is set, and {here.directory} holds the CA of a cell. Nothing was issued. To use that "
+            f"CA, pass --bundle {here.directory}. To use the secret, run this command in another directory."
+        )
+    else:
+        hosts = str(find_credentials().named)  # with a secret, it raises unless a cell is named
+        path = write_user(
+            Path(name), keyring.issue_user(name, days=days), keyring.authorities, hosts=hosts, cell_name=hosts
+        )
     print(path)
     sys.stderr.write(
         f"copy this file to the machine where {name} runs, and point SYNOD_CONFIG to it. Other ZooKeeper clients "
@@ -394,6 +407,12 @@ def find_bundle(given: str | None) -> Bundle:
     if found:
         raise UserError(
             f"found several cells: {format_list(sorted(found))}. Nothing was changed. Choose one with --bundle DIR."
+        )
+    if secret_variable() is not None:
+        raise UserError(
+            "this command is for a cell from `synod init`, and no such directory is here. Nothing was changed. A cell "
+            "that uses --join does not need it: its machines issue their own certificates, which never expire. To "
+            "replace them, rotate the secret; see `synod secret --help`."
         )
     raise UserError(
         "no cell's CA was found in this directory. Nothing was changed. Go to where you ran `synod init`, or pass "

@@ -24,7 +24,7 @@ from synod.certs import (
     unpacked,
     write_file,
 )
-from synod.client import Credentials, credentials_file, credentials_in
+from synod.client import Credentials, credentials_file, credentials_in, secret_variable
 
 from ._data_dir import CONFIG as NAME
 from ._data_dir import ETC, USER
@@ -70,6 +70,11 @@ def _default_paths() -> list[str]:
     """
     login = credentials_file()
     used = [str(path) for path in (CONFIG, login) if path is not None and path.exists()]
+    if not used and secret_variable() is not None:
+        raise UserError(
+            "a cell that uses --join has no certificates to check, because they never expire. To check the secret, run "
+            "`synod secret --describe`. To check a client.toml, specify that file."
+        )
     if not used:
         raise UserError(f"this machine has no {CONFIG} and no client.toml. Specify the files to check.")
     return used

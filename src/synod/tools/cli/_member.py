@@ -11,7 +11,7 @@ from typing import Any, Final
 import click
 
 from synod.base import NotApplied, OutcomeUnknown, UserError, host_of
-from synod.client import PORT_DEFAULT
+from synod.client import PORT_DEFAULT, find_credentials
 
 from ._interrupts import raise_on_signals
 from ._operator import Deadline, find_leader, find_member, known_addresses, operate
@@ -27,6 +27,9 @@ election may happen at the same time."""
 _http = option(
     "--http", metavar="HOST:PORT", about="the replica's HTTP address; defaults to the port after its peer port"
 )
+
+_MADE_BY_MACHINES: Final = frozenset({"member-add", "member-replace", "member-move"})
+"""The changes that end with a config for a replica, which a machine with `--join` would not use."""
 
 _bundle = option(
     "--bundle", metavar="DIR", about="the directory from `synod init`; write a file for `synod install` into it"
@@ -203,6 +206,11 @@ def change(hosts: str, action: str, document: dict[str, Any], timeout: float) ->
         RefusedByCell: the cell does not allow it; nothing was changed.
         OutcomeUnknown: the change may or may not have happened.
     """
+    if action in _MADE_BY_MACHINES and find_credentials(hosts).is_from_secret:
+        raise UserError(
+            "in a cell that uses --join, each machine takes its seat by itself. Nothing was changed. Start the new or "
+            "emptied machine with the secret, and with a --join list that names it."
+        )
     deadline = Deadline(timeout)
     for _ in range(LEADERS_ASKED_MAX):
         leader = find_leader(hosts, deadline)

@@ -32,6 +32,9 @@ COLUMNS: Final = (
     "last election",
 )
 
+NEVER_MS: Final = 253_402_300_799_000
+"""The end of the year 9999, which is the expiry date of a certificate that never expires."""
+
 NARROW: Final = ("version", "feature level", "staleness", "last election")
 """Columns that get lines of their own when the terminal is too narrow for the whole table."""
 
@@ -131,7 +134,9 @@ def table(rows: list[Row], width: int, *, bold: bool = False, now: float | None 
     if bold:
         lines[0] = f"\x1b[1m{lines[0]}\x1b[0m"
     ends = [row["tls"]["expires_ms"] for row in rows if row.get("tls")]
-    if ends:
+    if ends and min(ends) >= NEVER_MS:
+        lines.append("the certificates never expire")
+    elif ends:
         lines.append(f"the earliest certificate expires on {time.strftime('%Y-%m-%d', time.gmtime(min(ends) // 1000))}")
     lines += [row["reason"] for row in rows if "reason" in row]
     for member in silent_members(rows):

@@ -232,7 +232,7 @@ def missing_login_hint() -> str:
     except UserError:
         own = None
     if own is None or own.hosts is None or not own.has_tls:
-        return "set SYNOD_CONFIG to your client.toml"
+        return "set SYNOD_CONFIG to your client.toml, or SYNOD_SECRET to the cell's secret"
     return f"pass one of {own.hosts} with --cell, because your client config file {path} is for those addresses"
 
 

@@ -284,7 +284,8 @@ def _as_operator(hosts: str, timeout: float, work: Callable[[Cell], Awaitable[T]
     except NoAuth:
         raise RefusedByCell(
             "only an operator may do that. Nothing was changed. Set SYNOD_CONFIG to an operator's client.toml, "
-            "such as the one from `synod init`. A cell without TLS has no users."
+            "such as the one from `synod init`. For a cell that uses --join, set SYNOD_SECRET and unset "
+            "SYNOD_CONFIG. A cell without TLS has no users."
         ) from None
 
 
