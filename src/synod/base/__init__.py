@@ -7,7 +7,17 @@ from __future__ import annotations
 
 from ._address import Address, host_of, is_host, is_ip_address, is_loopback, parse_address, split_address
 from ._change import is_change
-from ._configuration import BY_CLOCK, CELL_ID_DIGITS, MOVE_LEVEL, VOTERS_MAX, Change, Configuration, Member, Role
+from ._configuration import (
+    BY_CLOCK,
+    CELL_ID_DIGITS,
+    MOVE_LEVEL,
+    NAMING_LEVEL,
+    VOTERS_MAX,
+    Change,
+    Configuration,
+    Member,
+    Role,
+)
 from ._core import is_compiled
 from ._errors import (
     AuthFailed,
@@ -96,6 +106,7 @@ __all__ = [
     "LOCK_MARK",
     "MILLISECOND",
     "MOVE_LEVEL",
+    "NAMING_LEVEL",
     "READ_LOCK_MARK",
     "REPLICA_ID_MAX",
     "SECOND",

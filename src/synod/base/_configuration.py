@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import hashlib
 import json
+from collections.abc import Mapping
 from dataclasses import dataclass, replace
 from typing import Final, Literal, get_args
 
@@ -34,6 +35,12 @@ MOVE_VERSION: Final = 2
 MOVE_LEVEL: Final = 2
 """Feature level from which on members may be moved. At this level, every member can read such a change."""
 
+NAMING_VERSION: Final = 3
+"""Version of a change that names the disks of members. Versions 0.1.0 and 0.2.0 do not know it."""
+
+NAMING_LEVEL: Final = 3
+"""Feature level from which on the leader names disks. At this level, every member can read such a change."""
+
 BY_CLOCK: Final = "clock"
 """Takes the place of the digest of a backup; see `Configuration.zxid_first`."""
 
@@ -50,8 +57,7 @@ class Member:
         address: `host:port` of its peer socket. It may change, and does not identify the replica.
         incarnation: rises when the replica is replaced after a lost disk, or joins again after it was removed.
         role: only a `voter` counts in quorums.
-        disk: for a promoted replica, the random number of its data directory: no other disk may vote in its place. 0
-            for a member of the first configuration, and for one that does not vote.
+        disk: the random number of its data directory: no other disk may take its place. 0 until the log names it.
     """
 
     id: ReplicaId
@@ -67,7 +73,7 @@ class Configuration:
 
     Args:
         members: sorted by id.
-        generation: number of changes since the first configuration, so that no two configurations are equal.
+        generation: number of changes since the first configuration, apart from those that only name disks.
         retired: sorted (id, incarnation) pairs of removed replicas; they can never join again.
         backup: for a cell that was restored from a backup, the digest of that state. So a replica that was restored
             from another backup, or from none, has another configuration. `BY_CLOCK` for a cell that started empty and
@@ -135,14 +141,17 @@ class Configuration:
             return member.incarnation > incarnation
         return dict(self.retired).get(id_, 0) >= incarnation
 
-    def votes(self, id_: ReplicaId, incarnation: int, disk: int) -> bool:
-        """Whether this incarnation of a replica, with this disk, counts in quorums."""
+    def votes(self, id_: ReplicaId, incarnation: int, disk: int, *, is_veteran: bool = True) -> bool:
+        """Whether this incarnation of a replica, with this disk, counts in quorums.
+
+        A voter whose disk is not named votes only with a *veteran*: a disk that has voted under version 0.1.0 or 0.2.0.
+        """
         member = self.member(id_)
         return (
             member is not None
             and member.role == "voter"
             and member.incarnation == incarnation
-            and member.disk in (0, disk)
+            and (member.disk == disk if member.disk else is_veteran)
         )
 
     # -- how it changes --------------------------------------------------------------------------------------
@@ -217,6 +226,17 @@ class Configuration:
         self._demand_free(address, id_)
         return self._changed(replace(member, address=address))
 
+    def named(self, disks: Mapping[ReplicaId, int]) -> Configuration:
+        """Name the disks of members that have none. The members and the generation stay the same.
+
+        Raises:
+            ConfigError: there is no such member, or its disk is named already.
+        """
+        for id_ in disks:
+            if self._known(id_).disk:
+                raise ConfigError(f"the disk of replica {id_} is named already")
+        return replace(self, members=tuple(replace(m, disk=disks.get(m.id, m.disk)) for m in self.members))
+
     def after(self, value: bytes) -> Configuration:
         """Apply a chosen change. Returns the new configuration, or this one if the change does not fit it.
 
@@ -224,19 +244,23 @@ class Configuration:
             ConfigError: a newer version of synod wrote the change, so this replica must stop.
         """
         change = Change.decode(value)
-        fits = change.replaces == self.digest() and self._is_step(change.configuration, moves=change.moves)
+        fits = change.replaces == self.digest() and self._is_step(change)
         return change.configuration if fits else self
 
-    def _is_step(self, new: Configuration, *, moves: bool) -> bool:
-        """Whether one of the five methods above leads from this configuration to the new one."""
+    def _is_step(self, change: Change) -> bool:
+        """Whether one of the six methods above leads from this configuration to the new one."""
+        new = change.configuration
         ids = sorted({member.id for member in (*self.members, *new.members)})
         differing = [id_ for id_ in ids if self.member(id_) != new.member(id_)]
+        if change.names:
+            unnamed = {member.id for member in self.members if not member.disk}
+            return bool(differing) and self.named({m.id: m.disk for m in new.members if m.id in unnamed}) == new
         if len(differing) != 1:
             return False
         id_ = differing[0]
         before, after = self.member(id_), new.member(id_)
         try:
-            if moves:
+            if change.moves:
                 return after is not None and self.moved(id_, after.address) == new
             if after is None:
                 return self.removed(id_) == new
@@ -310,16 +334,18 @@ class Change:
         replaces: the digest of the previous configuration; if another one is in force, the change has no effect.
         id: 16 random bytes by which the replica that asked for the change recognizes it.
         moves: whether the change only moves a member to another address.
+        names: whether the change only names disks.
     """
 
     configuration: Configuration
     replaces: bytes
     id: bytes
     moves: bool = False
+    names: bool = False
 
     def encode(self) -> bytes:
         """Encode the change as the value of a slot."""
-        version = MOVE_VERSION if self.moves else CHANGE_VERSION
+        version = NAMING_VERSION if self.names else MOVE_VERSION if self.moves else CHANGE_VERSION
         return bytes((CHANGE_MARK, version)) + self.replaces + self.id + self.configuration.encode()
 
     @classmethod
@@ -329,8 +355,9 @@ class Change:
         Raises:
             ConfigError: the bytes are not a change, or a newer version wrote it.
         """
-        if not is_change(data) or data[1:2] not in (bytes((CHANGE_VERSION,)), bytes((MOVE_VERSION,))):
+        version = data[1] if is_change(data) and len(data) > 1 else 0
+        if version not in (CHANGE_VERSION, MOVE_VERSION, NAMING_VERSION):
             raise ConfigError("these bytes are not a membership change that this version supports")
         replaces, rest = data[2 : 2 + _DIGEST_BYTES], data[2 + _DIGEST_BYTES :]
-        moves = data[1] == MOVE_VERSION
-        return cls(Configuration.decode(rest[_CHANGE_ID_BYTES:]), replaces, rest[:_CHANGE_ID_BYTES], moves)
+        configuration = Configuration.decode(rest[_CHANGE_ID_BYTES:])
+        return cls(configuration, replaces, rest[:_CHANGE_ID_BYTES], version == MOVE_VERSION, version == NAMING_VERSION)

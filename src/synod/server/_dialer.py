@@ -26,7 +26,7 @@ logger = logging.getLogger("synod.server")
 DIAL_S: Final = 0.8
 """Time after which an unanswered connection attempt gets another one beside it. TCP's own retries come after 1, 3, 7, 15 and
 more seconds, which would delay the reconnection after a partition has healed. With `REDIAL_MAX_S` it is less than
-`first_wait_ms`, 1.5 s: an old copy of a disk is dialled before it votes."""
+`first_wait_ms`, 1.5 s: a wiped disk is dialled before it creates a cell."""
 
 DIALS_MAX: Final = 4
 """Number of times `DIAL_S` for which the first attempt may wait for its answer. On a busy satellite link that takes longer than
@@ -37,7 +37,7 @@ AWAY_S: Final = 5.0
 
 AWAY_CHECK_S: Final = 0.5
 """Time between two checks whether a peer with a higher id is connected. While it is not, each check asks which members it
-knows. A sole voter waits for `first_wait_ms`, 1.5 s, before it votes, which leaves time for two checks and a handshake."""
+knows. The creator of a cell waits for `first_wait_ms`, 1.5 s, which leaves time for two checks and a handshake."""
 
 RETRY_S: Final = 0.1
 ASK_S: Final = 0.6

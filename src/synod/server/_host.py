@@ -610,10 +610,10 @@ class Host:
         """The open main or bulk connection to a peer, or None."""
         return (self._bulks if bulk else self._mains).get(peer)
 
-    def disk_accepted(self, peer: int, changes: int) -> None:
+    def disk_accepted(self, peer: int) -> None:
         """Tell the core that a peer has checked the state of this disk and accepts it."""
         if not self._stopped:
-            self.inputs.disk_accepted(peer, changes, monotonic())
+            self.inputs.disk_accepted(peer, monotonic())
             self.poke()
 
     def refused(self, peer: int, *, departed: bool) -> None:

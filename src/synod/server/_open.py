@@ -67,6 +67,7 @@ def open_replica(
             "configuration": configuration,
             "incarnation": store.identity.incarnation,
             "disk": store.identity.disk,
+            "is_veteran": store.identity.is_veteran,
             "options": config.options,
             "boot": store.boot,
             "now": monotonic(),

@@ -15,7 +15,16 @@ from typing import Any, Final, Protocol, cast
 from synod._platform import detect_dead_peer
 from synod.base import RemoteProtocolError
 from synod.base import printable as without_controls
-from synod.core.replica import KIND_FIRST, CallAgain, Departed, Hello, Replica, RolledBackDisk, decode_message
+from synod.core.replica import (
+    KIND_FIRST,
+    Departed,
+    Hello,
+    Overtaken,
+    Replica,
+    RolledBackDisk,
+    WrongDisk,
+    decode_message,
+)
 
 from ._tls import HANDSHAKE
 
@@ -68,7 +77,7 @@ class PeerEvents(Protocol):
     def peer_refused(self, connection: PeerConnection, reason: str) -> None: ...
     def peer_lost(self, connection: PeerConnection) -> None: ...
     def disk_rolled_back(self, peer: int, reason: str) -> bool: ...
-    def disk_accepted(self, peer: int, changes: int) -> None: ...
+    def disk_accepted(self, peer: int) -> None: ...
     def refused(self, peer: int, *, departed: bool) -> None: ...
 
 
@@ -171,11 +180,12 @@ class PeerConnection:
                     )
                 else:
                     self._host.peer_message(self.peer, message)
-        except CallAgain:
+        except Overtaken:
             self.close()  # no fault
             return
         except RemoteProtocolError as fault:
-            self._host.peer_refused(self, f"{fault}{MAY_BE_LATE if isinstance(fault, RolledBackDisk) else ''}")
+            may_be_late = isinstance(fault, RolledBackDisk) and not isinstance(fault, WrongDisk)
+            self._host.peer_refused(self, f"{fault}{MAY_BE_LATE if may_be_late else ''}")
             self._refuse(fault)
             return
         if at < size:
@@ -198,7 +208,7 @@ class PeerConnection:
             raise RemoteProtocolError("a peer did not begin with a hello")
         if not self._host.disk_rolled_back(peer, printable(message[1:])):
             raise RemoteProtocolError(f"replica {peer} rejected a handshake that arrived late")
-        raise RemoteProtocolError(f"replica {peer} rejected this replica because this replica's disk was rolled back")
+        raise RemoteProtocolError(f"replica {peer} rejected this replica because its disk was wiped or rolled back")
 
     def _receive_hello(self, message: bytes) -> None:
         if self._dialled is not None and message[:1] == REFUSED:
@@ -220,7 +230,7 @@ class PeerConnection:
             self._send_hello(hello.id)
         if self._look:
             if self._dialled is not None:
-                self._host.disk_accepted(hello.id, hello.changes)
+                self._host.disk_accepted(hello.id)
             self.close_gently()
             return
         self.peer = hello.id

@@ -343,6 +343,7 @@ def start_of(
         "configuration": replica["configuration"].encode(),
         "incarnation": replica["incarnation"],
         "disk": replica["disk"],
+        "is_veteran": replica["is_veteran"],
         "options": json.dumps(dataclasses.asdict(replica["options"])),
         "boot": replica["boot"],
         "now": replica["now"],

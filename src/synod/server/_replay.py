@@ -168,6 +168,7 @@ class _Replay:
             configuration=configuration,
             incarnation=start["incarnation"],
             disk=start["disk"],
+            is_veteran=start["is_veteran"],
             options=ReplicaOptions(**{**options, "paxos": PaxosOptions(**options["paxos"])}),
             recovered=recovered,
             tree=tree,

@@ -8,7 +8,7 @@ from typing import Final
 
 from synod import __version__
 from synod.base import MILLISECOND, host_of, is_compiled
-from synod.core.replica import Replica
+from synod.core.replica import BLANK, Replica
 
 from ._host import Host
 from ._security import Security
@@ -51,6 +51,12 @@ STATUS: Final = (
     "uptime_ms",
     "election_timeout_ms",
     "peers",
+    "generation",
+    "first_members",
+    "origin",
+    "has_data",
+    "votes",
+    "refused",
 )
 """The keys in the document of `/status` and of the word `synd`."""
 
@@ -90,7 +96,7 @@ def host_status(host: Host) -> dict[str, object]:
         "compiled": is_compiled(),
         "io_uring": host.uses_io_uring,
         "readable": replica.can_read,
-        "abstaining": replica.paxos.abstaining,
+        "abstaining": replica.paxos.abstaining or not replica.admitted,
         "damage": host.damage,
         "voters": len(replica.configuration.voters),
         "members": len(replica.configuration.members),
@@ -155,6 +161,12 @@ def replica_status(replica: Replica) -> dict[str, object]:
         "supported_level": tree.supported_level,
         "snapshot_slot": replica.snapshot_slot,
         "peers": peer_status(replica),
+        "generation": replica.configuration.generation,
+        "first_members": [member.address for member in replica.first.members],
+        "origin": None if replica.origin.durable == BLANK else f"{replica.origin.durable:016x}",
+        "has_data": replica.has_data,
+        "votes": paxos.votes,
+        "refused": replica.origin.refusal,
     }
 
 
@@ -186,7 +198,7 @@ def why_not_ready(replica: Replica) -> str:
     if replica.outdated is not None:
         return replica.outdated
     if not replica.admitted:
-        return replica.voting.why_not()
+        return replica.origin.why_waiting()
     if not replica.voting.has_space:
         return "this replica is out of disk space"
     if replica.is_damaged:

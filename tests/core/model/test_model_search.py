@@ -10,10 +10,10 @@ from dataclasses import replace
 import pytest
 from model_scopes import SCOPES, WALKS
 from model_search import Search, shorten, walk, words
+from synod.core.replica._admission import Admission
 
 import synod.core.tree._state as state_module
 from synod.core.paxos import Paxos
-from synod.core.replica._admission import Admission
 from synod.core.replica._peers import Peers
 from synod.core.replica._snapshot_sender import SnapshotSender
 from synod.core.storage import Store

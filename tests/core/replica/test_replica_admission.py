@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 from replica_driven import CELL, FIRST, Driven, entries, hello
+from synod.core.replica._founding import FOUNDER, MET_ALL
 
 from synod.base import BALLOT_ZERO, SECOND, Ballot, Change, Entry, RemoteProtocolError
 from synod.core.paxos import (
@@ -21,7 +22,6 @@ from synod.core.paxos import (
     TakeOver,
 )
 from synod.core.replica import CallAgain, Met, ReplicaOptions, decode_message, encode_message
-from synod.core.replica._founding import FOUNDER, MET_ALL
 from synod.core.replica._voting import LATER_MEMBERS_TIMEOUTS
 
 NEW = Ballot(5, 2)

@@ -6,11 +6,11 @@ import struct
 
 import pytest
 from replica_driven import CELL, FIRST, Driven, batch, entries, hello
+from synod.core.replica._founding import MET_ALL
 
 from synod.base import SECOND, Ballot, Change, Entry, RemoteProtocolError
 from synod.core.paxos import Accepted, Heartbeat, Prepare, Probe, Slots
 from synod.core.replica import CallAgain, Hello, Overtaken, RolledBackDisk, decode_message, encode_message
-from synod.core.replica._founding import MET_ALL
 from synod.core.replica._messages import Met
 from synod.core.replica._peer_history import PeerHistory
 from synod.core.replica._peers import LATE_HELLOS_MAX

@@ -5,9 +5,9 @@ from __future__ import annotations
 import dataclasses
 
 import pytest
+from synod.core.replica._admission import Admission
 
 from synod.base import BALLOT_ZERO, DataDirError
-from synod.core.replica._admission import Admission
 from synod.core.storage import Store
 from synod.server._status import why_not_ready
 from synod.sim import Plan, World

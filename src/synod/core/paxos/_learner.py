@@ -49,7 +49,6 @@ class Learner:
         "_cache_bytes_max",
         "_leader_ballot",
         "_leader_mark",
-        "changed_at",
         "changes",
         "chosen_bytes",
         "configuration",
@@ -79,8 +78,6 @@ class Learner:
         self.chosen_bytes = 0
         self.configuration = configuration
         self.changes = 0
-        self.changed_at: Slot = applied if configuration.generation else 0
-        """The slot of the last membership change, or of the snapshot that includes that change."""
         self.unreadable: str | None = None
         """Why this replica must stop at the last chosen slot, regardless of which replica leads."""
         while self.mark < durable.chosen_mark and self.mark + 1 in acceptor.entries:
@@ -128,7 +125,6 @@ class Learner:
                 self.unreadable = f"it cannot read slot {entry.slot} of the log: {unknown}"
                 return False
             self.changes += 1
-            self.changed_at = entry.slot
         return True
 
     def declare(self, mark: Slot) -> None:
@@ -167,8 +163,6 @@ class Learner:
     def installed(self, slot: Slot, configuration: Configuration) -> None:
         """Skip to `slot` after a snapshot with this membership was installed. The log continues after that slot."""
         if slot > self.mark:
-            if configuration.generation != self.configuration.generation:
-                self.changed_at = slot
             self.configuration = configuration
             self.changes += 1
         self.log_start = max(self.log_start, slot)

@@ -125,7 +125,7 @@ class Paxos:
         rng: the source of randomness for timeouts and request ids.
         incarnation: how many replicas have used this id, including this one. Each incarnation is a different voter.
         disk: the number that identifies this replica's disk; see `Member`.
-        await_disk_check: whether a replica that becomes a voter only learns until the host calls `only_learn(False)`.
+        is_veteran: whether this disk votes while the configuration names no disk for it; see `Configuration.votes`.
 
     Invariant: at most one of `_candidacy` and `_leader_state` is set, and its ballot is the promised one.
     Invariant: a leader proposes only in slots past those that it knows to be chosen.
@@ -135,19 +135,18 @@ class Paxos:
     __slots__ = (
         "_abstained_at",
         "_acceptor",
-        "_await_disk_check",
         "_ballot_timeout_factor",
         "_ballots_promised",
         "_barrier",
         "_candidacy",
         "_catch_up",
         "_changes",
-        "_changes_of",
         "_chunks_asked",
         "_connected",
         "_disk",
         "_election",
         "_incarnation",
+        "_is_veteran",
         "_leader_state",
         "_learner",
         "_lost_upto",
@@ -157,9 +156,7 @@ class Paxos:
         "_out",
         "_promised_before",
         "_read_requests",
-        "_remembers_promises",
         "_undecidable",
-        "_unproven",
         "_votes",
         "_woken_late",
         "abstaining",
@@ -182,14 +179,14 @@ class Paxos:
         now: Micros,
         incarnation: int = 1,
         disk: int = 0,
-        await_disk_check: bool = False,
+        is_veteran: bool = True,
     ) -> None:
         self.me = me
         self._incarnation = incarnation
         self._disk = disk
+        self._is_veteran = is_veteran
         self.options = options
         self.abstaining = False
-        self._remembers_promises = True
         self._only_learns = False
         self.is_saturated = False
         """Backpressure: the host's apply backlog is full, so this replica accepts, fetches and proposes nothing more.
@@ -197,7 +194,6 @@ class Paxos:
         self.lags = False
         """Whether the host is behind in applying. As a leader this replica would serve late, so it lets others run
         first."""
-        self._await_disk_check = await_disk_check
         self._abstained_at = now
         self._lost_upto = durable.lost_upto
         self._undecidable: tuple[Slot, list[ReplicaId]] | None = None
@@ -207,7 +203,6 @@ class Paxos:
         self._out = PaxosReady()
         self._connected: dict[ReplicaId, None] = {}
         self._barrier = WriteBarrier()
-        self._changes_of: dict[ReplicaId, int] = {}
         self._marks_probed: dict[ReplicaId, Slot] = {}  # each peer's chosen mark in its last ProbeAnswer
         self._acceptor = Acceptor(durable, applied)
         self._learner = Learner(self._acceptor, durable, applied, configuration, options.cache_bytes_max)
@@ -228,24 +223,9 @@ class Paxos:
         configuration = self._learner.configuration
         self._changes = self._learner.changes
         self.voters = configuration.voters
-        self._find_unproven_voters()
-        self._votes = configuration.votes(self.me, self._incarnation, self._disk)
-
-    def _find_unproven_voters(self) -> None:
-        """Find the promoted voters that may not know of their promotion, because their Hello reported fewer changes."""
-        configuration = self._learner.configuration
-        self._unproven = frozenset(
-            member.id
-            for member in configuration.members
-            if member.role == "voter" and member.disk and self._changes_of.get(member.id, 0) < configuration.generation
-        )
+        self._votes = configuration.votes(self.me, self._incarnation, self._disk, is_veteran=self._is_veteran)
 
     # -- inputs: connections and messages ------------------------------------------------------------------
-
-    def note_peer_generation(self, peer: ReplicaId, changes: int) -> None:
-        """Record how many chosen membership changes a peer reported in its Hello. Call this before `connected`."""
-        self._changes_of[peer] = changes
-        self._find_unproven_voters()
 
     def connected(self, peer: ReplicaId, now: Micros) -> None:
         """Handle a new connection to a peer. Messages arrive in order, and those of an earlier connection are lost."""
@@ -358,6 +338,24 @@ class Paxos:
         """Record that the disk is not stalled: it finished another sync, such as for a snapshot or a new segment."""
         self._barrier.disk_worked(now)
 
+    def create(self, value: bytes, now: Micros) -> None:
+        """Create the cell: write its first slot as chosen, without a vote. No peer may connect before it is durable.
+
+        The ballot has round 0, which no election uses.
+        """
+        self._now = now
+        invariant(self._acceptor.promised == BALLOT_ZERO and not self._connected, "only a blank disk creates a cell")
+        entry = new_entry(self._learner.mark + 1, Ballot(0, self.me), value)
+        self._acceptor.promise(entry.ballot)
+        self._acceptor.accept(entry)
+        self._barrier.put(entry)
+        self._learner.fetched(
+            entry.slot
+        )  # the mark is in the same write, since no peer could supply it after a restart
+        self._reconfigure()
+        self._election.forget_leader(now, 1)
+        self.check()
+
     def propose(self, value: bytes, now: Micros) -> Slot:
         """Propose a value for the next slot, and return the slot. Requires `can_propose`."""
         self._now = now
@@ -397,14 +395,12 @@ class Paxos:
             self._leader_state.handing_over_until = now + HAND_OVER_TIMEOUTS_MAX * self.options.election_timeout
             self._leader_state.transfer_target = to
 
-    def abstain(self, abstaining: bool, now: Micros, why: str = "out of disk space", *, remembers: bool = True) -> None:
+    def abstain(self, abstaining: bool, now: Micros, why: str = "out of disk space") -> None:
         """Stop or resume voting. An abstaining replica promises and accepts nothing, because it cannot write.
 
-        `why` is the reason to log. `remembers` is whether this replica still knows all its promises, in which case its
-        responses still confirm reads.
+        It still knows all its promises, so its responses confirm reads. `why` is the reason to log.
         """
         self._now = now
-        self._remembers_promises = remembers
         self._abstained_at = now
         if abstaining == self.abstaining:
             return
@@ -445,7 +441,7 @@ class Paxos:
         self._barrier.drop(slot)
         self._learner.installed(slot, configuration)
         self._catch_up.asked = None
-        self._reconfigure(historical=True)
+        self._reconfigure()
         if self._candidacy is not None:
             self._advance_phase_one()
         elif self._election.leader is not None:
@@ -751,10 +747,6 @@ class Paxos:
         progress = leader.progress[peer]
         progress.answered(message, self._now)
         progress.done(message.mark, self._learner.mark)
-        if peer in self._unproven and message.mark < self._learner.changed_at:
-            # Its disk may have been rolled back to a time when it was a learner. Its votes count only after it has
-            # learned of its promotion, and other replicas have checked its disk.
-            return
         progress.accepted(message.slot)
         progress.restart_resend_timer(self._now, 2 * self.options.heartbeat)
         self._count_acceptance(leader, peer, message.slot)
@@ -920,7 +912,7 @@ class Paxos:
     def _on_fetched_durable(self, slot: Slot) -> None:
         """Learn the fetched entries, which are durable now, and fetch more if any are still missing."""
         self._learner.fetched(slot)
-        self._reconfigure(historical=True)
+        self._reconfigure()
         if self._leader_state is not None:
             self._leader_state.settle(self._learner.mark)
         elif self._candidacy is not None:
@@ -938,13 +930,11 @@ class Paxos:
 
     # -- members -------------------------------------------------------------------------------------------
 
-    def _reconfigure(self, *, historical: bool = False) -> None:
+    def _reconfigure(self) -> None:
         """Switch to the new membership if a change was chosen. The new voters decide the slots after the change.
 
         Promises from the old voters do not cover those slots. So a leader or candidate immediately starts a higher
         ballot with the new voters. Ref: Lamport 2001 s3 (the membership is part of the state, with alpha = 1).
-
-        `historical` means that the change was fetched or came with a snapshot, so it may be old.
         """
         if self._changes == self._learner.changes:
             return
@@ -952,11 +942,7 @@ class Paxos:
         if leader is not None:
             # Removed replicas get the mark too. This message is their only chance to learn of their removal.
             leader.send_mark(self._learner.mark, self._out)
-        voted = self._votes
         self._load_members()
-        if self._await_disk_check and self._votes and (not voted or historical):
-            # The disk may have been rolled back to a time when this replica was not a voter, or the voters differed.
-            self._only_learns = True
         if not self.abstaining:
             self._barrier.mark_dirty()  # persist the mark: after a restart, no replica may be left to send it
         if leader is None and candidacy is None:
@@ -1339,13 +1325,7 @@ class Paxos:
 
     def _can_confirm_reads(self) -> bool:
         """Whether this replica knows all its promises, so that its responses can confirm reads."""
-        return (
-            self._votes
-            and self._remembers_promises
-            and not self._only_learns
-            and not self.repairing
-            and not self._acceptor.unknown
-        )
+        return self._votes and not self._only_learns and not self.repairing and not self._acceptor.unknown
 
     # -- invariants ----------------------------------------------------------------------------------------
 

@@ -18,13 +18,17 @@ from ._liveness import SessionDeadlines
 from ._login import USERS, digest_identity, proved, token_hash, user_record
 from ._member_change import ChangeStatus, Lagging
 from ._messages import (
+    BLANK,
     KIND_FIRST,
     PEER_PROTOCOL_VERSION,
+    VETERANS,
     ChangeAsk,
     DigestAsk,
     DigestReport,
     Forward,
     Hello,
+    Invite,
+    Joined,
     Met,
     ReplicaMessage,
     SessionHeartbeat,
@@ -36,19 +40,20 @@ from ._messages import (
 )
 from ._options import GROUP_BYTES_MAX, ReadMode, ReplicaOptions
 from ._own_disk import Recovered
-from ._peer_history import CallAgain, Departed, Overtaken, RolledBackDisk
+from ._peer_history import Departed, Overtaken, RolledBackDisk, WrongDisk
 from ._ready import DiskWrite, Ready, SnapshotInstall, SnapshotRead, SnapshotWrite, TransferRead, TransferWrite
 from ._replica import Replica
 from ._session_heartbeats import SessionHeartbeats
 
 __all__ = [
+    "BLANK",
     "GROUP_BYTES_MAX",
     "JUMP_MS",
     "KIND_FIRST",
     "PEER_PROTOCOL_VERSION",
     "USERS",
+    "VETERANS",
     "Backup",
-    "CallAgain",
     "CellClock",
     "ChangeAsk",
     "ChangeStatus",
@@ -59,6 +64,8 @@ __all__ = [
     "DiskWrite",
     "Forward",
     "Hello",
+    "Invite",
+    "Joined",
     "Lagging",
     "LogRead",
     "Met",
@@ -85,6 +92,7 @@ __all__ = [
     "TransferWrite",
     "Tree",
     "UnknownCommand",
+    "WrongDisk",
     "decode_message",
     "digest_identity",
     "encode_message",

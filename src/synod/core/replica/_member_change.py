@@ -5,13 +5,12 @@ from __future__ import annotations
 from collections.abc import Iterable
 from typing import Final, Literal
 
-from synod.base import MOVE_LEVEL, Change, ConfigError, Configuration, Member, Micros, Slot
+from synod.base import MOVE_LEVEL, NAMING_LEVEL, Change, ConfigError, Configuration, Member, Micros, Slot
 from synod.core.paxos import Paxos, Probe, is_quorum
 from synod.core.paxos import encode as encode_paxos
 
-from ._admission import listed
-from ._founding import UNKNOWN
-from ._peers import Peers
+from ._origin import NAMING_ID
+from ._peers import Peers, listed
 from ._ready import Ready
 
 CHANGES_REMEMBERED: Final = 16
@@ -30,20 +29,19 @@ class MemberChange:
 
     Args:
         configuration: the encoded members of this replica's initial state.
-        disk: the random number that identifies this replica's disk.
         timeout: how long a change waits for a replica that has fallen behind since the change was requested.
     """
 
-    def __init__(self, peers: Peers, paxos: Paxos, configuration: bytes, *, disk: int, timeout: Micros) -> None:
+    def __init__(self, peers: Peers, paxos: Paxos, configuration: bytes, *, timeout: Micros) -> None:
         self._peers = peers
         self._paxos = paxos
-        self._disk = disk
         self._timeout = timeout
         self.wanted: Change | None = None
         """The change that waits to be proposed. It is given up when this replica leads no longer."""
         self._wanted_until: Micros = 0
         self._asked_for: Change | None = None
         self._proposed: Slot = 0  # where the change that was asked for last was proposed, if it was
+        self._naming: Slot = 0  # where disks were last proposed to be named
         self._unseen: Change | None = None  # the last change asked for before, whose slot a snapshot has passed
         self._made: dict[bytes, Slot] = {}  # by the ids of changes
         self._configuration = configuration  # of the state that is applied here
@@ -70,6 +68,8 @@ class MemberChange:
             raise ConfigError(
                 f"replica {self._peers.me} is not the leader. Send the request to replica {self._paxos.leader}"
             )
+        if (self.wanted is not None and self.wanted.names) or self._naming > self._paxos.chosen_mark:
+            raise Lagging("the cell is recording the disk of a member. Try again")
         reason = self._why_not(change, level)
         if reason is not None:
             raise ConfigError(reason)
@@ -82,6 +82,19 @@ class MemberChange:
         self._wanted_until = now + self._timeout
         self._proposed = 0
 
+    def name_disks(self, level: int, now: Micros) -> None:
+        """Have the log name the disks of new members, and after an upgrade those of the veterans. Only the leader does."""
+        peers, paxos = self._peers, self._paxos
+        is_busy = self.wanted is not None or max(self._proposed, self._naming) > paxos.chosen_mark
+        if level < NAMING_LEVEL or is_busy or not paxos.serving or paxos.configuration is not peers.configuration:
+            return
+        known = peers.configuration
+        disks = {**peers.unnamed, peers.me: peers.disk}
+        disks = {member.id: disks[member.id] for member in known.members if not member.disk and disks.get(member.id)}
+        if disks and self.no_quorum(known) is None and self._needs_damaged(known) is None:
+            self.wanted = Change(known.named(disks), known.digest(), NAMING_ID, names=True)
+            self._wanted_until = now + self._timeout
+
     def abandon(self) -> None:
         """Drop the change that waits to be proposed, because this replica no longer leads."""
         self.wanted = None
@@ -92,7 +105,7 @@ class MemberChange:
         return (
             known is not None
             and known.id == change.id
-            and (self.wanted is not None or self._proposed > self._paxos.chosen_mark)
+            and (self.wanted is known or self._proposed > self._paxos.chosen_mark)
         )
 
     def is_made(self, change: Change) -> bool:
@@ -169,7 +182,11 @@ class MemberChange:
             return
         reason = self._too_early(change.configuration, self._paxos.chosen_mark)
         if reason is None:
-            self._proposed = self._paxos.propose(change.encode(), now)
+            slot = self._paxos.propose(change.encode(), now)
+            if change.names:
+                self._naming = slot
+            else:
+                self._proposed = slot
             self.wanted = None
         elif now >= self._wanted_until:
             out.note("members", f"abandoned a membership change: {reason}")
@@ -182,6 +199,8 @@ class MemberChange:
         paxos, peers, new = self._paxos, self._peers, change.configuration
         if self.wanted is not None or self._proposed > paxos.chosen_mark:
             return "another membership change is in progress. Wait until it is done"
+        if change.names:
+            return "only the leader names disks"
         if change.moves and level < MOVE_LEVEL:
             return (
                 f"moving a member requires feature level {MOVE_LEVEL}, but the cell runs at feature level {level}. "
@@ -190,7 +209,7 @@ class MemberChange:
         after = peers.configuration.after(change.encode())
         if after is peers.configuration or after != new:
             return "the members have changed since this request was made. Check `synod member list`, and try again"
-        if not new.votes(peers.me, peers.incarnation, self._disk):
+        if not new.votes(peers.me, peers.incarnation, peers.disk):
             return f"replica {peers.me} is the leader. Transfer leadership before you remove or replace it"
         for member in new.members:
             old = peers.configuration.member(member.id)
@@ -212,7 +231,7 @@ class MemberChange:
         hello = peers.hellos[member.id]
         if not peers.counts(member.id) or hello.disk != member.disk:
             return f"replica {member.id} is running on a different disk than the one being promoted"
-        if hello.founding == UNKNOWN:
+        if hello.is_first_release:
             return (
                 f"replica {member.id} runs version 0.1.0, whose learners do not report whether their disk works. "
                 "Upgrade it, and then promote it"

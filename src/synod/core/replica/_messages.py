@@ -3,7 +3,8 @@
 | message             | from   | to     | when                                    | must be durable first          |
 |---------------------|--------|--------|-----------------------------------------|--------------------------------|
 | Hello               | both   | both   | first on every connection               | boot count, promise, last slot |
-| Met                 | voter  | peers  | its `Hello.founding` flags changed      | see `_founding`                |
+| Invite              | creator | voters | all initial voters are connected       | nothing                        |
+| Joined              | any    | peers  | its blank disk has taken an origin      | the origin                     |
 | Forward             | origin | leader | clients wrote, or the leader changed    | nothing                        |
 | SessionHeartbeat    | origin | leader | sessions were active, or pings wait     | nothing                        |
 | SessionHeartbeatAck | leader | origin | a quorum confirmed the leadership       | nothing                        |
@@ -32,6 +33,12 @@ PEER_PROTOCOL_VERSION: Final = 1
 KIND_FIRST: Final = 64
 """Kinds from here on belong to this package; lower kinds belong to Paxos."""
 
+BLANK: Final = 0
+"""The origin of a disk that belongs to no cell yet: see `_origin`."""
+
+VETERANS: Final = 1 << 63
+"""The origin of a cell that version 0.1.0 or 0.2.0 created. No disk has this number."""
+
 
 @dataclass(frozen=True, slots=True)
 class Hello:
@@ -50,10 +57,13 @@ class Hello:
         chosen: the last slot that the sender knows to be chosen. The sender may not have that slot itself.
         client: the `host:port` on which the sender serves clients; empty if unknown.
         http: the `host:port` of the sender's HTTP server; empty if unknown.
-        founding: the sender's bootstrap flags (see `_founding`); -1 from version 0.1.0, which lacks the field.
-        changes_chosen: the number of membership changes that the sender knows to be chosen, which may include its own
-            promotion.
+        founding: flags that only version 0.2.0 uses. Later versions send 0; -1 from version 0.1.0, which lacks the field.
+        changes_chosen: the number of membership changes that the sender knows to be chosen, which only version 0.2.0
+            uses.
         to: the intended recipient; 0 if unspecified.
+        knows_origins: whether the hello has the next two fields. Versions 0.1.0 and 0.2.0 lack them.
+        origin: the durable origin of the sender's disk: see `_origin`.
+        is_veteran: whether version 0.1.0 or 0.2.0 formatted the sender's disk: see `Configuration.votes`.
     """
 
     oldest: int
@@ -75,6 +85,14 @@ class Hello:
     founding: int = -1
     changes_chosen: int = 0
     to: ReplicaId = 0
+    knows_origins: bool = False
+    origin: int = VETERANS
+    is_veteran: bool = True
+
+    @property
+    def is_first_release(self) -> bool:
+        """Whether the sender runs version 0.1.0."""
+        return self.founding < 0
 
 
 @dataclass(init=False, slots=True)
@@ -148,14 +166,28 @@ class SnapshotChunk:
 
 
 @dataclass(frozen=True, slots=True)
+class Invite:
+    """The creator's request that a blank disk take the number of the creator's disk as its origin."""
+
+
+@dataclass(frozen=True, slots=True)
+class Joined:
+    """An update of the sender's `Hello.origin`. Sent only to peers whose own hello has that field."""
+
+    origin: int
+
+
+@dataclass(frozen=True, slots=True)
 class Met:
-    """An update of the sender's `Hello.founding` flags. Sent only to peers whose own hello has that field."""
+    """An update of `Hello.founding`, which version 0.2.0 sends and this version ignores."""
 
     founding: int
 
 
 ReplicaMessage = (
     Hello
+    | Invite
+    | Joined
     | Met
     | Forward
     | SessionHeartbeat
@@ -172,6 +204,8 @@ _HELLO_CHOSEN: Final = struct.Struct(">Q")
 """The addresses follow it, each behind a byte with its length."""
 _HELLO_MET: Final = struct.Struct(">BI")
 """A byte with `to` follows it."""
+_HELLO_ORIGIN: Final = struct.Struct(">Q?")
+_JOINED: Final = struct.Struct(">BQ")
 
 ADDRESS_BYTES_MAX: Final = 255
 _FORWARD: Final = struct.Struct(">BI")
@@ -191,6 +225,8 @@ _KIND_CHUNK: Final = 70
 _KIND_DIGEST_ASK: Final = 71
 _KIND_MET: Final = 72
 _KIND_CHANGE_ASK: Final = 73
+_KIND_INVITE: Final = 74
+_KIND_JOINED: Final = 75
 
 
 def encode_message(message: ReplicaMessage) -> bytes:
@@ -216,6 +252,10 @@ def encode_message(message: ReplicaMessage) -> bytes:
             return bytes((_KIND_DIGEST_ASK,))
         case ChangeAsk(change):
             return _FORWARD.pack(_KIND_CHANGE_ASK, len(change)) + change
+        case Invite():
+            return bytes((_KIND_INVITE,))
+        case Joined(origin):
+            return _JOINED.pack(_KIND_JOINED, origin)
         case Met(founding):
             return bytes((_KIND_MET, founding))
         case SnapshotAsk(slot, offset):
@@ -242,9 +282,10 @@ def encode_message(message: ReplicaMessage) -> bytes:
             )
             addresses = map(_encode_address, (message.client, message.http))
             head += _HELLO_CHOSEN.pack(message.chosen) + b"".join(addresses)
-            if message.founding < 0:
+            if message.is_first_release:
                 return head
-            return head + _HELLO_MET.pack(message.founding, message.changes_chosen) + bytes((message.to,))
+            head += _HELLO_MET.pack(message.founding, message.changes_chosen) + bytes((message.to,))
+            return head + _HELLO_ORIGIN.pack(message.origin, message.is_veteran) if message.knows_origins else head
 
 
 def decode_message(data: bytes) -> ReplicaMessage:
@@ -280,6 +321,12 @@ def _decode(data: bytes) -> ReplicaMessage:
         if len(data) != _FORWARD.size + _FORWARD.unpack_from(data)[1]:
             raise RemoteProtocolError("a membership change request has the wrong length")
         return ChangeAsk(data[_FORWARD.size :])
+    if kind == _KIND_INVITE:
+        if len(data) != 1:
+            raise RemoteProtocolError("an invitation has trailing bytes")
+        return Invite()
+    if kind == _KIND_JOINED:
+        return Joined(_JOINED.unpack(data)[1])
     if kind == _KIND_MET:
         if len(data) != 2:
             raise RemoteProtocolError("a peer's bootstrap status must be one byte")
@@ -318,7 +365,11 @@ def _decode_hello(data: bytes) -> Hello:
         return hello
     founding, changes_chosen = _HELLO_MET.unpack_from(data, at)
     at += _HELLO_MET.size
-    return replace(hello, founding=founding, changes_chosen=changes_chosen, to=data[at] if at < len(data) else 0)
+    hello = replace(hello, founding=founding, changes_chosen=changes_chosen, to=data[at] if at < len(data) else 0)
+    if at + 1 >= len(data):
+        return hello  # of 0.2.0
+    origin, is_veteran = _HELLO_ORIGIN.unpack_from(data, at + 1)
+    return replace(hello, knows_origins=True, origin=origin, is_veteran=is_veteran)
 
 
 def _encode_address(address: str) -> bytes:

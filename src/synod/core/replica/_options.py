@@ -42,8 +42,7 @@ class ReplicaOptions:
         transfer_chunk_bytes: maximum bytes of a snapshot in one message to a peer. Work on larger ones delays other
             processes of the machine.
         stale_max: maximum age of a state that is read without a leader: permissions may have changed since.
-        first_wait: how long an initial voter whose disk holds nothing waits for a call of later members, which its cell
-            may have. Unless it is 0, an only voter with data waits as long, and at least an election timeout.
+        first_wait: how long the creator of a cell waits for a call of later members, in case the cell exists and has grown.
         login_required: whether the requests of a client without a certificate or a user's token are refused.
         reconfig: whether clients may change the members, as ZooKeeper's do by `reconfig`.
         client_address: `host:port` where it serves clients, for the commands that ask its peers for all members.

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from typing import Final
 
-from synod.base import BALLOT_ZERO, Ballot, Configuration, Micros, RemoteProtocolError, ReplicaId, Slot
+from synod.base import NAMING_LEVEL, Ballot, Configuration, Micros, RemoteProtocolError, ReplicaId, Slot
 from synod.core.tree import Tree
 
 from ._feature_levels import level_refusal
-from ._founding import UNKNOWN
-from ._messages import Hello, decode_message
-from ._peer_history import Departed, Overtaken, PeerHistory, RolledBackDisk
+from ._messages import BLANK, VETERANS, Hello, decode_message
+from ._peer_history import Departed, Overtaken, PeerHistory, RolledBackDisk, WrongDisk
 from ._ready import Ready
 
 LATE_HELLOS_MAX: Final = 2
@@ -35,6 +35,8 @@ class Peers:
         first: the cell's initial configuration.
         configuration: the current configuration.
         history: what the peers have reported about their disks.
+        disk: the random number that identifies this replica's disk.
+        is_veteran: whether version 0.1.0 or 0.2.0 formatted that disk.
     """
 
     def __init__(
@@ -45,19 +47,27 @@ class Peers:
         configuration: Configuration,
         history: PeerHistory,
         now: Micros = 0,
+        *,
+        disk: int = 0,
+        is_veteran: bool = False,
     ) -> None:
         self.me = me
+        self.disk = disk
+        self.is_veteran = is_veteran
         self.incarnation = incarnation
         self.first = first
         self.configuration = configuration
         self.history = history
         self.connected: dict[ReplicaId, None] = {}
+        """The peers that have a main connection, and the same origin as this replica."""
+        self.unnamed: dict[ReplicaId, int] = {}
+        """The disks of the connected members that the log has yet to name."""
         self.hellos: dict[ReplicaId, Hello] = {}
         """The latest accepted hello of each peer, which may be gone."""
         self.heard: dict[ReplicaId, Heard] = {}
         """Peers that have sent a message to this process, and so accepted it."""
         self._late_hellos: dict[ReplicaId, int] = {}  # in a row, by peer
-        self._counts: dict[ReplicaId, bool] = {}  # answers of `counts` under this configuration
+        self._counted: dict[ReplicaId, None] = {}  # see `counts`
         self._releases: dict[ReplicaId, None] = {}  # members that refuse this replica because it has left
         self.is_released = False
         """Whether enough members have refused this replica because it has left. It ends then."""
@@ -69,19 +79,11 @@ class Peers:
 
     # -- hellos ------------------------------------------------------------------------------------------
 
-    def check_hello(self, data: bytes, tree: Tree, mark: Slot, *, main: bool, has_data: bool) -> Hello:
-        """Read a peer's hello, and decide whether to talk to it.
-
-        Args:
-            data: the message.
-            tree: the state.
-            mark: what the disk of this replica knows to be chosen.
-            main: whether it came on the peer's main connection.
-            has_data: whether this replica has promised or accepted anything.
+    def read_hello(self, data: bytes) -> Hello:
+        """Decode a peer's hello.
 
         Raises:
-            RemoteProtocolError: the peer is refused; the text says why.
-            RolledBackDisk: the peer is refused, and must be told why: it has not seen what its disk has lost.
+            RemoteProtocolError: it is malformed, or its sender has another first configuration.
         """
         hello = decode_message(data)
         first = self.first
@@ -98,10 +100,37 @@ class Peers:
                 "addresses, or it was not restored from the same backup as this replica "
                 f"({first.backup or 'none here'})"
             )
+        return hello
+
+    def check_hello(self, hello: Hello, tree: Tree, mark: Slot, *, main: bool, origin: int) -> None:
+        """Decide whether to talk to a peer.
+
+        Args:
+            hello: of the peer.
+            tree: the state.
+            mark: what the disk of this replica knows to be chosen.
+            main: whether it came on the peer's main connection.
+            origin: of this replica's disk.
+
+        Raises:
+            RemoteProtocolError: the peer is refused; the text says why.
+            RolledBackDisk: the peer is refused, and must be told why: it cannot know that its disk has lost votes.
+        """
+        if BLANK != origin != hello.origin != BLANK:
+            raise RemoteProtocolError(
+                f"replica {hello.id} belongs to another cell that was created from the same configs, or it runs an "
+                "older version of synod than the one that created the cell. Upgrade it if necessary, and add it with "
+                f"`synod member replace {hello.id}` on the cell that has your data"
+            )
+        if hello.id != self.me and self._has_wrong_disk(hello, is_old_cell=origin == VETERANS):
+            raise WrongDisk(
+                f"replica {hello.id} has another disk than it had: its disk was wiped or replaced, and it must not "
+                "vote until it is re-admitted"
+            )
         reason = (
             self._why_no_member(hello, mark)
             or self._why_misdirected(hello)
-            or self._why_rolled_back(hello, tree, main=main, has_data=has_data)
+            or self._why_rolled_back(hello, tree, main=main)
             or level_refusal(hello, tree.feature_level, tree.supported_level)
         )
         if reason is not None:
@@ -110,7 +139,15 @@ class Peers:
             is_for_another = hello.to != self.me and self.configuration.member(hello.to) is not None
             raise (Departed if left and not is_for_another else RemoteProtocolError)(reason)
         self._late_hellos.pop(hello.id, None)
-        return hello
+
+    def _has_wrong_disk(self, hello: Hello, *, is_old_cell: bool = False) -> bool:
+        """Whether the member in a hello has another disk: the one that the log names, or else its veteran."""
+        member = self.configuration.member(hello.id)
+        if member is None or member.incarnation != hello.incarnation:
+            return False
+        if member.disk:
+            return member.disk != hello.disk
+        return is_old_cell and member.role == "voter" and not hello.is_veteran
 
     def _why_no_member(self, hello: Hello, mark: Slot) -> str | None:
         """Why the sender of a hello must be refused, as far as the members known here tell."""
@@ -127,13 +164,8 @@ class Peers:
                 f"replica {id_} connected as incarnation {hello.incarnation}, but was replaced by incarnation "
                 f"{member.incarnation} on another disk"
             )
-        if known.holds(id_, hello.incarnation):
-            if member is not None and member.disk not in (0, hello.disk):
-                return (
-                    f"replica {id_} has another disk than the one that was promoted. Its disk was wiped or replaced, "
-                    f"so it must not vote. Add it back with `synod member replace {id_}`"
-                )
-        elif hello.changes <= known.generation and known.holds(self.me, self.incarnation):
+        is_member = known.holds(id_, hello.incarnation)
+        if not is_member and hello.changes <= known.generation and known.holds(self.me, self.incarnation):
             return f"replica {id_} is not a member of this cell yet. Add it with `synod member add {id_} ADDRESS`"
         return None  # a member, or a peer that knows later members than this replica does
 
@@ -150,7 +182,7 @@ class Peers:
             "addresses in `synod member list`"
         )
 
-    def _why_rolled_back(self, hello: Hello, tree: Tree, *, main: bool, has_data: bool) -> str | None:
+    def _why_rolled_back(self, hello: Hello, tree: Tree, *, main: bool) -> str | None:
         """Why a peer's disk has lost something, or may have.
 
         Raises:
@@ -159,49 +191,22 @@ class Peers:
                 been sent before that one showed more. The first few of version 0.1.0 are no proof, and it calls again.
         """
         met = self.hellos.get(hello.id)
-        member = self.configuration.member(hello.id)
-        is_promoted = member is not None and member.disk == hello.disk != 0 and member.incarnation == hello.incarnation
-        is_older = is_promoted and self.history.disk_of(hello.id) not in (0, None, hello.disk)
-        is_voter = member is not None and member.role == "voter" and member.incarnation >= hello.incarnation
-        may_be_promoted = hello.changes > self.configuration.generation and not is_voter
-        if main and (is_older or may_be_promoted):
-            # The history is of a disk that was formatted again before the promotion. Or the promotion is not known here
-            # yet: then a replica that was promoted with another disk does not vote.
-            self.history.meets_anew(hello)
         known = hello.id in self.connected and met is not None and (met.boot, met.disk) == (hello.boot, hello.disk)
         # A later version ignores the refusal of a late hello by itself, and is refused immediately. An older copy can count
         # as many starts as the process whose connection still seems to stand, and may vote before it has called again.
-        known = known and hello.founding == UNKNOWN
+        known = known and hello.is_first_release
         boot = tree.origins.get(hello.id, (0, 0))[0]
-        are_first = self.first.votes(self.me, self.incarnation, 0) and self.first.votes(hello.id, hello.incarnation, 0)
-        if main and has_data and are_first and self.history.is_outranked(hello):
-            self.history.meets_anew(hello)
-        if main and hello.id not in self.configuration.voters and self.history.shows_first_promise(hello):
-            # The log does not name the disk of a learner or an observer, and the first one met may be a wiped one.
-            self.history.meets_anew(hello)
-        # Only the initial voters know each other's disks from the start. A later member that took a wiped disk for the
-        # true one would refuse the true one, and so stop a sound replica. The wiped disk does not vote: see `_admission`.
-        is_later = not self.first.votes(self.me, self.incarnation, 0)
-        may_be_emptied = is_later and self.first.votes(hello.id, hello.incarnation, 0) and hello.promised == BALLOT_ZERO
+        member = self.configuration.member(hello.id)
         try:
-            return self.history.refusal(hello, boot, main=main, begun=has_data, may_be_emptied=may_be_emptied)
+            return self.history.refusal(
+                hello, boot, main=main, is_named=member is not None and member.disk == hello.disk
+            )
         except RolledBackDisk as proof:
             late = self._late_hellos.get(hello.id, 0)
             if not known or late >= LATE_HELLOS_MAX:
                 raise
             self._late_hellos[hello.id] = late + 1
             raise Overtaken(f"a hello of replica {hello.id} was overtaken by another one") from proof
-
-    def has_own_disk(self, hello: Hello) -> bool:
-        """Whether an accepted hello shows the disk of a current member, and not one that may have taken its place."""
-        member = self.configuration.member(hello.id)
-        if member is None or member.incarnation != hello.incarnation:
-            return False
-        if member.disk:
-            return member.disk == hello.disk
-        # A replica that is no founder remembers the first disk that it meets, perhaps from this very hello.
-        is_known = self.history.is_founder and self.history.disk_of(hello.id) == hello.disk
-        return is_known or hello.promised > BALLOT_ZERO
 
     # -- connections -------------------------------------------------------------------------------------
 
@@ -213,8 +218,9 @@ class Peers:
         if is_new:
             self.heard.pop(peer, None)
         self.hellos[peer] = hello
-        self._counts.clear()
         self.connected[peer] = None
+        self._count()
+        self.has_strangers = self.has_strangers or (not self.counts(peer) and not self.has_left)
         return is_new
 
     def disconnect(self, peer: ReplicaId, now: Micros) -> None:
@@ -222,6 +228,7 @@ class Peers:
         if peer in self.connected:
             del self.connected[peer]
             self._lost_at[peer] = now
+            self._count()
 
     def absence(self, peer: ReplicaId, now: Micros) -> Micros:
         """For how long this process has had no connection to a peer; 0 if it has one."""
@@ -238,24 +245,33 @@ class Peers:
         return gap
 
     def observe(self, peer: ReplicaId, promised: Ballot, slot: Slot) -> None:
-        """Note what a message shows of a connected peer's disk, unless the history is that of its successor by now.
+        """Note what a message shows of a connected peer's disk."""
+        self.history.observe(self.hellos[peer], promised, slot)
 
-        A connection that only exchanges hellos can introduce a successor, and leaves the old main connection open.
-        """
-        hello = self.hellos.get(peer)
-        if hello is None or self.history.is_about(hello):
-            self.history.observe(peer, promised, slot)
-
-    def is_displaced(self, peer: ReplicaId) -> bool:
-        """Whether a peer is connected with one disk, and the history of its incarnation is that of another by now."""
-        return peer in self.connected and self.history.has_other_disk(self.hellos[peer])
+    def _count(self) -> None:
+        """Find the connected peers that are members, with the right incarnation and disk."""
+        hellos = [self.hellos[peer] for peer in self.connected]
+        members = [hello for hello in hellos if self.configuration.holds(hello.id, hello.incarnation)]
+        self._counted = {hello.id: None for hello in members if not self._has_wrong_disk(hello, is_old_cell=True)}
+        self.unnamed = {
+            member.id: self.hellos[member.id].disk
+            for member in self.configuration.members
+            if not member.disk and member.id in self._counted
+        }
 
     def counts(self, peer: ReplicaId) -> bool:
-        """Whether a connected peer is the incarnation that is a member: only then its votes count."""
-        counts = self._counts.get(peer)
-        if counts is None:
-            counts = self._counts[peer] = self.configuration.holds(peer, self.hellos[peer].incarnation)
-        return counts
+        """Whether a connected peer is the member, with that member's disk. Only then do its votes count."""
+        return peer in self._counted
+
+    def may_write(self, peer: ReplicaId, level: int) -> bool:
+        """Whether the leader takes the requests that a peer forwards.
+
+        Requests are numbered by replica and start, so two disks of one member could receive each other's responses. A
+        new member therefore waits until the log names its disk.
+        """
+        if peer in self.unnamed:
+            return level < NAMING_LEVEL or self.hellos[peer].is_veteran
+        return peer in self._counted
 
     def disk_of(self, peer: ReplicaId) -> int | None:
         """The number of a connected peer's disk."""
@@ -263,18 +279,19 @@ class Peers:
 
     # -- members -----------------------------------------------------------------------------------------
 
-    def adopt(self, configuration: Configuration, mark: Slot, disk: int, out: Ready) -> None:
-        """Other members were chosen, at or before this mark; `disk` is the number of this replica's disk."""
-        self.configuration = configuration
-        self._counts.clear()
+    def adopt(self, configuration: Configuration, mark: Slot, out: Ready) -> None:
+        """Other members were chosen, or their disks were named, at or before this mark."""
+        before, self.configuration = self.configuration, configuration
+        self._count()
         self._changed_at = mark
         if not self.has_left:
             self.has_strangers = True
         members = configuration.members
         ids = ", ".join(f"{m.id} ({m.role})" if m.role != "voter" else str(m.id) for m in members)
-        out.note("members", f"the members of the cell are {ids}")
+        if configuration.generation != before.generation:
+            out.note("members", f"the members of the cell are {ids}")
         me = configuration.member(self.me)
-        if me is not None and me.incarnation == self.incarnation and me.disk not in (0, disk):
+        if me is not None and me.incarnation == self.incarnation and me.disk not in (0, self.disk):
             out.note(
                 "members",
                 "this replica was replaced by one with another disk, so it does not vote. To add it back, run `synod "
@@ -286,7 +303,8 @@ class Peers:
         if mark < self._changed_at:
             return ()
         self.has_strangers = False
-        return tuple(peer for peer in self.connected if self._why_no_member(self.hellos[peer], mark))
+        hellos = (self.hellos[peer] for peer in self.connected)
+        return tuple(hello.id for hello in hellos if self._has_wrong_disk(hello) or self._why_no_member(hello, mark))
 
     @property
     def has_left(self) -> bool:
@@ -296,7 +314,7 @@ class Peers:
     def released(self, peer: ReplicaId, departed: bool) -> bool:
         """A peer refuses this replica; returns whether enough of them do because it has left. See `Replica.refused`."""
         met = self.hellos.get(peer)
-        cannot_say = met is not None and met.founding == UNKNOWN  # the refusals of the first release are all alike
+        cannot_say = met is not None and met.is_first_release  # its refusals are all alike
         if not (departed or (self.has_left and cannot_say)) or peer in self._releases:
             return False
         self._releases[peer] = None
@@ -304,3 +322,11 @@ class Peers:
         enough = len(voters) if self.has_left else len(voters) - 1
         self.is_released = 2 * sum(1 for voter in voters if voter in self._releases) > enough
         return self.is_released
+
+
+def listed(replicas: Iterable[ReplicaId]) -> str:
+    """`replica 2` or `replicas 2 and 3`."""
+    ids = [str(id_) for id_ in replicas]
+    if len(ids) == 1:
+        return f"replica {ids[0]}"
+    return f"replicas {', '.join(ids[:-1])} and {ids[-1]}"

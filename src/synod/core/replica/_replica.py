@@ -22,7 +22,8 @@ Read `ready` and `_turn` first, because they are the whole cycle. They call thes
     `forwarder`        writes, session heartbeats, and read index requests on their way to the leader
     `leadership`       batching and session expiry while this replica leads; otherwise None
     `peers`            the members, the connections to them, and what their disks have reported
-    `voting`           when this replica may vote after it starts
+    `origin`           the creation of the cell, and the cell that this disk belongs to
+    `voting`           the suspension of this voter after it starts, and while its disk cannot keep up
     `disk`             what is durable on this replica's disk
     `member_change`    the membership change that this replica was asked to propose
     `reconfigs`        membership changes that clients request with ZooKeeper's `reconfig`
@@ -67,6 +68,7 @@ from synod.core.paxos import (
     HeartbeatAck,
     Paxos,
     Prepare,
+    Probe,
     Promise,
     ReadAsk,
     Slots,
@@ -96,6 +98,8 @@ from ._messages import (
     DigestReport,
     Forward,
     Hello,
+    Invite,
+    Joined,
     Met,
     ReplicaMessage,
     SessionHeartbeat,
@@ -106,8 +110,9 @@ from ._messages import (
     encode_message,
 )
 from ._options import ReplicaOptions
+from ._origin import Origin
 from ._own_disk import OwnDisk, Recovered
-from ._peer_history import CallAgain, PeerHistory, is_outdated
+from ._peer_history import PeerHistory, is_outdated
 from ._peers import Peers
 from ._ready import DiskWrite, Ready
 from ._reconfig import Reconfigs
@@ -145,6 +150,7 @@ class Replica:
         configuration: the cell's initial configuration. Later configurations are in the tree and the log.
         incarnation: increases each time this id is replaced with a new disk.
         disk: the random number that identifies the disk; see `Member`.
+        is_veteran: whether version 0.1.0 or 0.2.0 formatted the disk; see `Configuration.votes`.
         recovered: the contents of the log.
         tree: the state at the latest snapshot, or an empty tree.
         boot: the boot count, which the host has already incremented and persisted.
@@ -157,7 +163,6 @@ class Replica:
     # Interpreted, an object with more than 30 attributes in its dict has slower calls and reads.
     __slots__ = (
         "__dict__",  # stays empty, except that tests replace methods
-        "_disk_number",
         "_lag_tolerance",
         "_now",
         "_out",
@@ -181,6 +186,7 @@ class Replica:
         "member_change",
         "observer",
         "options",
+        "origin",
         "outdated",
         "paxos",
         "peers",
@@ -206,12 +212,12 @@ class Replica:
         now: Micros,
         wall_ms: int,
         incarnation: int = 1,
-        disk: int = 0,
+        disk: int = 1,
+        is_veteran: bool = False,
     ) -> None:
         self.id = id
         self.first = configuration
         self.incarnation = incarnation
-        self._disk_number = disk
         self.options = options
         self.boot = boot
         self.tree = tree
@@ -240,25 +246,15 @@ class Replica:
             applied=tree.slot,
             rng=rng,
             now=now,
-            await_disk_check=True,
+            is_veteran=is_veteran,
         )
-        # A disk of the first members that holds nothing, or only the backup that its cell began with, may be a wiped
-        # one.
-        has_begun = recovered.log_start > configuration.begins_at
-        is_empty = not (recovered.promised > BALLOT_ZERO or recovered.entries or has_begun)
         history = PeerHistory(recovered.peers)
-        self.peers = Peers(id, incarnation, configuration, self.paxos.configuration, history, now)
-        self.disk = OwnDisk(id, recovered, write_every=options.paxos.heartbeat, now=now)
-        self.voting = Voting(
-            self.peers,
-            self.paxos,
-            disk=disk,
-            is_empty=is_empty,
-            # An initial voter writes down which peers it meets before it votes.
-            has_never_voted=is_empty and (boot == 1 or bool(recovered.peers)),
-            options=options,
-            now=now,
+        self.peers = Peers(
+            id, incarnation, configuration, self.paxos.configuration, history, now, disk=disk, is_veteran=is_veteran
         )
+        self.disk = OwnDisk(id, recovered, write_every=options.paxos.heartbeat, now=now)
+        self.origin = Origin(self.peers, self.paxos, has_data=self.has_data, first_wait=options.first_wait)
+        self.voting = Voting(self.paxos, options)
         for ballot in {recovered.promised, *(entry.ballot for entry in recovered.entries)}:
             if ballot.replica not in (0, id):
                 history.raised(ballot)
@@ -273,7 +269,7 @@ class Replica:
         self._lag_tolerance = LagTolerance()
         self.digest_board = DigestBoard(id, self.configuration.voters)
         self.member_change = MemberChange(
-            self.peers, self.paxos, tree.configuration, disk=disk, timeout=options.paxos.election_timeout
+            self.peers, self.paxos, tree.configuration, timeout=options.paxos.election_timeout
         )
         self.reconfigs = Reconfigs(
             self.frontend,
@@ -295,7 +291,9 @@ class Replica:
         self.transfer = StateTransfer(self.paxos, now)
         self.digests = DigestSchedule(tree.digest_slot, now)
         self._ticked_at = now
-        self.voting.admit(now, self._out)
+        if not self.admitted:
+            self._out.note("members", self.origin.why_waiting())
+        self.origin.create(now, self._out)
 
     # -- the cycle ---------------------------------------------------------------------------------------
 
@@ -435,7 +433,7 @@ class Replica:
                 self.clock.accepted[slot] = (value, self._now)
         self.snapshots.log_grown += size
         self.disk.writing(id_, promised, last, mark, self._now, size)
-        self.voting.writing(id_, promised)
+        self.origin.writing(id_)
         self._out.writes += (DiskWrite(id_, promised, mark, entries, self.peers.history.encode()),)
 
     def _apply(self, entry: Entry) -> bool:
@@ -640,9 +638,8 @@ class Replica:
             self._out.peer_closes += peers.strangers(self.disk.mark)
         if self.paxos.configuration is peers.configuration:
             return
-        peers.adopt(self.paxos.configuration, self.paxos.chosen_mark, self._disk_number, self._out)
+        peers.adopt(self.paxos.configuration, self.paxos.chosen_mark, self._out)
         self.digest_board.set_voters(peers.configuration.voters)
-        self.voting.members_changed(self._now, self._out)
         if peers.has_left:
             self.frontend.close_for_removal()
 
@@ -654,28 +651,18 @@ class Replica:
         Raises:
             RemoteProtocolError: the peer is refused; the text says why.
             RolledBackDisk: the peer is refused, and must be told why; see `Peers.check_hello`.
-            CallAgain: the peer is not refused, but the connection must be closed.
+            Overtaken: the peer is not refused, but the connection must be closed.
         """
-        voting = self.voting
-        has_data = self._has_data or voting.will_vouch
-        was_founder = self.is_founder
-        hello = self.peers.check_hello(data, self.tree, self.disk.mark, main=main, has_data=has_data)
-        if self.peers.is_displaced(hello.id):
-            # This may be a late hello of a disk that is gone. If the connected disk is the true one, it calls again.
-            self._out.peer_closes += (hello.id,)
-        if main and hello.id in self.peers.history.replaced:
-            voting.replaced(hello.id, self._now, was_founder=was_founder)
-            raise CallAgain(f"the new disk of replica {hello.id} has not been recorded yet")
-        voting.met(hello, self._out, main=main)
-        if self.peers.history.has_news and (has_data or voting.admission.fresh):
-            self.paxos.write_soon()  # which disk a peer has must be known here after a restart as well
+        hello = self.peers.read_hello(data)
+        self.origin.met(hello)
+        self.peers.check_hello(hello, self.tree, self.disk.mark, main=main, origin=self.origin.taken)
         return hello
 
     def disk_rolled_back(self, peer: ReplicaId, reason: str, now: Micros) -> bool:
-        """Handle a peer's report that this disk was rolled back: the peer has seen more than the disk now holds.
+        """Handle a peer's report that this is not the disk that the log names, or that it is an older copy of that disk.
 
-        The replica must stop voting, because other peers may not have noticed and would count its vote. A replica with
-        an empty disk keeps running, since it does not vote until all the others have accepted it.
+        A replica with data stops, because other peers may not have noticed an older copy and would count its vote. A
+        replica without data keeps running, so that its status can tell the reason.
 
         Returns:
             Whether the report is valid. It is invalid if the peer would accept a hello sent now, which means that the
@@ -684,10 +671,17 @@ class Replica:
         self._now = now
         if is_outdated(reason, *self.disk.shows(peer)):
             return False
-        stop = self.voting.refused(peer, reason, self._out)
-        if stop is not None and self.stopped is None:
-            self.stopped = stop
+        text = f"replica {peer} rejected this replica: {reason}. Add it back with `synod member replace {self.id}`"
+        if self.has_data and self.stopped is None:
+            self.stopped = text
             self._out.disk_rolled_back = True
+        elif self.origin.refusal is None:
+            self._out.note(
+                "members",
+                f"{text}. If replica {self.id} runs on another machine, this machine was installed from the wrong "
+                "file. In that case, install this machine's own file instead",
+            )
+        self.origin.refusal = self.origin.refusal or text
         return True
 
     def refused(self, peer: ReplicaId, departed: bool, now: Micros) -> None:
@@ -707,22 +701,36 @@ class Replica:
         if self.peers.released(peer, departed) and self.stopped is None:
             self.stopped = "it was removed from the cell or replaced. You can delete its data directory"
 
-    def disk_accepted(self, peer: ReplicaId, changes: int, now: Micros) -> None:
-        """Record that a peer accepted this disk on a disk-check connection. `changes` counts the peer's membership changes."""
+    def disk_accepted(self, peer: ReplicaId, now: Micros) -> None:
+        """Record that a peer accepted this disk on a disk-check connection."""
         self._now = now
         self.disk.accepted_by(peer)
-        self.voting.disk_checked(peer, changes, now, self._out)
+        self.voting.accepted_by(peer)
 
     def peer_connected(self, hello: Hello, now: Micros) -> None:
         """Record that the main connection to a peer is established, with this accepted hello."""
         self._now = now
+        if hello.origin != self.origin.durable:
+            self.peer_closed(hello.id, now)  # an earlier connection must not lend its rights to this one
+        self.origin.connected(hello, self._out)
+        self._follow_origins(now)
+
+    def _follow_origins(self, now: Micros) -> None:
+        """Continue the creation of the cell, and start to talk to the peers that have this replica's origin."""
+        self.origin.create(now, self._out)
+        for hello in self.origin.matched(self._out):
+            self._connect(hello, now)
+
+    def _connect(self, hello: Hello, now: Micros) -> None:
         peer = hello.id
         if self.peers.connect(hello) and self.leadership is not None:
             self.leadership.process_ended(peer)
-        self.paxos.note_peer_generation(peer, hello.changes_chosen)
         self.paxos.note_chosen(hello.chosen)
         self.paxos.connected(peer, now)
-        self.voting.connected(peer, self._out)
+        if peer in self.voting.awaited:
+            self._out.messages.append(
+                (peer, encode_paxos(Probe(0)), False)
+            )  # a response shows that it accepts this disk
         if peer == self.forwarder.leader:
             self.forwarder.send_again()
         if self.transfer.download is not None and self.transfer.download.peer == peer:
@@ -731,6 +739,7 @@ class Replica:
     def peer_closed(self, peer: ReplicaId, now: Micros) -> None:
         """The main connection to a peer is gone."""
         self._now = now
+        self.origin.disconnected(peer)
         self.peers.disconnect(peer, now)
         self.paxos.disconnected(peer, now)
 
@@ -743,9 +752,11 @@ class Replica:
         self._now = now
         if self.stopped is not None or not data:
             return
-        if data[0] < KIND_FIRST:
+        if peer not in self.peers.connected:
+            self._step_unmatched(peer, data, now)
+        elif data[0] < KIND_FIRST:
             message = decode_paxos(data)
-            # These count towards a quorum, and only if the sender is the member and not an earlier incarnation of it.
+            # These count towards a quorum, and only if they come from the disk that the configuration names.
             if isinstance(message, (Promise, Accepted, HeartbeatAck, ReadAsk)) and not self.peers.counts(peer):
                 return
             if isinstance(message, (Prepare, Promise)):
@@ -753,17 +764,26 @@ class Replica:
             elif isinstance(message, Accepted):
                 self.peers.observe(peer, message.ballot, message.slot)
             self._note_heard(peer, now)
-            if self.voting.awaits(peer):
-                self.voting.accepted_by(peer, now, self._out)
+            if self.voting.awaited:
+                self.voting.accepted_by(peer)
             self.paxos.step(peer, message, now)
         else:
             self._step_own(peer, decode_message(data), now)
+
+    def _step_unmatched(self, peer: ReplicaId, data: bytes, now: Micros) -> None:
+        """Handle a message from a peer that does not share an origin with this replica yet. Most are ignored."""
+        message = None if data[0] < KIND_FIRST else decode_message(data)
+        if isinstance(message, Invite):
+            self.origin.invited(peer)
+        elif isinstance(message, Joined):
+            self.origin.joined(peer, message.origin)
+            self._follow_origins(now)
 
     def _step_own(self, peer: ReplicaId, message: ReplicaMessage, now: Micros) -> None:
         """Dispatch a message that is not part of Paxos."""
         match message:
             case Forward(groups):
-                if self.leadership is not None:
+                if self.leadership is not None and self.peers.may_write(peer, self.tree.feature_level):
                     self.leadership.take_groups(groups, self.tree)
             case SessionHeartbeat():
                 if self.leadership is not None:
@@ -781,8 +801,8 @@ class Replica:
                 self.snapshots.sender.serve(peer, message, self.snapshots.slot, now, self._out)
             case SnapshotChunk():
                 self.transfer.take(peer, message, self.tree.slot, now, self._out)
-            case Met(flags):
-                self.voting.says(peer, flags, now, self._out)
+            case Invite() | Joined() | Met():
+                pass  # the origins match already
             case Hello():
                 raise RemoteProtocolError("a peer sent a second hello")
 
@@ -839,8 +859,9 @@ class Replica:
         """Record that all log writes up to `write_id` are durable."""
         self._now = now
         self.disk.persisted(write_id)
-        self.voting.persisted(write_id, self._out)
         self.paxos.persisted(write_id, now)
+        if self.origin.persisted(write_id, self._out):
+            self._follow_origins(now)
 
     def disk_worked(self, now: Micros) -> None:
         """The disk has finished a sync that `persisted` does not report. A write that waits behind it does not hang."""
@@ -965,12 +986,13 @@ class Replica:
         self._ticked_at = now
         if self.stopped is not None:
             return
-        self.voting.tick(now)
-        self.voting.admit(now, self._out)
-        self.voting.watch_disk(self.disk.waiting_bytes, now)
+        if self.origin.wait.left > 0:
+            self.origin.wait.tick(now)
+            self.origin.create(now, self._out)
+        self.voting.tick(self.disk.waiting_bytes, now)
         if self._unapplied.update_lateness():
             self._note_backlog()
-        if self.peers.history.changed and self._has_data and self.disk.may_write_more(now):
+        if self.peers.history.changed and self.has_data and self.disk.may_write_more(now):
             self.paxos.write_soon()  # what the peers have shown must be known here after a restart as well
         self.paxos.tick(now)
         leadership = self.leadership
@@ -980,6 +1002,7 @@ class Replica:
                 self.disk.report(leadership.ballot, mark, self.peers.connected, now, self._out)
                 leadership.record_mark(mark)
                 leadership.log_addresses(self.tree)
+                self.member_change.name_disks(self.tree.feature_level, now)
             leadership.watch_sessions(self.tree, now)
             if len(self.paxos.voters) > 1 and leadership.is_slow(now, lags=self._unapplied.lags(now)):
                 self._out.note(
@@ -991,7 +1014,7 @@ class Replica:
         can_read = self.can_read
         if self.forwarder.is_cut_off(can_read, now):
             why = "cannot keep up with the cell's writes" if self._unapplied.is_late else self.voting.why_cut_off
-            self.forwarder.close_waiting(can_read, why, now)
+            self.forwarder.close_waiting(can_read, why if self.admitted else "may not vote", now)
         self.frontend.leases.close_untrusted(now, is_behind=self.paxos.behind, read_only=self.frontend.read_only)
         self._watch_age(can_read, now)
         if self.frontend.table.ahead:
@@ -1027,9 +1050,7 @@ class Replica:
                     self._ask_for_digest()  # these records fill the log of an idle cell, and a digest takes a slot
             elif self.disk.mark < self.tree.slot and self.disk.may_write_more(now):
                 self.paxos.write_soon()  # after a restart without a leader, the state is what clients have seen
-        frontend.read_only_sessions.check_staleness(
-            now, was_current=self.paxos.votes and self.admitted and self._has_data
-        )
+        frontend.read_only_sessions.check_staleness(now, was_current=self.paxos.votes)
         frontend.read_only_sessions.tick(
             can_read=can_read,
             isolated=not can_read and self.forwarder.is_isolated(now),
@@ -1041,9 +1062,8 @@ class Replica:
     def next_deadline(self) -> Micros:
         """Return the latest time at which the host must call `tick`."""
         due = min(self.paxos.next_deadline(), self._ticked_at + TICK_AT_LATEST)
-        admitted_at = self.voting.admission.next_deadline() if self.voting.admission.pending else None
-        if admitted_at is not None and admitted_at < due:
-            due = admitted_at
+        if self.voting.awaited or self.origin.wait.left > 0:
+            due = min(due, self.voting.wait.next_deadline() or self.origin.wait.next_deadline() or due)
         lead_at = None if self.leadership is None else self.leadership.next_deadline(self._now)
         if lead_at is not None and lead_at < due:
             due = lead_at
@@ -1129,19 +1149,22 @@ class Replica:
                 cell_level=self.tree.feature_level,
                 promised=promised,
                 last_slot=last_slot,
-                disk=self._disk_number,
+                disk=self.peers.disk,
                 changes=self.paxos.changes_known,
                 chosen=self.paxos.chosen_somewhere,
                 client=self.options.client_address,
                 http=self.options.http_address,
-                founding=0 if self.voting.founding is None else self.voting.founding.flags,
+                founding=0,
                 changes_chosen=self.paxos.configuration.generation,
                 to=to,
+                knows_origins=True,
+                origin=self.origin.durable,
+                is_veteran=self.peers.is_veteran,
             )
         )
 
     @property
-    def _has_data(self) -> bool:
+    def has_data(self) -> bool:
         """Whether this replica has promised or accepted anything, durably or not."""
         return self.paxos.ballot > BALLOT_ZERO or self.disk.slot > self.first.begins_at
 
@@ -1160,7 +1183,7 @@ class Replica:
 
     def disk_of(self, peer: ReplicaId) -> int | None:
         """The number of a connected peer's disk, or of this replica's."""
-        return self._disk_number if peer == self.id else self.peers.disk_of(peer)
+        return self.peers.disk if peer == self.id else self.peers.disk_of(peer)
 
     @property
     def configuration(self) -> Configuration:
@@ -1189,13 +1212,8 @@ class Replica:
 
     @property
     def admitted(self) -> bool:
-        """Whether this replica takes part: one that starts from an empty disk waits until the others accept it."""
-        return not self.voting.admission.fresh
-
-    @property
-    def is_founder(self) -> bool:
-        """Whether this replica knows the disks of all initial voters, and accepts no others in their place."""
-        return self.peers.history.is_founder
+        """Whether this replica takes part. An initial voter without data waits until the cell is created with its disk."""
+        return self.has_data or not self.origin.is_first_voter
 
     @property
     def can_read(self) -> bool:
@@ -1207,7 +1225,7 @@ class Replica:
         if self.stopped is not None or self.outdated is not None or paxos.leader is None or self._unapplied.is_late:
             return False
         if paxos.abstaining:
-            return paxos.read_only and not self.voting.admission.pending and not paxos.behind
+            return paxos.read_only and not paxos.only_learns and not paxos.behind
         return paxos.quorum_connected or paxos.read_only
 
     @property

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from ._backup import BackupHeader, BackupReader, begin_directory, open_snapshot
 from ._files import File, FileSystem, RealFileSystem, give_away
-from ._identity import IDENTITY, Identity, format_directory, load_identity, mark_rolled_back
+from ._identity import IDENTITY, Identity, format_directory, load_identity, mark_rolled_back, new_disk_number
 from ._log import Composed
 from ._memory import MemoryFile, MemoryFileSystem
 from ._ring import Ring
@@ -41,6 +41,7 @@ __all__ = [
     "give_away",
     "load_identity",
     "mark_rolled_back",
+    "new_disk_number",
     "open_snapshot",
     "parse_snapshot",
     "verify_directory",

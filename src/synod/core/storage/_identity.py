@@ -6,6 +6,7 @@ Ref: Chandra et al. 2007 s6.2 (a misspelled configuration silently lowered the f
 from __future__ import annotations
 
 import json
+import secrets
 import zlib
 from dataclasses import dataclass, field
 from typing import Final
@@ -14,7 +15,9 @@ from synod.base import ConfigError, Configuration, DataDirError, ReplicaId
 
 from ._files import FileSystem, join, read_all, write_atomically
 
-FORMAT_VERSION: Final = 1
+FORMAT_VERSION: Final = 2
+VETERAN_FORMAT: Final = 1
+"""The format of versions 0.1.0 and 0.2.0. They refuse a later one, so a new disk never votes under their rules."""
 IDENTITY: Final = "identity.json"
 LOCK: Final = "lock"
 ROLLED_BACK: Final = "forgetful.json"
@@ -30,16 +33,18 @@ class Identity:
 
     Args:
         configuration: the cell's configuration when the directory was formatted. Later changes are in the log.
-        disk: a random number below 2**63 that distinguishes this directory from every other one.
+        disk: a positive random number below 2**63 that distinguishes this directory from every other one.
         has_log: whether the directory has ever held a log. If so, a missing log means that votes were lost. The first
             release does not write this field.
+        is_veteran: whether version 0.1.0 or 0.2.0 formatted the directory, and can still open it.
     """
 
     replica_id: ReplicaId
     incarnation: int
     configuration: Configuration
-    disk: int = 0
+    disk: int = 1
     has_log: bool = field(default=False, compare=False)
+    is_veteran: bool = False
 
     @property
     def cell_id(self) -> str:
@@ -57,6 +62,11 @@ class Identity:
         """Whether the replica was the only member of its cell when the directory was formatted."""
         first = self.configuration
         return len(first.members) == 1 and first.holds(self.replica_id, self.incarnation)
+
+
+def new_disk_number() -> int:
+    """Draw the number of a new data directory."""
+    return secrets.randbits(62) + 1
 
 
 def format_directory(fs: FileSystem, directory: str, identity: Identity) -> None:
@@ -96,7 +106,7 @@ def require_empty(fs: FileSystem, directory: str, leftover: str = "") -> None:
 def write_identity(fs: FileSystem, directory: str, identity: Identity) -> None:
     """Write `identity.json`: the last step of formatting, and again when the directory has its first log."""
     document: dict[str, object] = {
-        "format": FORMAT_VERSION,
+        "format": VETERAN_FORMAT if identity.is_veteran else FORMAT_VERSION,
         "replica_id": identity.replica_id,
         "incarnation": identity.incarnation,
         "disk": identity.disk,
@@ -127,7 +137,8 @@ def load_identity(fs: FileSystem, directory: str) -> Identity:
         configuration = Configuration.decode(str(document["configuration"]).encode())
         numbers = (int(str(document[key])) for key in ("replica_id", "incarnation", "disk"))
         replica_id, incarnation, disk = numbers
-        return Identity(replica_id, incarnation, configuration, disk, document.get("has_log") is True)
+        has_log = document.get("has_log") is True
+        return Identity(replica_id, incarnation, configuration, disk, has_log, version <= VETERAN_FORMAT)
     except (KeyError, ValueError, ConfigError) as broken:
         raise DamagedIdentity(f"{path} is corrupted: {broken}") from broken
 

@@ -18,7 +18,7 @@ from collections.abc import Callable, Collection, Iterator, Sequence
 from dataclasses import dataclass, replace
 from typing import Final
 
-from synod.base import Ballot, Corruption, DataDirError, Entry, NoSpace, Slot, StorageError
+from synod.base import BALLOT_ZERO, Ballot, Corruption, DataDirError, Entry, NoSpace, Slot, StorageError
 
 from ._boot import Boot, read_boot, write_boot
 from ._files import FileSystem, join
@@ -116,9 +116,21 @@ class Store:
             self._unusable: dict[Slot, str] = {}
             self._determine_floor()
             self._recover()
+            self._upgrade_if_blank()
         except BaseException:
             self._lock.close()
             raise
+
+    def _upgrade_if_blank(self) -> None:
+        """Give the current format to an old directory of an initial member that has never promised anything.
+
+        It may be a wiped one. With its first promise, it would look like the disk that has voted in that seat.
+        """
+        identity = self.identity
+        is_first = identity.configuration.holds(identity.replica_id, identity.incarnation)
+        if identity.is_veteran and is_first and self.recovered.promised == BALLOT_ZERO:
+            self.identity = replace(identity, disk=identity.disk or 1, is_veteran=False)
+            write_identity(self._fs, self._directory, self.identity)
 
     def _determine_floor(self) -> None:
         """Find the floor of the log (see `_boot`), and store it if `boot.json` did not state it."""

@@ -43,7 +43,7 @@ BATCH_VERSION: Final = 1
 FEATURE_LEVEL_FIRST: Final = 1
 """Every new cell starts at this feature level, whichever version forms it."""
 
-FEATURE_LEVEL: Final = 2
+FEATURE_LEVEL: Final = 3
 """The highest feature level that `apply` supports.
 
 Every change of its behavior needs a new level, and takes effect only where `TreeState.feature_level` is at least that

@@ -320,7 +320,9 @@ class PlainTree(TreeState):
         except ConfigError as unknown:
             raise UnknownCommand(str(unknown)) from unknown
         self.slot = slot
-        if after is not before:
+        if after.generation == before.generation:
+            self.configuration = after.encode()  # at most disks were named, which clients do not notice
+        else:
             addresses = moved(self.configuration, after.encode(), self.addresses)
             self.configuration = after.encode()
             self.zxid += 1

@@ -21,6 +21,7 @@ from synod.core.storage import (
     StoreOptions,
     format_directory,
     load_identity,
+    new_disk_number,
 )
 from synod.server import Address, Config, Limits, Server, event_loop, free_ports
 
@@ -68,7 +69,7 @@ class LocalCell:
         if fs.exists(f"{path}/identity.json"):
             configuration = load_identity(fs, path).configuration
         else:
-            format_directory(fs, path, Identity(1, 1, configuration))
+            format_directory(fs, path, Identity(1, 1, configuration, new_disk_number()))
         port, peer_port = free_ports(2)
         self.hosts = f"127.0.0.1:{port}"
         self._config = Config(

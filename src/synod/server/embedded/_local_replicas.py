@@ -30,6 +30,7 @@ from synod.core.storage import (
     StoreOptions,
     format_directory,
     load_identity,
+    new_disk_number,
 )
 from synod.server import Address, Config, Limits, Server, free_ports
 
@@ -225,7 +226,7 @@ def _prepared(names: Sequence[str], directory: str | None) -> dict[str, _Replica
     replicas = {}
     for index, (name, path, fs) in enumerate(zip(names, paths, systems, strict=True)):
         if is_new and path not in stored:
-            format_directory(fs, path, Identity(members[index].id, 1, first))
+            format_directory(fs, path, Identity(members[index].id, 1, first, new_disk_number()))
         config = Config(
             id=members[index].id,
             cell_id=first.cell_id,
@@ -235,7 +236,7 @@ def _prepared(names: Sequence[str], directory: str | None) -> dict[str, _Replica
             http=None,
             peers=members,
             moved_peers=peers,
-            first_wait_ms=0 if len(names) == 1 else 1_500,
+            first_wait_ms=0,
             timeout_ms_min=_SESSION_TIMEOUT_MS,
             timeout_ms_max=_SESSION_TIMEOUT_MS,
             limits=Limits(snapshot_log_bytes=MEMORY_LOG_BYTES) if directory is None else Limits(),

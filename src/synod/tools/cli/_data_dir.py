@@ -8,14 +8,13 @@ from __future__ import annotations
 import contextlib
 import os
 import pwd
-import secrets
 from dataclasses import replace
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from synod.base import DataDirError
 from synod.certs import BACKUP
-from synod.core.storage import Identity, RealFileSystem, format_directory
+from synod.core.storage import Identity, RealFileSystem, format_directory, new_disk_number
 
 if TYPE_CHECKING:
     from synod.server import Config
@@ -48,7 +47,7 @@ def format_replica(config: Config, data_dir: str, path: str | None = None) -> No
             f"replica's data is elsewhere or lost. Nothing was changed. Copy its data to {data_dir}, or add it back "
             f"with `synod member replace {config.id}`."
         )
-    identity = Identity(config.id, config.incarnation, config.configuration, secrets.randbits(62) + 1)
+    identity = Identity(config.id, config.incarnation, config.configuration, new_disk_number())
     backup = None if path is None else Path(path).parent / BACKUP
     if identity.needs_snapshot and backup is not None and backup.exists():
         from ._restore_replica import begin_replica

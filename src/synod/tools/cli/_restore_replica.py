@@ -5,7 +5,6 @@
 
 from __future__ import annotations
 
-import secrets
 import time
 from collections.abc import Iterator
 from dataclasses import replace
@@ -45,7 +44,7 @@ def begin_replica(file: str, config: Config, *, part: tuple[int, int] | None = N
 
 def begin_from(reader: BackupReader, file: str, config: Config) -> None:
     """Do the same with a backup that is open and checked."""
-    from synod.core.storage import Identity, RealFileSystem, begin_directory
+    from synod.core.storage import Identity, RealFileSystem, begin_directory, new_disk_number
     from synod.core.tree import Tree
 
     header = reader.header
@@ -71,7 +70,7 @@ def begin_from(reader: BackupReader, file: str, config: Config) -> None:
         while (chunk := tree.snapshot_step(CHUNK_BYTES)) is not None:
             yield chunk
 
-    identity = Identity(config.id, 1, configuration, secrets.randbits(62))
+    identity = Identity(config.id, 1, configuration, new_disk_number())
     begin_directory(RealFileSystem(), config.data_dir, identity, header.slot, chunks())
 
 

@@ -198,12 +198,12 @@ class LocalCell:
         staying = [i for i in present if not self._is_removed(i)]
         self._is_new = not present  # then no other member can be running already
         if not present:
-            from synod.core.storage import Identity, RealFileSystem, format_directory
+            from synod.core.storage import Identity, RealFileSystem, format_directory, new_disk_number
 
             self._refuse_taken_ports()
             with self._all_or_nothing():
                 for config in self._make(by_clock=True):
-                    identity = Identity(config.id, 1, config.configuration, secrets.randbits(62) + 1)
+                    identity = Identity(config.id, 1, config.configuration, new_disk_number())
                     format_directory(RealFileSystem(), config.data_dir, identity)
             return
         if not staying:

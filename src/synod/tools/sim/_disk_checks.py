@@ -68,10 +68,10 @@ class DiskChecks:
         if machine.life != life or machine.replica is None or not machine.running:
             return
         try:
-            answer = machine.replica.check_hello(hello, False)
+            machine.replica.check_hello(hello, False)
         except RemoteProtocolError:
             return
-        machine.replica.disk_accepted(host, answer.changes, machine.now())
+        machine.replica.disk_accepted(host, machine.now())
         machine.drain()
 
     def on_refused(self, host: int, guest: int, life: int, reason: str) -> None:

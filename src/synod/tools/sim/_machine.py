@@ -234,6 +234,7 @@ class Machine:
             configuration=self.configuration,
             incarnation=self.incarnation,
             disk=self.disk,
+            is_veteran=store.identity.is_veteran,
             options=replace(self.world.plan.options(self.build), client_address=f"machine-{self.id}:2181"),
             recovered=recovered,
             tree=tree,

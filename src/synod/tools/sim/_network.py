@@ -15,7 +15,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from synod.base import MILLISECOND, Micros, RemoteProtocolError
-from synod.core.replica import CallAgain, Departed, Hello, RolledBackDisk, SnapshotAsk, SnapshotChunk, encode_message
+from synod.core.replica import Departed, Hello, RolledBackDisk, SnapshotAsk, SnapshotChunk, encode_message
 
 from ._disk_checks import DiskChecks
 
@@ -148,10 +148,6 @@ class Network:
         try:
             return host.replica.check_hello(guest.replica.hello(host.id))
         except RemoteProtocolError as refusal:
-            if type(refusal) is CallAgain:
-                self._world.count("new disk not written down yet")
-                host.drain()
-                return None
             if "feature level" in str(refusal) and min(host.level, guest.level) < max(host.level, guest.level):
                 self._world.count("older version refused")
                 return None

@@ -181,11 +181,11 @@ class Replicas:
 
     def _make_disk(self, i: int) -> None:
         """Format the data directory, as `synod format` does."""
-        from synod.core.storage import Identity, RealFileSystem, format_directory
+        from synod.core.storage import Identity, RealFileSystem, format_directory, new_disk_number
         from synod.server import load_config
 
         config = load_config(str(self._home(i) / "synod.toml"))
-        identity = Identity(i, config.incarnation, config.configuration, secrets.randbits(62) + 1)
+        identity = Identity(i, config.incarnation, config.configuration, new_disk_number())
         format_directory(RealFileSystem(), config.data_dir, identity)
         self._disks[i] = Path(config.data_dir)
         _power_cut.forget(self._disks[i], self._notes(i))
