@@ -1,0 +1,52 @@
+# A service in three containers that are also its cell. They share one machine, so this survives the loss of a container
+# or a volume, but not of the machine. The image `shop` contains your application and synod. First run this here:
+#
+#   (umask 077; synod secret > synod-secret) && sudo chown 10001 synod-secret
+#
+# See docs/operations/containers.md.
+x-shop: &shop
+  image: shop
+  entrypoint: [synod, run, "shop:app", --host, 0.0.0.0]
+  environment:
+    SYNOD_JOIN: shop1,shop2,shop3
+    SYNOD_SECRET_FILE: /run/secrets/synod-secret
+    SYNOD_DATA_DIR: /var/lib/synod/data
+  secrets: [synod-secret]
+  user: "10001:10001"
+  init: true
+  read_only: true
+  cap_drop: [ALL]
+  restart: unless-stopped
+  stop_grace_period: 120s  # instances take up to 71 s to drain, and the replica waits up to 10 s until the cell can spare it
+  healthcheck:  # passes once the container's replica votes and its instance serves
+    test: [CMD, python3, -c, "import urllib.request as r; r.build_opener(r.ProxyHandler({})).open('http://127.0.0.1:8000/.synod/ready')"]
+    interval: 5s
+    timeout: 5s
+    start_period: 10m
+
+# No `depends_on`: a new cell starts only once all three containers are running.
+services:
+  shop1:
+    <<: *shop
+    hostname: shop1
+    ports: ["127.0.0.1:8001:8000"]
+    volumes: ["shop1:/var/lib/synod"]
+  shop2:
+    <<: *shop
+    hostname: shop2
+    ports: ["127.0.0.1:8002:8000"]
+    volumes: ["shop2:/var/lib/synod"]
+  shop3:
+    <<: *shop
+    hostname: shop3
+    ports: ["127.0.0.1:8003:8000"]
+    volumes: ["shop3:/var/lib/synod"]
+
+volumes:
+  shop1:
+  shop2:
+  shop3:
+
+secrets:
+  synod-secret:
+    file: ./synod-secret
