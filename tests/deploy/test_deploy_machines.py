@@ -217,8 +217,8 @@ def test_the_guide_leads_to_a_cell_that_systemd_runs(machines: Machines, tmp_pat
     for name in (*HOSTS, SPARE):
         machines.start_machine(name)
     machines.start("app1.example.com", "synod", "--user=0", "--entrypoint=sleep", command=["infinity"])
-    guide.follow("deploy", "Create the cell")
-    guide.follow("deploy", "Connect an application")
+    guide.follow("deploy-with-ca", "Create the cell")
+    guide.follow("deploy-with-ca", "Connect an application")
     for section in ("Add a user", "Rotate a token", "Remove a user"):
         guide.follow("users", section)
 

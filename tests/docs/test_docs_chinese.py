@@ -21,7 +21,10 @@ CHINESE = DOCS / "zh"
 TRANSLATED = [
     DOCS / "index.md",
     *(page for folder in ("start", "concepts", "guide") for page in sorted((DOCS / folder).glob("*.md"))),
-    *(DOCS / "operations" / f"{name}.md" for name in ("deploy", "upgrading", "backup", "troubleshooting")),
+    *(
+        DOCS / "operations" / f"{name}.md"
+        for name in ("deploy", "deploy-with-ca", "upgrading", "backup", "troubleshooting")
+    ),
 ]
 PAGES = {page: CHINESE / page.relative_to(DOCS) for page in TRANSLATED}
 README, README_ZH = ROOT / "README.md", ROOT / "README.zh.md"
