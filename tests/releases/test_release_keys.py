@@ -53,18 +53,18 @@ async def test_old_and_new_instances_and_callers_agree_on_every_key(caplog, monk
                 await wait_until(lambda: len(ownership.directory.table.shards_of(ownership.name)) > 100, "the handoff")
                 served_by = set()
 
-                async def is_served(how, path):
+                async def is_served(how, path, key):
                     """A write is not applied while its key moves, or while 0.2.0 still ends the previous write."""
                     response = (await direct.post(path)).json() if how == "new" else await through_old(how, path)
                     if "applied" in response:
                         return False
-                    assert response.get("key", response) == KEYS[path]
+                    assert response.get("key", response) == key
                     served_by.add(response["synod"])
                     return True
 
                 async def both_serve():
                     for path, how in itertools.product(KEYS, ("direct", "transport", "new")):
-                        await wait_until(partial(is_served, how, path), f"a write to {path} ({how})")
+                        await wait_until(partial(is_served, how, path, KEYS[path]), f"a write to {path} ({how})")
                     return len(served_by) == 2
 
                 await wait_until(both_serve, "writes in both instances")
@@ -72,7 +72,8 @@ async def test_old_and_new_instances_and_callers_agree_on_every_key(caplog, monk
                 old.stdin.close()
                 await old.wait()
                 await wait_until(lambda: len(ownership.directory.instances) == 1, "the old one's exit")
-                await wait_until(partial(is_served, "new", f"/orders/{ORDERS[0].upper()}/pay"), "a write without it")
+                upper, canonical = f"/orders/{ORDERS[0].upper()}/pay", f"/orders/{ORDERS[0]}"
+                await wait_until(partial(is_served, "new", upper, canonical), "a write without the old one")
         finally:
             if old.returncode is None:
                 old.kill()
