@@ -88,6 +88,7 @@ PRESENT: dict[str, Callable[[], bool]] = {
     "nginx": lambda: shutil.which("nginx") is not None,
     "haproxy": lambda: shutil.which("haproxy") is not None,
     "strace": lambda: shutil.which("strace") is not None,
+    "spin": lambda: all(map(shutil.which, ("spin", "gcc"))),
     "setpriv": lambda: shutil.which("setpriv") is not None,
     "systemd-analyze": lambda: shutil.which("systemd-analyze") is not None,
     "io_uring": _has_ring,

@@ -6,8 +6,8 @@ replayed exactly. Start with `_world.run_seed`.
     the run            _world (event queue and phases), _plan, _outcome, _command
     the cell           _machine, _disk_thread, _network, _disk_checks, _client_links, _restored
     clients            _clients, _workloads, _quota_workload, _forged_records
-    faults             _faults, _data_loss, _scenarios, _operator
-    checks per step    _oracles, _durability
+    faults             _faults, _data_loss, _replacements, _scenarios, _operator
+    checks per step    _monitor (the specification), _oracles, _durability
     checks at the end  _history_checks, _recovery_checks
     history checkers   _linearizability, _serializability, _lock_watch_checkers, _acl_checker
     application code   _processes, _loop, _app_threads, _app_sockets

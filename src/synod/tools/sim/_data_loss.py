@@ -1,13 +1,14 @@
 """Faults that destroy durable data: corrupted, wiped and rolled-back disks.
 
-A cell tolerates these on only a minority of its disks, so this module also decides which machines may be hit.
+A cell keeps working if only a minority of its disks is corrupted or wiped, so this module also decides which machines may be hit.
+No guarantee covers a rolled-back disk: only a plan that asks for `old_disks` has one.
 """
 
 from __future__ import annotations
 
 from typing import TYPE_CHECKING, Final
 
-from synod.base import BALLOT_ZERO, SECOND, Configuration, Micros
+from synod.base import SECOND, Configuration, Micros
 
 from ._machine import Machine
 
@@ -31,31 +32,25 @@ class DataLoss:
     # -- which disks may be hit ------------------------------------------------------------------------------
 
     def damaged(self, configuration: Configuration) -> int:
-        """How many of these members have a disk that lost something, or never got anything."""
-        machines = self._world.machines
-        return sum(
-            1 for member in configuration.members if machines[member.id].hurt or self._is_blank(machines[member.id])
-        )
-
-    def _is_blank(self, machine: Machine) -> bool:
-        """Whether a first voter has missed the beginning: once the members have changed, it must be replaced."""
-        return machine.late or (machine.durability.is_blank and machine.incarnation == 1)
+        """How many of these members have a disk that lost something."""
+        return sum(self._world.machines[member.id].hurt for member in configuration.members)
 
     def may_hit(self, machine: Machine) -> bool:
         """Whether a disk may lose something: only those of a minority, and the same ones for the whole run.
 
-        None may before all first voters have begun: a new cell needs each of them. Where members change, one at a time
-        may, as long as one voter more could be removed.
+        None may before the cell has begun: see `LostCreation` for that. Where members change, one at a time may, as long as
+        one voter more could be removed. A member that is being replaced counts as one of the minority.
         """
         world = self._world
+        replaced = world.faults.replacements.machine
+        if not world.monitor.has_begun or machine is replaced:
+            return False
         if world.plan.members:
             if machine.hurt or self.damaged(world.members) or len(world.members.voters) < 4:
                 return machine.hurt
             machine.hurt = True
             return True
-        if any(other.durability.is_blank for other in world.machines.values()):
-            return machine.hurt
-        hurt = sum(1 for other in world.machines.values() if other.hurt)
+        hurt = sum(1 for other in world.machines.values() if other.hurt or other is replaced)
         if not machine.hurt and 2 * (hurt + 1) >= len(world.machines):
             return False
         machine.hurt = True
@@ -99,7 +94,7 @@ class DataLoss:
 
     def _votes(self, machine: Machine) -> bool:
         member = self._world.members.member(machine.id)
-        return member is None or member.role == "voter"
+        return member is None or member.role == "voter" or machine is self._world.faults.replacements.machine
 
     def put_old_disk_back(self, machine: Machine) -> None:
         """Keep a copy of a disk, or put the kept copy back."""
@@ -134,17 +129,3 @@ class DataLoss:
         assert image is not None
         machine.put_back(image)
         machine.start()
-
-    def on_reformat(self) -> None:
-        """Format first members again, as an operator may do at the beginning, while no disk of the cell holds a vote."""
-        world = self._world
-        machines = list(world.machines.values())
-        if any(m.replica is not None and m.replica.paxos.ballot > BALLOT_ZERO for m in machines):
-            return
-        if any(not m.durability.is_blank or m.leads for m in machines) or world.oracles.values:
-            return
-        for machine in machines:
-            if machine.replica is not None and self._rng.random() < 0.5:
-                world.count("formatted again")
-                machine.wipe()  # it is refused if the cell begins just now, and must be welcome otherwise
-                machine.start()

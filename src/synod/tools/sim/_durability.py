@@ -6,7 +6,7 @@ The checker sees every vote that a machine sends. Of the disk it knows only what
 from __future__ import annotations
 
 import contextlib
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Final
 
 from synod.base import BALLOT_ZERO, Ballot, Corruption, Entry, Slot
@@ -40,15 +40,11 @@ class DurabilityChecker:
         """The ballots of the entries that are durable."""
         self._left_under: Ballot | None = None  # the ballot promised here when it learned that it was removed
 
-    @property
-    def is_blank(self) -> bool:
-        """Whether nothing that counts was ever durable on this disk."""
-        return not self.accepted and self.promised == BALLOT_ZERO
-
-    def started(self, promised: Ballot, entries: Iterable[Entry]) -> None:
+    def started(self, promised: Ballot, entries: Sequence[Entry]) -> None:
         """Note what a process finds on the disk when it starts."""
         self.promised = promised
         self.accepted = {entry.slot: entry.ballot for entry in entries}
+        self._machine.world.made_durable(self._machine, promised, entries)
 
     def synced(self, writes: Iterable[DiskWrite]) -> None:
         """Note writes that are durable now."""
@@ -56,6 +52,7 @@ class DurabilityChecker:
             self.promised = max(self.promised, write.promised)
             for entry in write.entries:
                 self.accepted[entry.slot] = max(self.accepted.get(entry.slot, BALLOT_ZERO), entry.ballot)
+            self._machine.world.made_durable(self._machine, write.promised, write.entries)
 
     def check(self, data: bytes) -> None:
         """Check a message that leaves for a peer.
@@ -98,8 +95,8 @@ class DurabilityChecker:
     def _check_memory(self, message: Promise | Accepted) -> None:
         """A vote agrees with all that this incarnation has told before, whatever happened to its disk."""
         machine, world = self._machine, self._machine.world
-        if (machine.id, machine.incarnation) not in world.promoted:
-            return  # a learner or an observer accepts, too, and counts for nothing
+        if (machine.id, machine.incarnation) not in world.promoted or not world.may_be_named(machine):
+            return  # a learner, an observer or an unnamed disk accepts, too, and counts for nothing
         told = world.oracles.votes(machine.id, machine.incarnation, machine.disk)
         if isinstance(message, Promise):
             world.oracles.promises(machine.id, told, message)
@@ -115,14 +112,13 @@ class DurabilityChecker:
             Violation: it does not.
         """
         machine, world = self._machine, self._machine.world
-        member = world.members.member(machine.id)
         if machine.replica is None or machine.replica.has_left:
             if self._left_under is None and machine.replica is not None:
                 self._left_under = machine.replica.paxos.ballot
             if self._left_under is None or ballot > self._left_under:
                 self._violated("votes although it was removed")
-        if member is not None and member.incarnation == machine.incarnation and member.disk not in (0, machine.disk):
-            self._violated("votes with another disk than the one that was promoted")
+        if not world.may_be_named(machine):
+            self._violated("votes with another disk than the one that the log names")
         # A replica that was replaced, and has not heard of it, votes among others that have not heard of it either.
         if (machine.id, machine.incarnation) not in world.promoted:
             self._violated("votes before it was promoted")

@@ -15,6 +15,7 @@ from ._clients import Client
 from ._data_loss import DataLoss
 from ._machine import LEVEL_NEW, SEGMENT_BYTES, Machine
 from ._processes import Process
+from ._replacements import Replacements
 
 if TYPE_CHECKING:
     from ._world import World
@@ -32,6 +33,7 @@ class Faults:
         self._world = world
         self._rng = world.chance
         self.losses = DataLoss(world)
+        self.replacements = Replacements(world)
         classes: dict[str, Fault] = {
             "crashes": self.crash,
             "pauses": self._pause,
@@ -59,6 +61,7 @@ class Faults:
             "blackouts": self._black_out,
             "crash_loops": self._crash_again_and_again,
             "old_disks": self.losses.put_old_disk_back,
+            "replacements": self.replacements.lose_disk,
             "apart": self._cut_second,
             "crowded_disks": self._crowd_disk,
         }

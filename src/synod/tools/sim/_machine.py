@@ -8,8 +8,8 @@ from __future__ import annotations
 
 import contextlib
 import random
-from dataclasses import replace
-from typing import TYPE_CHECKING, Final
+from dataclasses import dataclass, replace
+from typing import TYPE_CHECKING, Any, Final
 
 from synod.base import (
     BALLOT_ZERO,
@@ -22,8 +22,9 @@ from synod.base import (
     Slot,
     StorageError,
     invariant,
+    is_change,
 )
-from synod.core.replica import Ready, Replica, UnknownCommand
+from synod.core.replica import BLANK, Ready, Replica, UnknownCommand
 from synod.core.storage import (
     IDENTITY,
     Identity,
@@ -63,6 +64,20 @@ LEVEL_NEW = 2
 
 LOOSE_KERNEL: Final = 0.2
 """The share of process ends after which the kernel drops its clean pages, so that the next process reads the disk."""
+
+
+@dataclass(frozen=True, slots=True)
+class Disk:
+    """A disk that was taken out of its machine, with the fields of `Machine` that describe it."""
+
+    fs: MemoryFileSystem
+    number: int
+    incarnation: int
+    durability: DurabilityChecker
+    hurt: bool
+    forgetful: bool
+    refused: bool
+    gone: str | None
 
 
 class Machine:
@@ -117,7 +132,6 @@ class Machine:
         self.hurt = False  # its disk was damaged once: at most a minority of machines
         self.forgetful = False  # its disk was replaced: peers may refuse it
         self.refused = False  # and one did
-        self.late = False  # a first member that was started late: the members may have changed before
         self.looping_until: Micros = 0  # it dies soon after each start
         self.image: MemoryFileSystem | None = None  # an older state of its disk
         self._image_of = (0, 0)  # the incarnation and the disk that it is of
@@ -135,11 +149,27 @@ class Machine:
         self._formats += 1
         self.fs.fail = self.fs.after = self.fs.bytes_max = None  # an operator formats a disk until it is done
         self.disk = self.world.stream(f"disk {self.id}.{self._formats}").randrange(1, 1 << 62)
-        identity = Identity(self.id, self.incarnation, self.configuration, self.disk)
+        self._write_directory(Identity(self.id, self.incarnation, self.configuration, self.disk))
+
+    # The tests of upgrades override the next three methods, to run an earlier release.
+
+    def _write_directory(self, identity: Identity) -> None:
         if self.world.restored is not None and identity.needs_snapshot:
             self.world.restored.put_on(self.fs, identity)
         else:
             format_directory(self.fs, DIRECTORY, identity)
+
+    def _open_store(self) -> Store:
+        # Where snapshots are taken, logs must be trimmed behind them.
+        options = StoreOptions(segment_bytes=self._segment_bytes())
+        return Store.open(self.fs, DIRECTORY, cell_id=self.configuration.cell_id, replica_id=self.id, options=options)
+
+    def _new_replica(self, store: Store, **arguments: Any) -> Replica:  # noqa: ANN401 -- those of `Replica`
+        if store.recovered.snapshot_slot:
+            tree = Tree.restore(store.snapshot_chunks(), self.level)
+        else:
+            tree = Tree(configuration=self.configuration.encode(), supported_level=self.level)
+        return Replica(configuration=self.configuration, tree=tree, is_veteran=store.identity.is_veteran, **arguments)
 
     # -- clocks --------------------------------------------------------------------------------------------
 
@@ -208,45 +238,32 @@ class Machine:
         self._failed = ""
         self.fs.fail = self._fail
         self.fs.misdirect = self._misdirect if self.world.plan.misdirected else None
-        store = self.store = Store.open(
-            self.fs,
-            DIRECTORY,
-            cell_id=self.configuration.cell_id,
-            replica_id=self.id,
-            # Where snapshots are taken, logs must be trimmed behind them.
-            options=StoreOptions(segment_bytes=self._segment_bytes()),
-        )
+        store = self.store = self._open_store()
         self.disk_thread = DiskThread(self, store)
         recovered = store.recovered
         self.durability.check_history(store, recovered.chosen_mark)
-        if recovered.snapshot_slot:
-            tree = Tree.restore(store.snapshot_chunks(), self.level)
-        else:
-            tree = Tree(configuration=self.configuration.encode(), supported_level=self.level)
         if recovered.unknown:
             self.world.count("slot unknown")
         if recovered.lost_upto:
             self.world.count("snapshot lost")
         self.durability.started(recovered.promised, recovered.entries)
-        self.fuse = 0
-        self.replica = Replica(
+        self.replica = self._new_replica(
+            store,
             id=self.id,
-            configuration=self.configuration,
             incarnation=self.incarnation,
             disk=self.disk,
-            is_veteran=store.identity.is_veteran,
             options=replace(self.world.plan.options(self.build), client_address=f"machine-{self.id}:2181"),
             recovered=recovered,
-            tree=tree,
             boot=store.boot,
             rng=random.Random(self.rng.getrandbits(64)),
             draw_secret=self.rng.randbytes,
             now=self.now(),
             wall_ms=self.wall_ms(),
         )
+        self.fuse = 0
         self.replica.observer = self._applies
-        self._tree = tree
-        self.world.oracles.begins(self.id, tree.slot)
+        self._tree = self.replica.tree
+        self.world.oracles.begins(self.id, self._tree.slot)
         self.world.machine_started(self)
         self.drain()
         self._arm()
@@ -264,7 +281,11 @@ class Machine:
         In plans with versions, the new one has a further rule: at level 2 every slot takes a zxid. A replica that follows
         it too early, or goes on without knowing it, gets another digest.
         """
-        replica = self.replica
+        replica, monitor = self.replica, self.world.monitor
+        if slot == monitor.first_slot > monitor.mark and is_change(batch):
+            # The creator applies the first slot while it writes it. The slot counts once it is durable.
+            self.world.oracles.begins(self.id, slot)
+            return
         first = slot not in self.world.oracles.values
         if replica is not None:
             if replica.tree is not self._tree:  # it has taken over a snapshot
@@ -273,6 +294,7 @@ class Machine:
             self.world.oracles.applies(self.id, slot, batch, replica.tree)
             if first:
                 self.world.oracles.time_passed(slot - 1, replica.tree.cell_time_ms * MILLISECOND)
+        monitor.treats_as_chosen(self.id, slot, batch)
         self.world.value_applied(self.id, slot, batch, first=first)
         is_new = self.world.plan.versions and self.level >= LEVEL_NEW
         if is_new and replica is not None and replica.tree.feature_level >= LEVEL_NEW:
@@ -454,6 +476,25 @@ class Machine:
         self.forgetful = True
         self.world.forgotten(self)
 
+    def take_out(self) -> Disk:
+        """Remove the disk with all its contents. The machine needs `wipe` or `put_in` before it can start."""
+        if self.replica is not None:
+            self.kill(power_cut=True)
+        disk = Disk(
+            self.fs, self.disk, self.incarnation, self.durability, self.hurt, self.forgetful, self.refused, self.gone
+        )
+        self.fs, self.durability = MemoryFileSystem(), DurabilityChecker(self)
+        return disk
+
+    def put_in(self, disk: Disk) -> None:
+        """Use a disk that was taken out, in place of the present one."""
+        self.take_out()
+        self.fs, self.disk, self.incarnation, self.durability = disk.fs, disk.number, disk.incarnation, disk.durability
+        self.hurt, self.forgetful, self.refused, self.gone = disk.hurt, disk.forgetful, disk.refused, disk.gone
+        self.fs.bytes_max = None
+        self.unproved = ""
+        self.world.mark("disk put in", self.id)
+
     def keep_image(self) -> None:
         """Keep a copy of the disk as it is now, as a backup of the whole machine does."""
         if self.replica is not None:
@@ -536,6 +577,8 @@ class Machine:
         if ready.stop is not None:
             self._stopped(ready.stop)
             return
+        if self.replica is not None:
+            self._tell_monitor(self.replica, ready)
         if self.disk_thread is not None and not self.disk_thread.take(ready):
             return  # the disk failed immediately: nothing more is sent
         for peer, message, _bulk in ready.messages:
@@ -557,6 +600,16 @@ class Machine:
                 for entry in write.entries:
                     world.oracles.proposes(entry.value, self.at(replica.clock.logged_at))
             world.oracles.votes(self.id, self.incarnation, self.disk)  # a leader accepts as well, without a message
+
+    def _tell_monitor(self, replica: Replica, ready: Ready) -> None:
+        self._shows_origin(replica)
+        for write in ready.writes:
+            for entry in write.entries:
+                self.world.monitor.writes(self.id, replica.paxos.chosen_mark, entry)
+
+    def _shows_origin(self, replica: Replica) -> None:
+        if replica.origin.durable != BLANK or not self.hurt:  # corruption may destroy the only record of the origin
+            self.world.monitor.shows_origin(self.disk, replica.origin.durable)
 
     # -- the disk ------------------------------------------------------------------------------------------
 

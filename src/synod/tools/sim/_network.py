@@ -15,7 +15,16 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Final
 
 from synod.base import MILLISECOND, Micros, RemoteProtocolError
-from synod.core.replica import Departed, Hello, RolledBackDisk, SnapshotAsk, SnapshotChunk, encode_message
+from synod.core.replica import (
+    Departed,
+    Hello,
+    Overtaken,
+    RolledBackDisk,
+    SnapshotAsk,
+    SnapshotChunk,
+    WrongDisk,
+    encode_message,
+)
 
 from ._disk_checks import DiskChecks
 
@@ -109,6 +118,8 @@ class Network:
         first = self._greets(two, one)
         second = self._greets(one, two) if one.replica is not None else None
         if first is None or second is None:
+            for machine in (one, two):
+                machine.drain()  # a blank disk takes the origin of a peer that refuses it, too
             return True
         hellos = (first, second)
         self.open[pair] = None
@@ -137,9 +148,10 @@ class Network:
         try:
             at.replica.check_hello(hello, False)
         except RemoteProtocolError as refusal:
-            if isinstance(refusal, RolledBackDisk):
+            if isinstance(refusal, RolledBackDisk) and not isinstance(refusal, WrongDisk):  # it may be a lost disk's
                 self._world.violated(f"replica {host} says that replica {guest} has forgotten something: {refusal}")
             self._world.count("late hello refused")
+        at.drain()
 
     def _greets(self, host: Machine, guest: Machine) -> Hello | None:
         """The hello of a replica, if another one talks to it: it must, unless its disk lost something or it left."""
@@ -148,6 +160,11 @@ class Network:
         try:
             return host.replica.check_hello(guest.replica.hello(host.id))
         except RemoteProtocolError as refusal:
+            if isinstance(refusal, Overtaken):
+                return None  # the guest calls again
+            if "belongs to another cell" in str(refusal) and self._world.lost_creation.is_pending:
+                self._world.count("other origin refused")
+                return None
             if "feature level" in str(refusal) and min(host.level, guest.level) < max(host.level, guest.level):
                 self._world.count("older version refused")
                 return None

@@ -96,6 +96,18 @@ class Operator:
         """Ask a leader to add an observer; False when it refuses."""
         return self._change(leader, lambda before: before.added(id_, f"127.0.0.1:{7000 + id_}", "observer"))
 
+    def replace(self, leader: Machine, id_: int, incarnation: int) -> bool:
+        """Ask a leader to replace this incarnation of a member; False when it refuses, or knows another incarnation."""
+        assert leader.replica is not None
+        is_member = leader.replica.configuration.holds(id_, incarnation)
+        return is_member and self._change(leader, lambda before: before.replaced(id_, f"127.0.0.1:{7000 + id_}"))
+
+    def promote(self, leader: Machine, id_: int) -> bool:
+        """Ask a leader to promote a learner, with the disk that is connected; False when it refuses."""
+        assert leader.replica is not None
+        disk = leader.replica.disk_of(id_) or 0
+        return self._change(leader, lambda before: before.promoted(id_, disk))
+
     def _change(self, leader: Machine, after: Callable[[Configuration], Configuration]) -> bool:
         replica = leader.replica
         assert replica is not None
@@ -131,7 +143,8 @@ class Operator:
             elif old.address != member.address:
                 world.count("member moved")
             self._install(member.id, after)
-            if world.machines[member.id].incarnation < member.incarnation:
+            is_new = old is None or old.incarnation < member.incarnation
+            if is_new and world.machines[member.id].incarnation < member.incarnation:
                 world.after(self._rng.randrange(1_000, SECOND), "readmit", member.id, member.incarnation)
         if len(after.members) < len(before.members):
             world.count("member removed")

@@ -40,12 +40,12 @@ FAULTS: Final[dict[str, tuple[str, ...]]] = {
     "members": ("member added", "member promoted", "member removed", "member replaced"),
     "misdirected": ("write misdirected",),
     "narrow": ("socket full",),
-    "old_disks": ("older disk",),
     "one_sided": ("load on one replica",),
     "one_way": ("one-way cut",),
     "partitions": ("partition",),
     "pauses": ("pause",),
     "read_errors": ("read error",),
+    "replacements": ("lost disk replaced", "replaced disk came back"),
     "replay": ("message replayed",),
     "resets": ("reset",),
     "restores": ("cell restored",),
@@ -63,7 +63,7 @@ FAULTS: Final[dict[str, tuple[str, ...]]] = {
     "wipes": ("disk wiped", "log deleted"),
     "write_errors": ("write error",),
 }
-"""Every class of faults, and what is counted when one of it has really happened."""
+"""Every class of faults that a seed can draw, and what is counted when one of it has really happened."""
 
 STRIKES: Final = (
     "blackouts",
@@ -80,11 +80,11 @@ STRIKES: Final = (
     "hand_overs",
     "loss",
     "misdirected",
-    "old_disks",
     "one_way",
     "partitions",
     "pauses",
     "read_errors",
+    "replacements",
     "resets",
     "rot",
     "slow_disks",
@@ -141,8 +141,11 @@ class Plan:
         builds: replicas stop cleanly, and return as builds with other limits and sizes than their peers.
         blackouts: all replicas lose power simultaneously.
         crash_loops: a replica dies soon after each restart. At the end, a client's session must expire during such a loop.
-        old_disks: a disk is rolled back to an older state while all other replicas run.
-        late_starts: some initial members start late, or are reformatted right after their start.
+        old_disks: a disk is rolled back to an older state while all other replicas run. The cell usually notices that, but
+            no guarantee covers it, so no seed draws this fault.
+        replacements: a disk is lost, and an operator replaces its member. The machine may first start on an empty disk with
+            its first config, and the lost disk may come back. Has no effect together with `members`.
+        late_starts: some initial members start late, and one loses its disk while the cell is being created.
         emptied: at the end, a majority of the disks is wiped; they must not bootstrap a new cell.
         restores: the cell starts from the backup of an earlier one. A wiped initial member is restored from it again.
         looks: the handshakes in which peers check a disk use separate connections, and they and their responses are delayed.
@@ -230,6 +233,7 @@ class Plan:
     unwritten: int = 0
     restores: bool = False
     looks: bool = False
+    replacements: bool = False
 
     @classmethod
     def draw(cls, rng: random.Random) -> Plan:
@@ -291,7 +295,7 @@ class Plan:
             small=on(),
             blackouts=on(0.3),
             crash_loops=on(0.2),
-            old_disks=on(0.2),
+            replacements=on(0.5),
             late_starts=on(0.2),
             emptied=on(0.15),
             one_sided=on(0.3),
@@ -326,7 +330,7 @@ class Plan:
             plan = replace(plan, restores=True)
         if on(0.3):
             plan = replace(plan, looks=True)
-        return plan
+        return replace(plan, replacements=False) if plan.members else plan
 
     def _for_scenarios(self, rng: random.Random) -> Plan:
         """Adapt the plan to scripted scenarios: disable most other faults, and enable what the scenarios need."""

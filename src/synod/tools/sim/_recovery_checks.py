@@ -41,7 +41,7 @@ class RecoveryChecks:
         world, rng = self._world, self._rng
         world.run(world.now + 3 * SECOND)
         client = next((client for client in world.clients.values() if self._may_die(client)), None)
-        if client is None:
+        if client is None or world.faults.replacements.machine is not None:  # a replacement changes the quorum
             return
         machine, session = world.machines[client.machine], client.session
         world.count("expiry beside a crash loop")
@@ -70,7 +70,7 @@ class RecoveryChecks:
         if not any(other.replica and other.replica.paxos.serving for other in world.machines.values()):
             return False  # while the cell elects no session ends
         voters = [world.machines[id_] for id_ in world.members.voters if id_ != machine.id]
-        there = [other for other in voters if other.running and other.replica and other.replica.admitted]
+        there = [other for other in voters if other.running and other.replica and other.replica.paxos.votes]
         return 2 * len(there) > len(world.members.voters)
 
     def emptied_majority(self) -> None:

@@ -32,9 +32,6 @@ WAIT_MAX: Final[Micros] = 4 * SECOND
 CATCH_UP_MAX: Final[Micros] = 3 * SECOND
 """Maximum time in which a replica catches up, in addition to the time that its snapshot takes."""
 
-ROLLED_BACK_SHARE: Final = 0.12
-"""The share of scenarios in which a disk is rolled back. It is low, as such a replica is out for the rest of the run."""
-
 TRANSFERS_MAX: Final = 2
 """Number of transfers for which a scenario waits under each leader: one may begin again, and the snapshot grows."""
 
@@ -99,7 +96,8 @@ class Scenarios:
         """The voters that run and may vote, the leader first, the others in any order."""
         world = self._world
         voters = [world.machines[id_] for id_ in world.members.voters]
-        voters = [m for m in voters if m.running and m.replica is not None and m.replica.admitted]
+        voters = [m for m in voters if m.running and m.replica is not None and m.replica.paxos.votes]
+        voters = [m for m in voters if world.members.holds(m.id, m.incarnation)]
         self._rng.shuffle(voters)
         return sorted(voters, key=lambda machine: not self._serves(machine))
 
@@ -206,9 +204,6 @@ class Scenarios:
         if rng.random() < 0.5:
             self._silence()
             yield from self._some_time(300_000)
-        back = rest[0] if rng.random() < ROLLED_BACK_SHARE else None
-        if back is not None:
-            back.keep_image()
         yield from self._until(lambda: self._serves(old), 100_000)
         self._split(side)
         self._write_at(old)
@@ -222,9 +217,6 @@ class Scenarios:
             if rng.random() < 0.5:
                 yield from self._until(lambda: self._only_snapshot_helps(old))
             yield from self._some_time(SECOND)
-        losses = self._world.faults.losses
-        if back is not None and back.image_fits() and losses.all_run() and losses.may_hit(back):
-            yield from self._roll_back(back, old)
         yield from self._return(side, rest)
 
     def _return(self, side: list[Machine], rest: list[Machine]) -> Steps:
@@ -256,26 +248,6 @@ class Scenarios:
 
     def _hold_snapshots(self, machine: Machine) -> None:
         self._world.network.no_chunks[machine.id] = self._world.now + 60 * SECOND
-
-    def _roll_back(self, back: Machine, first: Machine) -> Steps:
-        """Put an older disk back while all others run; it is connected to one of them a little earlier."""
-        world, network = self._world, self._world.network
-        self._join()
-        world.count("older disk")
-        image, back.image = back.image, None
-        assert image is not None
-        back.put_back(image)
-        for other in world.machines:
-            if other not in (back.id, first.id):
-                network.cut[back.id, other] = network.cut[other, back.id] = None
-                if self._rng.random() < 0.8:
-                    network.cut[first.id, other] = network.cut[other, first.id] = None
-        back.start()
-        world.after(1, "connect", first.id, back.id)
-        timeout = world.plan.heartbeat * world.plan.election_beats
-        yield self._rng.randrange(1_000, max(2_000, timeout // 4))
-        self._join()
-        yield 200 * MILLISECOND
 
     def _late_snapshot(self) -> Steps:
         """A replica is so far behind that it needs a snapshot. That takes long, while leaders change and clients keep working.

@@ -24,7 +24,9 @@ from zlib import crc32
 from synod.base import (
     MILLISECOND,
     SECOND,
+    Ballot,
     Configuration,
+    Entry,
     InvariantViolation,
     Member,
     Micros,
@@ -41,6 +43,7 @@ from ._faults import Faults
 from ._history_checks import check_histories
 from ._lock_watch_checkers import Event, Holding, Seen, Span
 from ._machine import LEVEL_NEW, Machine
+from ._monitor import Monitor
 from ._network import Network
 from ._operator import Operator
 from ._oracles import Oracles
@@ -48,6 +51,7 @@ from ._outcome import Outcome, Violation
 from ._plan import FAULTS, Plan
 from ._processes import Process
 from ._recovery_checks import RecoveryChecks
+from ._replacements import LostCreation
 from ._restored import Restored
 from ._scenarios import Scenarios
 from ._serializability import Transaction
@@ -130,7 +134,8 @@ class World:
         self.restored = self._restore(first) if self.plan.restores else None
         self.first = self.members = first if self.restored is None else self.restored.first
         self.promoted = {(member.id, member.incarnation) for member in members}
-        self.machines = {member.id: Machine(self, member.id, self.first) for member in members}
+        self.monitor = Monitor(self.first, self.violated)
+        self.machines = {member.id: self._new_machine(member.id, 1) for member in members}
         self.clients = {i: Client(self, i) for i in range(1, self.plan.clients + 1)}
         self.processes: dict[int, Process] = {}
         self.listeners: dict[Address, Listener] = {}
@@ -142,6 +147,7 @@ class World:
         """The replica to which most clients connect; 0 is none."""
         # Faults, and the checks after healing.
         self.faults = Faults(self)
+        self.lost_creation = LostCreation(self)
         self.operator = Operator(self)
         self.fault_scenarios = Scenarios(self)
         self.recovery_checks = RecoveryChecks(self)
@@ -152,6 +158,9 @@ class World:
         self.count("cell restored")
         level = 1 if self.plan.versions else self.stream("restore").choice((1, LEVEL_NEW))
         return Restored(World(self.seed, Plan.calm(replicas=1, clients=1)), members, level)
+
+    def _new_machine(self, id_: int, incarnation: int) -> Machine:
+        return Machine(self, id_, self.first, incarnation)
 
     def stream(self, name: str) -> random.Random:
         """Return a separate random stream, so that an extra draw for one purpose does not affect the others."""
@@ -273,13 +282,15 @@ class World:
             "cut_first": faults.on_cut_first,
             "fast_again": faults.on_fast_again,
             "fault": faults.on_fault,
+            "format_all": self.lost_creation.on_format_all,
             "heal": faults.on_heal,
             "loop": faults.on_loop,
             "operator": self.operator.on_operator,
             "put_back": losses.on_put_back,
             "readmit": self.operator.on_readmit,
             "rebuild": faults.on_rebuild,
-            "reformat": losses.on_reformat,
+            "reformat": self.lost_creation.on_reformat,
+            "replacement": faults.replacements.on_step,
             "room_again": faults.on_room_again,
             "story": self.fault_scenarios.on_step,
         }
@@ -370,9 +381,28 @@ class World:
             self._members_changed(self.members.after(batch))
         self.mark("applied", machine, slot)
 
+    def made_durable(self, machine: Machine, promised: Ballot, entries: Sequence[Entry]) -> None:
+        """Tell the monitor what is durable on a machine's disk. The first such slot creates the cell."""
+        self.monitor.durable(machine.disk, promised, entries)
+        if entries and entries[0].ballot.round == 0 and entries[0].slot not in self.oracles.values:
+            self.oracles.chosen(entries[0].slot, entries[0].value)
+            self.value_applied(machine.id, entries[0].slot, entries[0].value, first=True)
+
+    def start_over(self) -> None:
+        """Forget a cell that has never served a client, because all its first members were formatted again."""
+        self.members = self.first
+        self.oracles = Oracles(self.violated)
+        self.monitor = Monitor(self.first, self.violated)
+        self.drop_events("late_hello", "look", "look_answered", "look_refused")
+
+    def may_be_named(self, machine: Machine) -> bool:
+        """Whether the log names no other disk than this machine's for its member."""
+        member = self.members.member(machine.id)
+        return member is None or member.incarnation != machine.incarnation or member.disk in (0, machine.disk)
+
     def install(self, id_: int, incarnation: int) -> None:
         """Set up a machine for a new member."""
-        machine = self.machines[id_] = Machine(self, id_, self.first, incarnation)
+        machine = self.machines[id_] = self._new_machine(id_, incarnation)
         if self.healed and self.plan.versions:
             machine.level = LEVEL_NEW  # the change was chosen after healing: the old version is not installed any more
 
@@ -451,15 +481,13 @@ class World:
     def begin(self) -> None:
         """Start the replicas, the clients and the faults."""
         for machine in self.machines.values():
-            # Not if members change: a member that stops before it has written that it was admitted must then be replaced.
-            if self.plan.late_starts and not self.plan.members and self.chance.random() < LATE_SHARE:
+            if self.plan.late_starts and self.chance.random() < LATE_SHARE:
                 self.count("late start")
-                machine.late = True
                 self.after(self.chance.randrange(10_000, LATE_MAX), "restart", machine.id)
             else:
                 machine.start()
         if self.plan.late_starts:
-            self.after(self.chance.randrange(1_000, SECOND), "reformat")
+            self.after(self.chance.randrange(1_000, 40_000), "reformat")
         for id_ in self.clients:
             self.after(self.chance.randrange(1_000, 300_000), "client", id_)
         if self.scenario is not None:
@@ -560,6 +588,8 @@ class World:
     def _unfinished(self) -> list[str]:
         """The clients and processes that have done nothing since everything was healed."""
         stuck = [f"client {client.id}" for client in self.clients.values() if client.finished < 3]
+        if self.faults.replacements.machine is not None or self.lost_creation.is_pending:
+            stuck.append("the operator who replaces a disk")
         return stuck + [f"process {p.name}" for p in self.processes.values() if p.waited and not p.finished]
 
     def sound(self) -> list[Machine]:
@@ -569,15 +599,12 @@ class World:
             for m in self.machines.values()
             if m.gone is None
             and self.members.holds(m.id, m.incarnation)
-            and not ((m.forgetful or m.late or self._is_blank(m)) and self._must_wait(m))
+            and self.may_be_named(m)
+            and not (m.forgetful and self._must_wait(m))
         ]
 
-    def _is_blank(self, machine: Machine) -> bool:
-        """Whether a disk looks like a wiped one: it never got anything, and the members may have changed."""
-        return self.plan.members and machine.durability.is_blank
-
     def _must_wait(self, machine: Machine) -> bool:
-        """Whether a replica with a wiped disk must wait: a peer refuses it, or one that might do so is not there."""
+        """Whether a replica with a wiped disk must wait: a peer refuses it, or it has no data."""
         return machine.refused or (machine.replica is not None and not machine.replica.admitted)
 
     def _settled(self) -> bool:
