@@ -41,11 +41,11 @@ from _forks import started
 from synod.base import UserError
 from synod.client import BlockingCell
 from synod.core.storage import RealFileSystem, format_directory, load_identity
+from synod.processes import ChildProcess, stop_all
 from synod.server import Config, Limits, apply_override, parse_config
 from synod.tools.cli import main
 from synod.tools.cli._app import SUBCOMMANDS, app
 from synod.tools.cli._up import LocalCell
-from synod.tools.processes import ChildProcess, stop_all
 
 VALUE_BYTES_MAX = 1_047_552
 STAT = [
@@ -258,7 +258,7 @@ def test_a_command_for_a_cell_loads_only_what_a_client_needs(hosts, words):
     needed = {"base", "client", "tools", "tools.cli", "wire"} | (
         {"client.recipes"} if words.startswith("lock") else set()
     )
-    packages.discard("synod.tools.processes")  # the admin client of the operator commands
+    packages.discard("synod.processes")  # the admin client of the operator commands
     assert packages == {f"synod.{name}" for name in needed}
     assert {name.partition(".")[0] for name in loaded} - sys.stdlib_module_names == {"synod", "click"}
     assert "sqlite3" not in loaded

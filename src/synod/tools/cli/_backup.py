@@ -15,7 +15,7 @@ import click
 
 from synod._platform import sync_data, sync_file
 from synod.base import OutcomeUnknown, UserError, counted
-from synod.tools.processes import REQUEST_ERRORS, AdminClient
+from synod.processes import REQUEST_ERRORS, AdminClient
 
 from ._backup_file import open_backup
 from ._interrupts import raise_on_signals

@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from synod.base import UserError, printable
 from synod.client import Unavailable, find_credentials, split_chroot
-from synod.tools.processes import REQUEST_ERRORS
+from synod.processes import REQUEST_ERRORS
 
 from ._operator import Deadline, connected, find_member
 from ._output import print_error, print_json

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from synod.base import NotApplied, OutcomeUnknown, UserError, host_of, is_loopback
 from synod.client import Unavailable, find_credentials, not_connected
-from synod.tools.processes import REQUEST_ERRORS, AdminClient
+from synod.processes import REQUEST_ERRORS, AdminClient
 
 from ._survey import CELL_OPTION_HINT, UNREACHABLE, Row, missing_login_hint, survey
 

@@ -12,8 +12,8 @@ from urllib.parse import urlsplit
 import click
 
 from synod.base import UserError
+from synod.processes import REQUEST_ERRORS, AdminClient, AdminResponse
 from synod.server import Config, load_config
-from synod.tools.processes import REQUEST_ERRORS, AdminClient, AdminResponse
 
 from ._operator import RefusedByCell
 from ._options import Command, Seconds, argument, option

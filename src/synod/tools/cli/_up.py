@@ -29,7 +29,7 @@ import click
 
 from synod.base import SynodError, UserError, counted, format_toml, split_address, text_of
 from synod.client import find_credentials
-from synod.tools.processes import REQUEST_ERRORS, AdminClient, ChildProcess, stop_all
+from synod.processes import REQUEST_ERRORS, AdminClient, ChildProcess, stop_all
 
 from ._interrupts import not_ignored, raise_on_signals
 from ._operator import operate

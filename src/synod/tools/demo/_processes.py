@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 from urllib.request import ProxyHandler, build_opener
 
 from synod.base import SynodError
-from synod.tools.processes import REQUEST_ERRORS, AdminClient, ChildProcess
+from synod.processes import REQUEST_ERRORS, AdminClient, ChildProcess
 
 REPLICAS: Final = 3
 START_S: Final = 60.0

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from synod.tools.processes import REQUEST_ERRORS, AdminClient, AdminResponse, AsyncAdminClient, ChildProcess, stop_all
+from synod.processes import REQUEST_ERRORS, AdminClient, AdminResponse, AsyncAdminClient, ChildProcess, stop_all
 
 
 def started(script: str, log: Path) -> ChildProcess:
