@@ -10,7 +10,19 @@ Using certificates needs only Python's `ssl`. `issue` and `self_signed` import t
 
 from __future__ import annotations
 
-from ._bundle import BACKUP, DATA_DIR, MOVES, SHARED, Bundle, Machine, backup_in, unpacked, write_user
+from ._bundle import (
+    BACKUP,
+    DATA_DIR,
+    HTTP_PORT,
+    MOVES,
+    PEER_PORT,
+    SHARED,
+    Bundle,
+    Machine,
+    backup_in,
+    unpacked,
+    write_user,
+)
 from ._errors import CertError
 from ._explain import explain
 from ._files import Pem, add_certificate, certificates_in, closing, read_pem
@@ -25,9 +37,11 @@ from ._writing import inherit, write_file
 __all__ = [
     "BACKUP",
     "DATA_DIR",
+    "HTTP_PORT",
     "MOVES",
     "NEW_CELL_WITHIN_S",
     "OPERATOR_SUBJECT",
+    "PEER_PORT",
     "SECRET",
     "SECRET_FILE",
     "SHARED",

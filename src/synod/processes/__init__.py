@@ -1,6 +1,6 @@
 """Run replicas and instances as child processes, and call a replica's admin port.
 
-`synod up`, `synod demo` and `synod torment` start their processes with `ChildProcess`. They and the operator commands
+`--join`, `synod up`, `synod demo` and `synod torment` start their processes with `ChildProcess`. They and the operator commands
 send their HTTP requests with `AdminClient`, or with `AsyncAdminClient` from an event loop.
 """
 

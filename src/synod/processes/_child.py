@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import selectors
 import signal
@@ -16,6 +17,8 @@ from synod._parent import dying_with_parent, parent_environment
 ERROR_PREFIX: Final = "synod: "
 """Starts every error message of the `synod` command."""
 
+_STDERR: Final = 2
+
 
 class ChildProcess:
     """A child process that logs to a file, and gets a signal when its parent exits.
@@ -24,7 +27,7 @@ class ChildProcess:
 
     Args:
         command: the program and its arguments.
-        log: the file to which the child's output is appended.
+        log: the file to which the child's output is appended; None sends it to this process's stderr.
         environment: replaces the parent's environment.
         pipe_stdout: send stdout to `read_line` instead of the log.
         orphan_signal: sent to the child when the parent exits. A paused process reacts only to SIGKILL.
@@ -34,7 +37,7 @@ class ChildProcess:
     def __init__(
         self,
         command: Sequence[str | Path],
-        log: Path,
+        log: Path | None,
         *,
         environment: Mapping[str, str] | None = None,
         pipe_stdout: bool = False,
@@ -49,7 +52,7 @@ class ChildProcess:
             if prepare is not None:
                 prepare()
 
-        with log.open("ab") as file:
+        with contextlib.nullcontext(_STDERR) if log is None else log.open("ab") as file:
             self._popen = subprocess.Popen(
                 command,
                 stdin=subprocess.DEVNULL,
@@ -84,6 +87,8 @@ class ChildProcess:
 
     def log_tail(self, lines: int) -> list[str]:
         """Return the last lines of the log."""
+        if self._log is None:
+            return []
         return self._log.read_text(errors="replace").strip().splitlines()[-lines:]
 
     def last_error(self, *, lines: int) -> str | None:

@@ -118,6 +118,7 @@ class Operator:
 
     # -- members -------------------------------------------------------------------------------------------
     # A replica that does not lead answers a membership change with `{"from": id, "leader": id}`: ask that leader.
+    # A request may have the `generation` of the members on which it was decided. It is refused under any other generation.
 
     async def member_list(self, _: Document) -> Document:
         """The members as this replica knows them. Only the leader knows their lag and silence."""
@@ -133,13 +134,13 @@ class Operator:
         role = asked.get("role", "learner")
         if role not in ("learner", "observer"):
             raise UserError(f"a new replica must be a learner or an observer, got {role!r}")
-        after = await self._change(lambda now: now.added(id_, address, role))
+        after = await self._change(asked, lambda now: now.added(id_, address, role))
         return self._joins(after, id_, client, http) if isinstance(after, Configuration) else after
 
     async def member_promote(self, asked: Document) -> Document:
         """Make a learner that has caught up a voter. The request has its `id`."""
         id_ = _id(asked)
-        after = await self._change(lambda now: now.promoted(id_, self._host.replica.disk_of(id_) or 0))
+        after = await self._change(asked, lambda now: now.promoted(id_, self._host.replica.disk_of(id_) or 0))
         return self._members() if isinstance(after, Configuration) else after
 
     async def member_remove(self, asked: Document) -> Document:
@@ -149,9 +150,9 @@ class Operator:
         """
         id_ = _id(asked)
         if self._leads(id_):
-            self._may_go(lambda now: now.removed(id_))
+            self._may_go(asked, lambda now: now.removed(id_))
             return await self.transfer_leader({})
-        after = await self._change(lambda now: now.removed(id_))
+        after = await self._change(asked, lambda now: now.removed(id_))
         return self._members() if isinstance(after, Configuration) else after
 
     async def member_replace(self, asked: Document) -> Document:
@@ -168,9 +169,9 @@ class Operator:
             return now.replaced(id_, given or ("" if member is None else member.address))
 
         if self._leads(id_):
-            self._may_go(replaced)
+            self._may_go(asked, replaced)
             return await self.transfer_leader({})
-        after = await self._change(replaced)
+        after = await self._change(asked, replaced)
         return self._joins(after, id_, client, http) if isinstance(after, Configuration) else after
 
     async def member_move(self, asked: Document) -> Document:
@@ -194,7 +195,7 @@ class Operator:
             await self.wait(lambda: replica.granted_ask >= ask or not replica.paxos.serving, "a quorum")
         if is_there():
             return self._joins(replica.configuration, id_, client, http, is_new=False)
-        after = await self._change(lambda now: now.moved(id_, address), moves=True)
+        after = await self._change(asked, lambda now: now.moved(id_, address), moves=True)
         return self._joins(after, id_, client, http, is_new=False) if isinstance(after, Configuration) else after
 
     def _address(self, given: object, what: str) -> str:
@@ -203,9 +204,10 @@ class Operator:
     def _leads(self, id_: int) -> bool:
         return self._host.replica.id == id_ and self._host.replica.paxos.role == "leader"
 
-    def _may_go(self, wish: Callable[[Configuration], Configuration]) -> None:
+    def _may_go(self, asked: Document, wish: Callable[[Configuration], Configuration]) -> None:
         """Refuse an impossible change before the leader transfer, not after it."""
         replica = self._host.replica
+        _require_generation(asked, replica.configuration)
         try:
             after = wish(replica.configuration)
         except ConfigError as wrong:
@@ -215,7 +217,7 @@ class Operator:
             raise Refused(reason)
 
     async def _change(
-        self, wish: Callable[[Configuration], Configuration], *, moves: bool = False
+        self, asked: Document, wish: Callable[[Configuration], Configuration], *, moves: bool = False
     ) -> Configuration | Document:
         """Change the members. Returns the new configuration; or, if another replica leads, its id, and changes nothing.
 
@@ -231,6 +233,7 @@ class Operator:
             if not replica.paxos.serving:
                 return {"from": replica.id, "leader": replica.paxos.leader}
             before = replica.configuration
+            _require_generation(asked, before)
             try:
                 after = wish(before)
                 change = Change(after, before.digest(), secrets.token_bytes(16), moves)
@@ -268,6 +271,7 @@ class Operator:
                     "role": m.role,
                     "incarnation": m.incarnation,
                     "address": m.address,
+                    "disk": f"{m.disk:016x}" if m.disk else None,
                     "connected": m.id == replica.id or bool(status[m.id]["connected"]),
                     "lag": 0 if m.id == replica.paxos.leader else status.get(m.id, {}).get("lag"),
                     "silent_ms": status.get(m.id, {}).get("silent_ms"),
@@ -311,6 +315,18 @@ def _id(asked: Document) -> int:
     if not isinstance(id_, int) or isinstance(id_, bool) or not 1 <= id_ <= REPLICA_ID_MAX:
         raise UserError(f"a replica id must be an integer from 1 to {REPLICA_ID_MAX}, got {id_!r}")
     return id_
+
+
+def _require_generation(asked: Document, members: Configuration) -> None:
+    """Refuse a request that was decided on other members than these."""
+    expected = asked.get("generation", members.generation)
+    if not isinstance(expected, int) or isinstance(expected, bool):
+        raise UserError(f"generation must be an integer, got {expected!r}")
+    if expected != members.generation:
+        raise Refused(
+            f"the request is for generation {expected} of the members, but the cell is at generation "
+            f"{members.generation}. Nothing was changed. Check `synod member list`, and try again"
+        )
 
 
 def _route(host: Host, name: str, action: Action) -> Route:

@@ -40,7 +40,7 @@ from ._messages import (
 )
 from ._options import GROUP_BYTES_MAX, ReadMode, ReplicaOptions
 from ._own_disk import Recovered
-from ._peer_history import Departed, Overtaken, RolledBackDisk, WrongDisk
+from ._peer_history import Departed, Overtaken, PeerHistory, RolledBackDisk, WrongDisk
 from ._ready import DiskWrite, Ready, SnapshotInstall, SnapshotRead, SnapshotWrite, TransferRead, TransferWrite
 from ._replica import Replica
 from ._session_heartbeats import SessionHeartbeats
@@ -72,6 +72,7 @@ __all__ = [
     "Note",
     "Overtaken",
     "PaxosOptions",
+    "PeerHistory",
     "ReadMode",
     "Ready",
     "Recovered",

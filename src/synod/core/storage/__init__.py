@@ -12,7 +12,15 @@ from __future__ import annotations
 
 from ._backup import BackupHeader, BackupReader, begin_directory, open_snapshot
 from ._files import File, FileSystem, RealFileSystem, give_away
-from ._identity import IDENTITY, Identity, format_directory, load_identity, mark_rolled_back, new_disk_number
+from ._identity import (
+    IDENTITY,
+    ROLLED_BACK,
+    Identity,
+    format_directory,
+    load_identity,
+    mark_rolled_back,
+    new_disk_number,
+)
 from ._log import Composed
 from ._memory import MemoryFile, MemoryFileSystem
 from ._ring import Ring
@@ -22,6 +30,7 @@ from ._verify import VerifyReport, verify_directory
 
 __all__ = [
     "IDENTITY",
+    "ROLLED_BACK",
     "BackupHeader",
     "BackupReader",
     "Composed",

@@ -8,6 +8,7 @@ serve several commands:
     reaching a cell             _connect (a client session), _survey (status), _operator (admin requests), _dashboard
     running a user's command    _guarded_command, _guard, _signals, _terminal, _time_limit, _executable
     `synod run`                 _supervisor, _instance, _instance_process, _watchdog, _heartbeat, _reload, _release
+    `--join`                    _join
     a replica's files           _data_dir, _backup_file, _restore_replica
 
 Commands must start quickly. A command that only talks to a cell must not import the code of a replica, so such imports are

@@ -52,7 +52,8 @@ def begin_from(reader: BackupReader, file: str, config: Config) -> None:
     if config.cell_id == header.cell_id.hex():
         how = "Run `synod format --new-cell` to get a new cell_id for its configs" if config.tls is None else by_bundle
         raise UserError(
-            f"the config has the same cell_id as {file} ({config.cell_id}), but a restored cell needs a new id. {how}."
+            f"the config has the same cell_id as {file} ({config.cell_id}), but a restored cell needs a new id. {how}. "
+            "With --join, use a new secret from `synod secret`."
         )
     if config.tls is not None and replica_uri(config.cell_id, config.id) not in load(config.tls).names:
         raise CertError(

@@ -19,7 +19,8 @@ import click
 
 from synod.base import UserError
 
-from ._options import Command, F, Seconds, argument, flag, option
+from ._join import INTERNAL_PORTS, Joined, is_given, join_options, refuse_empty_join, refuse_options
+from ._options import Command, F, Seconds, argument, flag, option, settings_option
 
 START_S: Final = 60.0
 
@@ -85,7 +86,8 @@ def instance_options(command: F) -> F:
     envvar="SYNOD_INTERNAL_PORTS",
     show_envvar=True,
     metavar="FIRST-LAST",
-    about="ports for traffic between instances, such as 7200-7210; by default any free ones",
+    about="ports for traffic between instances, such as 7200-7210; by default any free ones, or "
+    f"{INTERNAL_PORTS} with --join",
 )
 @option(
     "--cell",
@@ -95,6 +97,13 @@ def instance_options(command: F) -> F:
     about="the cell's client addresses; defaults to SYNOD_CELL or your client config file, and otherwise to a new "
     "one that is private to these instances",
 )
+@join_options
+@option(
+    "--data-dir",
+    metavar="DIR",
+    about="with --join: the directory for this machine's replica; defaults to SYNOD_DATA_DIR or ./synod-data",
+)
+@settings_option("with --join: set a key in the replica's config; can be repeated")
 @option(
     "--chdir",
     type=click.Path(exists=True, file_okay=False, path_type=Path),
@@ -138,6 +147,10 @@ def run_service(
     port: int,
     internal_ports: str | None,
     cell: str | None,
+    join: str | None,
+    restore: str | None,
+    data_dir: str | None,
+    settings: tuple[str, ...],
     chdir: Path | None,
     start: float,
     hang_timeout: float,
@@ -151,6 +164,9 @@ def run_service(
     A crashed or hung instance is replaced, and its keys are released immediately. SIGHUP triggers a rolling restart,
     which loads new code without failing any request.
 
+    With --join, the machines of the service form the cell themselves. A listed machine also runs a replica, and starts
+    its instances when that replica votes.
+
     Example: synod run shop:app --name inventory --key '/items/{sku}' --instances 3
     """
     with contextlib.ExitStack() as stack:
@@ -159,7 +175,7 @@ def run_service(
         import asyncio
 
         from ._release import Releases, logical_directory
-        from ._run_logging import configure_supervisor
+        from ._run_logging import configure_supervisor, log
         from ._supervisor import Supervisor, SupervisorOptions
         from ._watchdog import Watchdog
 
@@ -167,12 +183,26 @@ def run_service(
         reload = reload or bool(reload_dirs or reload_patterns)
         if reload:
             _use_reload_defaults(passed)
+        joined = None
+        if join is not None and (is_given("join") or not is_given("cell")):  # an option overrides a variable
+            refuse_options("cell", because="cannot be combined with --join, which names the cell")
+            joined = Joined(join, data_dir=data_dir, restore=restore, settings=settings)
+            internal_ports = internal_ports or INTERNAL_PORTS
+        else:
+            refuse_options("restore", "data_dir", "settings", because="needs --join")
+            if not cell:
+                refuse_empty_join()
         started_in = logical_directory()
         directory = started_in / (chdir or "")
         os.chdir(directory)
         releases = Releases(directory, started_in / sys.argv[0])
         processes_max = _use_internal_ports(internal_ports, instances, is_reloading=reload)
-        hosts, end_sessions = _find_cell(stack, cell, instances, is_reloading=reload)
+        if joined is None:
+            hosts, end_sessions = _find_cell(stack, cell, instances, is_reloading=reload)
+        else:
+            stack.enter_context(joined.running(passed["log_level"]))  # so the instances leave before the replica
+            hosts, end_sessions = joined.log_in_instances(), None
+            log.info("the instances use ports %s for requests from other instances", internal_ports)
         os.environ["SYNOD_CELL"] = hosts
         options = SupervisorOptions(
             count=instances,

@@ -32,6 +32,7 @@ from synod.client import find_credentials
 from synod.processes import REQUEST_ERRORS, AdminClient, ChildProcess, stop_all
 
 from ._interrupts import not_ignored, raise_on_signals
+from ._join import Joined, is_given, join_options, refuse_empty_join, refuse_options
 from ._operator import operate
 from ._options import Command, flag, json_option, option, settings_option
 from ._output import DONE, REFUSED, UNAVAILABLE, USER, print_error, print_json
@@ -69,19 +70,43 @@ DISK: Final = re.compile(rb'"disk": (\d+)')
     about="the first replica's client port; the other replicas use the following ports",
 )
 @option(
-    "--data-dir", metavar="DIR", default="./synod-data", about="the directory for the replicas' configs, data and logs"
+    "--data-dir",
+    metavar="DIR",
+    default="./synod-data",
+    about="the directory for the replicas' configs, data and logs; with --join, SYNOD_DATA_DIR changes the default",
 )
+@join_options
 @flag("--restart", about="restart replicas that exit unexpectedly")
 @settings_option("set a key in every replica's config; can be repeated")
 @json_option
-def up(replicas: int, client_port: int, data_dir: str, restart: bool, settings: tuple[str, ...], as_json: bool) -> None:
-    """Run a local cell for development.
+def up(
+    *,
+    replicas: int,
+    client_port: int,
+    data_dir: str,
+    join: str | None,
+    restore: str | None,
+    restart: bool,
+    settings: tuple[str, ...],
+    as_json: bool,
+) -> None:
+    """Run a local cell for development, or one machine of a cell.
 
     A cell is a cluster of replicas. Each replica runs as a child process, and keeps its data in --data-dir between
     runs. Press Ctrl-C to stop the cell.
 
+    With --join, run the same command on each listed machine. The machines form a cell over TLS, and repair it when one
+    of them loses its disk.
+
     Example: synod up --replicas 3 --data-dir ./synod-data
     """
+    if join is not None:
+        refuse_options("replicas", "client_port", because="cannot be combined with --join or SYNOD_JOIN")
+        chosen = data_dir if is_given("data_dir") else None
+        _run_machine(Joined(join, data_dir=chosen, restore=restore, settings=settings), as_json=as_json)
+        return
+    refuse_options("restore", because="needs --join. For a local cell, use `synod restore FILE --data-dir DIR`")
+    refuse_empty_join()
     raise SystemExit(
         LocalCell(
             replicas=replicas,
@@ -92,6 +117,19 @@ def up(replicas: int, client_port: int, data_dir: str, restart: bool, settings: 
             as_json=as_json,
         ).run()
     )
+
+
+def _run_machine(joined: Joined, *, as_json: bool) -> None:
+    """Run this machine's replica until a signal arrives."""
+    from ._run_logging import configure_supervisor
+
+    configure_supervisor(None)
+    with joined.running():
+        if as_json:
+            print_json({"cell": joined.machine.hosts, "client": joined.machine.own_client})
+        else:
+            print(f"the cell is ready at {joined.machine.hosts}; press Ctrl-C to stop this machine", flush=True)
+        joined.wait_for_signal()
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,20 @@
+"""The supervisor behind `--join`: machines that share a list and a secret form a cell, and repair it.
+
+Each listed machine runs one replica as a child process. In rounds, its supervisor asks the listed machines for their status,
+and takes the one step that brings its own replica closer to a vote. It uses only the operator's HTTP routes, so every change of
+the members is an ordinary one that a quorum chooses. Start with `_steps`.
+
+    _steps        chooses the next step, and says why a machine waits; no I/O
+    _machine      `Machine`: the rounds, the child process, and the shutdown
+    _survey       asks the replicas
+    _directory    the data directory
+    _list         the list of machines, and which of them this one is
+"""
+
+from __future__ import annotations
+
+from ._directory import DATA_DIR, DirectoryInUse
+from ._list import Entry, parse_list, without_port
+from ._machine import Machine
+
+__all__ = ["DATA_DIR", "DirectoryInUse", "Entry", "Machine", "parse_list", "without_port"]

@@ -1,0 +1,254 @@
+"""The data directory of a machine.
+
+    lock                 held by the supervisor that uses the directory
+    replica/
+        seat.json        the seat for which `data` was formatted, and what is known about its content
+        synod.toml       with the three files of its certificate: written again at every start of the replica
+        data/            the replica's own directory
+    refused-ORIGIN/      the latest `replica` with data that the cell with this origin has replaced
+
+A new `replica` is prepared under another name and then renamed, so a crash leaves the old one, the new one, or none.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+import os
+import shutil
+import socket
+import subprocess
+import sys
+from collections.abc import Mapping, Sequence
+from dataclasses import replace
+from pathlib import Path
+from typing import Any, Final
+
+from synod._platform import IS_POSIX, lock_file
+from synod.base import BALLOT_ZERO, Address, DataDirError, UserError, format_toml, is_ip_address
+from synod.certs import OPERATOR_SUBJECT, SECRET, SECRET_FILE, Keyring, write_file
+from synod.core.storage import ROLLED_BACK, Identity, RealFileSystem, Store, load_identity
+
+from ._list import Entry, is_own_address
+from ._steps import CellKey, Disk, Report
+
+DATA_DIR: Final = "./synod-data"
+"""The default, unless `SYNOD_DATA_DIR` is set."""
+
+SEAT_KEYS: Final = ("id", "cell_id", "incarnation", "began_with", "peers", "contacts")
+"""The keys of a replica's config that the cell determines. The machine determines the rest."""
+
+SYNOD: Final = (sys.executable, "-m", "synod")
+
+_ALL_ADDRESSES: Final = "::"
+
+
+class DirectoryInUse(DataDirError):
+    """Another process supervises the replica in this data directory."""
+
+
+class Directory:
+    """A machine's data directory, and the replica's directory within it.
+
+    Args:
+        purpose: identifies the cell that this machine would begin now. A blank disk for another purpose is outdated.
+
+    Attributes:
+        disk: what the replica's directory holds; see `load`.
+    """
+
+    def __init__(self, path: Path, keyring: Keyring, purpose: Sequence[str]) -> None:
+        self.path = path
+        self.disk: Disk | None = None
+        self._replica = path / "replica"
+        self._keyring = keyring
+        self._purpose = list(purpose)
+        self._seat: dict[str, Any] = {}
+
+    def lock(self) -> int:
+        """Create and lock the directory. Returns the descriptor that holds the lock.
+
+        Raises:
+            DirectoryInUse: another process holds the lock.
+            UserError: the directory cannot be written.
+        """
+        if not IS_POSIX:
+            raise UserError("a listed machine runs a replica, which needs Linux or macOS")
+        try:
+            self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
+            descriptor = os.open(self.path / "lock", os.O_RDWR | os.O_CREAT, 0o600)
+        except OSError as failure:
+            raise DataDirError(
+                f"the data directory {self.path} cannot be written: {failure.strerror}. Nothing was started. Choose "
+                "another one with --data-dir or SYNOD_DATA_DIR."
+            ) from failure
+        try:
+            lock_file(descriptor, shared=False)
+        except OSError:
+            os.close(descriptor)
+            raise DirectoryInUse(
+                f"another process already uses the data directory {self.path}. Nothing was changed. Stop that process "
+                "first. To run a second service on this machine, start it with --cell instead of --join."
+            ) from None
+        return descriptor
+
+    def load(self) -> None:
+        """Read what the replica's directory holds. The replica must not be running.
+
+        Raises:
+            SynodError: the directory is damaged, or a replica still runs in it.
+        """
+        data = self._replica / "data"
+        if not data.exists() or not any(data.iterdir()):
+            self.disk = None
+            return
+        try:
+            seat = self._seat = json.loads((self._replica / "seat.json").read_bytes())
+        except (FileNotFoundError, ValueError) as broken:
+            raise DataDirError(f"{self._replica / 'seat.json'} is missing or corrupted") from broken
+        identity = load_identity(RealFileSystem(), str(data))
+        first = tuple(member.address for member in identity.configuration.members)
+        is_rolled_back = (data / ROLLED_BACK).exists()
+        self.disk = Disk(
+            entry=Entry(*seat["entry"]),
+            id=identity.replica_id,
+            incarnation=identity.incarnation,
+            number=identity.disk,
+            generation=seat["generation"],
+            cell=CellKey(identity.cell_id, first, seat["origin"]),
+            has_data=seat["has_data"] or is_rolled_back,
+            is_outdated=seat["purpose"] != self._purpose,
+            is_rolled_back=is_rolled_back,
+        )
+        if identity.has_log and not self.disk.has_data:  # the replica may have written since its last report
+            origin, has_data = _read_log(data, identity)
+            self._note(origin, has_data=has_data)
+
+    def note(self, report: Report) -> None:
+        """Remember what the running replica says about its disk."""
+        self._note(report.cell.origin, has_data=report.has_data)
+
+    def _note(self, origin: str | None, *, has_data: bool) -> None:
+        disk = self.disk
+        assert disk is not None
+        origin, has_data = disk.cell.origin or origin, disk.has_data or has_data
+        if (origin, has_data) != (disk.cell.origin, disk.has_data):
+            self.disk = replace(disk, cell=disk.cell._replace(origin=origin), has_data=has_data)
+            self._seat |= {"origin": origin, "has_data": has_data}
+            write_file(self._replica / "seat.json", json.dumps(self._seat))
+
+    def format(
+        self, entry: Entry, config: Mapping[str, Any], *, generation: int, origin: str | None, backup: str | None
+    ) -> Path | None:
+        """Put a newly formatted directory in the place of the present one. Returns where the old data was kept, if any.
+
+        Args:
+            entry: this machine.
+            config: has the `SEAT_KEYS`.
+            generation: of the members that have the seat.
+            origin: of the cell that has given the seat; None for a first member.
+            backup: the file from which a first member begins.
+
+        Raises:
+            UserError: the directory cannot be formatted, or the backup cannot be used. The present one stays.
+        """
+        new, unwanted = self.path / "replica.new", self.path / "replica.old"
+        for leftover in (new, unwanted):
+            shutil.rmtree(leftover, ignore_errors=True)
+        new.mkdir(mode=0o700, parents=True)
+        seat = {
+            "entry": [entry.host, entry.port],
+            "config": {key: config[key] for key in SEAT_KEYS if key in config},
+            "generation": generation,
+            "purpose": self._purpose,
+            "origin": origin,
+            "has_data": False,
+        }
+        write_file(new / "seat.json", json.dumps(seat))
+        words = ["format"] if backup is None else ["restore", backup]
+        command = [*SYNOD, *words, str(self._write_config(new, seat))]
+        done = subprocess.run(command, env=child_environment(), capture_output=True, text=True, check=False)
+        if done.returncode != 0:
+            shutil.rmtree(new)
+            raise UserError(done.stderr.strip().removeprefix("synod: ") or f"`synod {words[0]}` was interrupted")
+        sys.stderr.writelines(line for line in done.stderr.splitlines(keepends=True) if line.startswith("synod: "))
+        files = RealFileSystem()
+        files.sync_dir(str(new))
+        kept = None
+        if self.disk is not None and self.disk.has_data:
+            assert origin is not None, "only a cell that has chosen the change makes a disk with data dispensable"
+            kept = self.path / f"refused-{origin}"
+            shutil.rmtree(kept, ignore_errors=True)
+        if self._replica.exists():
+            self._replica.rename(kept or unwanted)
+        new.rename(self._replica)
+        files.sync_dir(str(self.path))
+        shutil.rmtree(unwanted, ignore_errors=True)
+        return kept
+
+    def write_config(self) -> Path:
+        """Write the replica's config and a certificate from the present secret. Returns the config's path."""
+        return self._write_config(self._replica, self._seat)
+
+    def _write_config(self, directory: Path, seat: Mapping[str, Any]) -> Path:
+        entry, config = Entry(*seat["entry"]), seat["config"]
+        pair = self._keyring.issue_replica(config["cell_id"], config["id"], [entry.host])
+        host = _listen_host(entry)
+        document = {
+            **config,
+            "data_dir": "data",
+            "listen": {kind: str(Address(host, port)) for kind, port in entry.ports.items()},
+            "advertise": {kind: entry.address(kind) for kind in ("client", "http")},
+            "tls": {"ca": "ca.pem", "cert": "replica.pem", "key": "replica.key"},
+            "auth": {"operators": [OPERATOR_SUBJECT]},
+        }
+        texts = {"ca.pem": self._keyring.authorities, "replica.pem": pair.cert, "replica.key": pair.key}
+        for name, text in {**texts, "synod.toml": format_toml(document)}.items():
+            write_file(directory / name, text)
+        return directory / "synod.toml"
+
+
+def _read_log(data: Path, identity: Identity) -> tuple[str | None, bool]:
+    """Return `origin` and `has_data` as the stopped replica would report them."""
+    from synod.core.replica import PeerHistory  # slow to import, and rarely needed
+
+    store = Store.open(RealFileSystem(), str(data), cell_id=identity.cell_id, replica_id=identity.replica_id)
+    with contextlib.closing(store):
+        found = store.recovered
+    last_slot = max(found.snapshot_slot, found.chosen_mark)
+    has_data = found.promised > BALLOT_ZERO or bool(found.entries) or last_slot > identity.configuration.begins_at
+    origin = PeerHistory(found.peers).origin or (identity.disk if has_data else 0)  # the creator does not write its own
+    return f"{origin:016x}" if origin else None, has_data
+
+
+def child_environment() -> dict[str, str]:
+    """Return this process's variables without the secret, and without the socket of a service manager."""
+    return {name: value for name, value in os.environ.items() if name not in (SECRET, SECRET_FILE, "NOTIFY_SOCKET")}
+
+
+def local_http(entry: Entry) -> str:
+    """Return the address at which this machine reaches its own replica, even if its name does not lead back to it."""
+    host = _listen_host(entry)
+    return str(Address("127.0.0.1" if host == _ALL_ADDRESSES else host, entry.ports["http"]))
+
+
+def port_obstacle(entry: Entry) -> str:
+    """Return why a replica could not listen on this machine's ports; empty if it could."""
+    host = _listen_host(entry)
+    for port in entry.ports.values():
+        at = "" if host == _ALL_ADDRESSES else host
+        try:
+            socket.create_server((at, port), family=socket.AF_INET6 if ":" in at else socket.AF_INET).close()
+        except OSError as failure:
+            return (
+                f"the replica cannot listen on port {port}: {os.strerror(failure.errno or 0)}. Nothing was changed. "
+                "Stop the process that uses the port, or list this machine as HOST:PORT with another port."
+            )
+    return ""
+
+
+def _listen_host(entry: Entry) -> str:
+    """A name may resolve to another address later, or to loopback on its own machine, so it means all addresses."""
+    if entry.host == "localhost":
+        return "127.0.0.1"
+    return entry.host if is_ip_address(entry.host) and is_own_address(entry.host) else _ALL_ADDRESSES

@@ -1,0 +1,130 @@
+"""The list of the machines that vote: their ports, and which of them this machine is."""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import socket
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Final
+
+from synod.base import VOTERS_MAX, Address, ConfigError, is_loopback, parse_address
+from synod.certs import HTTP_PORT, PEER_PORT, checked_host
+from synod.client import PORT_DEFAULT, parse_hosts
+
+HOST: Final = "SYNOD_HOST"
+
+_PORT_MAX: Final = 65_533
+"""Leaves room for the two ports that follow the client port."""
+
+
+@dataclass(frozen=True, slots=True, order=True)
+class Entry:
+    """A listed machine. The default client port goes with the default ports, and any other with the next two."""
+
+    host: str
+    port: int = PORT_DEFAULT
+
+    @property
+    def ports(self) -> dict[str, int]:
+        """The ports, by their keys in a replica's config."""
+        if self.port == PORT_DEFAULT:
+            return {"client": self.port, "peer": PEER_PORT, "http": HTTP_PORT}
+        return {"client": self.port, "peer": self.port + 1, "http": self.port + 2}
+
+    def address(self, kind: str) -> str:
+        """Return `host:port` of the `client`, `peer` or `http` port."""
+        return str(Address(self.host, self.ports[kind]))
+
+    def __str__(self) -> str:
+        return self.host if self.port == PORT_DEFAULT and ":" not in self.host else self.address("client")
+
+
+def entry_at(peer_address: str) -> Entry:
+    """Return the entry whose replica has this peer address."""
+    host, port = parse_address(peer_address)
+    return Entry(host, PORT_DEFAULT if port == PEER_PORT else port - 1)
+
+
+def parse_list(text: str) -> tuple[Entry, ...]:
+    """Parse `a,b,c`. The result is sorted, so the order in which a machine lists the others does not matter.
+
+    Raises:
+        UserError: an entry is malformed, two entries share a port, or their number is not 1, 3, 5 or 7.
+    """
+    listed = tuple(sorted(Entry(checked_host(host), port) for host, port in parse_hosts(text)))
+    taken: dict[str, Entry] = {}
+    for entry in listed:
+        if entry.port > _PORT_MAX:
+            raise ConfigError(f"{entry} also needs the next two ports. Use a port up to {_PORT_MAX}.")
+        for address in map(entry.address, entry.ports):
+            if taken.get(address) == entry:
+                raise ConfigError(f"the list of machines names {entry} twice. List each machine once.")
+            if taken.setdefault(address, entry) != entry:
+                raise ConfigError(
+                    f"{taken[address]} and {entry} would both use {address}, because an entry uses its port and the "
+                    "next two. Choose ports that are at least 3 apart."
+                )
+    if len(listed) % 2 == 0 or len(listed) > VOTERS_MAX:
+        raise ConfigError(
+            f"the list has {len(listed)} machines, but a cell needs 1, 3, 5 or 7 voters. List only the machines that "
+            "vote. Other machines run the same command without being listed."
+        )
+    return listed
+
+
+def find_self(listed: Sequence[Entry]) -> tuple[Entry | None, list[Entry]]:
+    """Return this machine's entry. Without one, also return the entries that may yet be it: their names do not resolve.
+
+    Raises:
+        ConfigError: several entries are this machine.
+    """
+    named = os.environ.get(HOST, "").lower()
+    found = [entry for entry in listed if named in (entry.host, entry.address("client"))]
+    if found or named != without_port(named):
+        return _only(found), []
+    addresses = {entry: _resolved(entry.host) for entry in listed}
+    if named:  # every loopback address is local, so only the variable tells machines on loopback apart
+        own = _resolved(named)
+        found = [entry for entry in listed if addresses[entry] & own]
+        listed = [entry for entry in listed if not is_loopback(entry.host)]
+    found = found or [entry for entry in listed if any(map(is_own_address, addresses[entry]))]
+    unresolved = [entry for entry in listed if not addresses[entry]]
+    if not found:  # the DNS record of a new pod may be missing, or may still have the address of its predecessor
+        name, full_name = socket.gethostname().lower(), socket.getfqdn().lower()
+        found = [entry for entry in listed if entry.host == name or f"{full_name}.".startswith(f"{entry.host}.")]
+        found = found or [entry for entry in unresolved if entry.host.startswith(f"{name}.")]
+    return _only(found), [] if found else unresolved
+
+
+def without_port(text: str) -> str:
+    """Return the host of a value of `SYNOD_HOST`, which may have a port."""
+    if text.count(":") == 1 or text.startswith("["):
+        return parse_hosts(text)[0].host
+    return text
+
+
+def is_own_address(address: str) -> bool:
+    """Whether an IP address belongs to this machine."""
+    family = socket.AF_INET6 if ":" in address else socket.AF_INET
+    with contextlib.suppress(OSError), socket.socket(family) as probe:
+        probe.bind((address, 0))
+        return True
+    return False
+
+
+def _resolved(host: str) -> set[str]:
+    try:
+        return {str(found[4][0]) for found in socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)}
+    except (OSError, UnicodeError):
+        return set()
+
+
+def _only(found: Sequence[Entry]) -> Entry | None:
+    if len(found) > 1:
+        raise ConfigError(
+            f"{' and '.join(map(str, found))} are all addresses of this machine. Set {HOST} to the entry that it "
+            f"should be, such as {HOST}={found[0]}."
+        )
+    return found[0] if found else None

@@ -1,0 +1,348 @@
+"""The supervisor of one machine: a thread that takes the steps of `_steps`, and owns the replica's process."""
+
+from __future__ import annotations
+
+import logging
+import os
+import threading
+import time
+import tomllib
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from pathlib import Path
+from typing import Any, Final
+
+from synod.base import ConfigError, SynodError, UserError
+from synod.certs import Keyring
+from synod.processes import ChildProcess, stop_all
+
+from ._directory import DATA_DIR, SYNOD, Directory, child_environment, local_http, port_obstacle
+from ._list import Entry, find_self, parse_list
+from ._steps import Step, View, choose_step
+from ._survey import Surveyor
+
+logger = logging.getLogger("synod.machine")
+
+ROUND_S: Final = 0.1
+"""Pause between two rounds. It grows to `ROUND_S_MAX` while the reason to wait stays the same."""
+ROUND_S_MAX: Final = 1.0
+
+PATIENCE_S: Final = 2.0
+"""A reason to wait is logged when it has held for this long. Elections and restarts pass sooner."""
+REPEAT_S: Final = 60.0
+
+RESOLVE_S: Final = 30.0
+"""How long a machine waits for names that do not resolve, before it assumes that none of them is its own. Kubernetes caches a
+missing record for this long."""
+
+RETRY_S: Final = 0.5
+"""Pause after the replica has exited, or a round has failed. It doubles up to `RETRY_S_MAX` until the replica votes."""
+RETRY_S_MAX: Final = 15.0
+
+STOPPABLE_S: Final = 10.0
+"""Longest wait at shutdown for the cell to be able to do without this replica."""
+ELECTION_S: Final = 2.0
+"""Longest wait at shutdown for a leader. A cell that has none by then loses nothing when this replica stops."""
+STOP_S: Final = 10.0
+"""Time after which a replica that does not exit is killed."""
+
+
+class Machine:
+    """Runs this machine's replica, if the machine is listed, and gets it a vote in the cell.
+
+    Args:
+        entries: the machines that vote, as `a,b,c` or as a sequence.
+        keyring: the cell's secrets.
+        data_dir: None uses `SYNOD_DATA_DIR`, or else `./synod-data`.
+        restore: the backup from which a new cell begins.
+        settings: `section.key=value` overrides of the replica's config.
+
+    Attributes:
+        hosts: the client addresses of the listed machines.
+        waits_for: the latest reason why the machine is not ready.
+
+    Raises:
+        UserError: the list is invalid.
+    """
+
+    def __init__(
+        self,
+        entries: str | Sequence[str],
+        keyring: Keyring,
+        *,
+        data_dir: str | Path | None = None,
+        restore: str | Path | None = None,
+        settings: Sequence[str] = (),
+    ) -> None:
+        self._listed = parse_list(entries if isinstance(entries, str) else ",".join(entries))
+        self.hosts = ",".join(entry.address("client") for entry in self._listed)
+        self.waits_for = "the machine has not asked the others yet"
+        self.data_dir = Path(data_dir or os.environ.get("SYNOD_DATA_DIR") or DATA_DIR).absolute()
+        self._keyring = keyring
+        self._backup = None if restore is None else str(Path(restore).absolute())
+        self._settings = settings
+        purpose = [keyring.signer.cell_id, self.hosts, self._backup or ""]
+        self._directory = Directory(self.data_dir, keyring, purpose)
+        self._surveyor = Surveyor(keyring)
+        self._me: Entry | None = None
+        self._unresolved: list[Entry] = []
+        self._replica: ChildProcess | None = None
+        self._is_loaded = False  # whether `_directory.disk` is what the stopped replica has left
+        self._retry_s = RETRY_S
+        self._began = self._waits_since = self._say_at = self._start_at = time.monotonic()
+        self._failure: SynodError | None = None
+        self._thread: threading.Thread | None = None
+        self._settled, self._stopping, self._hurried = threading.Event(), threading.Event(), threading.Event()
+
+    @property
+    def own_client(self) -> str | None:
+        """The client address of this machine's replica; None if the machine is not listed."""
+        return None if self._me is None else self._me.address("client")
+
+    def start(self) -> None:
+        """Lock the data directory, and start the supervisor's thread.
+
+        Raises:
+            DirectoryInUse: another process has locked the directory.
+            UserError: the directory cannot be written, or several entries of the list are this machine.
+        """
+        self._look_for_self()
+        lock = self._directory.lock()
+        self._thread = threading.Thread(target=self._run, args=(lock,), name="synod-machine", daemon=True)
+        self._thread.start()
+
+    def wait_ready(self, timeout: float | None = None) -> bool:
+        """Wait until the replica votes, or until it is clear that this machine runs none. Returns whether that is so.
+
+        Raises:
+            UserError: the machine cannot go on, for example because the backup is unusable.
+        """
+        is_settled = self._settled.wait(timeout)
+        if self._failure is not None:
+            raise self._failure
+        return is_settled
+
+    def hurry(self) -> None:
+        """Let `stop` end the replica even if the cell needs it. A signal handler may call this."""
+        self._hurried.set()
+
+    def stop(self) -> None:
+        """Stop the replica once the cell can do without it, or after `STOPPABLE_S`, and release the directory."""
+        self._stopping.set()
+        if self._thread is not None:
+            self._thread.join()
+
+    # -- rounds ----------------------------------------------------------------------------------------------
+
+    def _run(self, lock: int) -> None:
+        """The thread. It starts the replica itself, because the kernel ends a child with the thread that started it."""
+        try:
+            while not self._stopping.is_set() and self._failure is None:
+                try:
+                    self._pause(self._round())
+                except Exception as failure:  # noqa: BLE001 -- a replica that serves must not end with a failed round
+                    self._round_failed(failure)
+            self._wait_until_stoppable()
+        finally:
+            self._stop_replica()
+            os.close(lock)
+
+    def _round(self) -> Step:
+        """Look, and take one step."""
+        if self._me is None:
+            self._look_for_self()
+        if self._unresolved and time.monotonic() < self._began + RESOLVE_S:
+            step = Step("wait", f"{self._unresolved[0]} does not resolve yet, and may be the name of this machine")
+            self._say(step)
+            return step
+        self._check_replica()
+        view, leader = self._look()
+        step = choose_step(view)
+        if step.action == "wait":
+            self._stop_replica()
+        elif step.action == "serve":
+            self._start_replica()
+        elif step.action == "format":
+            self._format_first(step)
+        else:
+            step = self._change_members(step, view, leader)
+        self._say(step)
+        if step.is_ready:
+            self._retry_s = RETRY_S
+            self._settled.set()
+        return step
+
+    def _pause(self, step: Step) -> None:
+        """Wait for the next round. After a final step, that is when the replica has exited."""
+        self._stopping.wait(min(max(ROUND_S, (time.monotonic() - self._waits_since) / 20), ROUND_S_MAX))
+        while step.is_final and not self._stopping.wait(ROUND_S_MAX if self._replica is None else 2 * ROUND_S):
+            if self._unresolved or (self._replica is not None and not self._replica.is_running):
+                return
+
+    def _round_failed(self, failure: Exception) -> None:
+        if isinstance(failure, ConfigError) and not self._settled.is_set():
+            self._failure = failure
+            self._settled.set()
+            return
+        if isinstance(failure, SynodError | OSError):
+            self.waits_for = f"cannot run the replica: {str(failure).rstrip('.')}. {self._cure()}"
+            logger.error("%s", self.waits_for)
+        else:
+            logger.error("a bug in synod: a round of the supervisor failed; retrying", exc_info=failure)
+        self._stopping.wait(self._back_off())
+
+    def _look_for_self(self) -> None:
+        self._me, self._unresolved = find_self(self._listed)
+        if self._me is not None:
+            logger.info("this machine is %s; it keeps its replica in %s", self._me, self.data_dir)
+
+    def _look(self) -> tuple[View, str]:
+        """Return what this machine sees, and the leader's HTTP address."""
+        directory, is_running = self._directory, self._replica is not None
+        addresses = {entry: entry.address("http") for entry in self._listed}
+        running = directory.disk.entry if is_running and directory.disk is not None else None
+        if running is not None:
+            addresses[running] = local_http(running)
+        found = self._surveyor.survey(addresses)
+        own = None if running is None else found.reports.pop(running, None)
+        if own is not None:
+            directory.note(own)
+        view = View(
+            listed=self._listed,
+            me=self._me,
+            disk=directory.disk,
+            is_running=is_running,
+            own=own,
+            reports=found.reports,
+            silent=found.silent,
+            strangers=found.strangers,
+            members=found.members,
+            obstacle="" if is_running or self._me is None else port_obstacle(self._me),
+            no_new_cell=_why_no_new_cell(self._keyring, time.time()),
+            fingerprint=self._keyring.signer.fingerprint,
+            directory=str(self.data_dir),
+        )
+        return view, found.leader
+
+    def _say(self, step: Step) -> None:
+        """Log a result immediately, and a reason to wait when it persists."""
+        now = time.monotonic()
+        if step.text != self.waits_for:
+            self.waits_for, self._waits_since = step.text, now
+            self._say_at = now if step.is_ready or step.action == "format" else now + PATIENCE_S
+        if now >= self._say_at:
+            self._say_at = float("inf") if step.is_final else now + REPEAT_S
+            logger.log(logging.INFO if step.is_final or step.action == "format" else logging.WARNING, "%s", step.text)
+
+    # -- steps -----------------------------------------------------------------------------------------------
+
+    def _format_first(self, step: Step) -> None:
+        config: dict[str, Any] = {
+            "id": step.id,
+            "cell_id": self._keyring.signer.cell_id,
+            "peers": [{"id": id_, "address": entry.address("peer")} for id_, entry in enumerate(self._listed, 1)],
+        }
+        if self._backup is None:
+            config["began_with"] = {"clock": True}  # so fencing tokens are higher than those of any earlier cell
+        try:
+            self._format(config, generation=0, origin=None, backup=self._backup)
+        except UserError as failure:
+            raise ConfigError(f"cannot begin a cell: {failure}") from failure
+
+    def _change_members(self, step: Step, view: View, leader: str) -> Step:
+        """Ask the leader for the step. Returns the step, or else why it was not taken."""
+        assert view.members is not None
+        request: dict[str, Any] = {"id": step.id, "generation": view.members.generation}
+        if step.action == "promote":
+            self._start_replica()
+        else:
+            assert self._me is not None
+            request |= {"address": self._me.address("peer"), **{at: self._me.address(at) for at in ("client", "http")}}
+        answer = self._surveyor.change(leader, step.action, request)
+        if isinstance(answer, str):
+            return Step("wait", step.text if step.action == "promote" else f"{step.text}: {answer}")
+        if step.action != "promote":
+            logger.info("%s", step.text)
+            config = tomllib.loads(answer["config"])
+            self._format(config, generation=answer["generation"], origin=view.members.cell.origin, backup=None)
+        return step
+
+    def _format(self, config: dict[str, Any], *, generation: int, origin: str | None, backup: str | None) -> None:
+        assert self._me is not None
+        assert self._replica is None
+        self._is_loaded = False
+        kept = self._directory.format(self._me, config, generation=generation, origin=origin, backup=backup)
+        if kept is not None:
+            logger.warning("the cell has replaced the disk of this machine; its old data is now in %s", kept)
+        self._start_at = 0.0
+        self._check_replica()
+        self._start_replica()
+
+    # -- the replica's process -------------------------------------------------------------------------------
+
+    def _check_replica(self) -> None:
+        """Notice that the replica has exited, and read what a stopped replica has left on the disk."""
+        if self._replica is not None and not self._replica.is_running:
+            logger.warning("the replica exited with code %s. %s", self._replica.poll(), self._cure())
+            self._replica, self._is_loaded = None, False
+            self._start_at = time.monotonic() + self._back_off()
+        if not self._is_loaded:
+            self._directory.load()
+            self._is_loaded = True
+            disk = self._directory.disk
+            if self._backup and disk is not None and disk.has_data and disk.is_outdated:
+                logger.warning(
+                    "--restore has no effect, because %s holds data. To restore the backup, stop all machines and "
+                    "move their data directories away.",
+                    self.data_dir,
+                )
+
+    def _start_replica(self) -> None:
+        if self._replica is None and time.monotonic() >= self._start_at and not self._stopping.is_set():
+            command = [*SYNOD, "serve", self._directory.write_config(), *(f"--set={each}" for each in self._settings)]
+            self._replica = ChildProcess(command, None, environment=child_environment())
+
+    def _stop_replica(self) -> None:
+        if self._replica is not None:
+            stop_all([self._replica], STOP_S)
+            self._replica, self._is_loaded = None, False
+
+    def _wait_until_stoppable(self) -> None:
+        disk = self._directory.disk
+        if self._replica is None or disk is None or not disk.has_data:
+            return
+        began = led_at = time.monotonic()
+        while not self._hurried.is_set():
+            is_stoppable = self._surveyor.is_stoppable(local_http(disk.entry))
+            now = time.monotonic()
+            led_at = led_at if is_stoppable is None else now
+            if is_stoppable or now >= led_at + ELECTION_S:
+                return
+            if now >= began + STOPPABLE_S:
+                logger.warning("stopping the replica although the cell has no quorum without it")
+                return
+            self._hurried.wait(ROUND_S)
+
+    def _back_off(self) -> float:
+        pause_s, self._retry_s = self._retry_s, min(2 * self._retry_s, RETRY_S_MAX)
+        return pause_s
+
+    def _cure(self) -> str:
+        return (
+            f"Trying again. If the disk is damaged and the other machines have a majority, stop this one and empty "
+            f"{self.data_dir}."
+        )
+
+
+def _why_no_new_cell(keyring: Keyring, now: float) -> str:
+    """Return why the secret may not create a cell, as a part of a sentence; empty if it may."""
+    secret = keyring.signer
+    if keyring.may_create_cell(now):
+        return ""
+    if len(keyring.secrets) > 1:
+        return "the secret is being rotated"
+    if now < secret.made < secret.deadline:
+        return "this machine's clock is too far behind to check the secret's deadline"
+    return (
+        f"this secret could begin a cell only until {datetime.fromtimestamp(secret.deadline, UTC):%Y-%m-%d %H:%M} UTC"
+    )

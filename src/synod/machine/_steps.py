@@ -1,0 +1,359 @@
+"""Chooses a machine's next step from what it sees. This module does no I/O, so a simulation runs it as it is.
+
+A *seat* is a member of the cell that votes or will vote. A disk is *spent* if it can never vote for this machine.
+
+    this machine           the cell                                                      step
+    ---------------------  ------------------------------------------------------------  --------------------
+    has a usable disk      any                                                           serve
+    is a learner           has a leader                                                  promote
+    has none, or is spent  has a leader, and a disconnected seat at this address         replace that seat
+    the same               has a leader, and fewer seats than the list                   add
+    the same               has a leader, and a seat that is unlisted and long absent     replace that seat
+    has no data            shows no data anywhere, and the secret may create a cell      format a first member
+    any other case                                                                       wait, and say why
+
+A machine asks only for its own seat, and no step lowers the number of seats, so machines with different lists do not fight. A
+step may rest on a view that is out of date. That is safe: the cell refuses a request for another `generation`, and a disk that
+the log does not name has no vote. A first member is harmless too, because a cell begins only when all first members are blank.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, Final, Literal, NamedTuple, Self
+
+from synod.base import counted
+
+from ._list import Entry, entry_at
+
+AWAY_S: Final = 10.0
+"""How long a member that the list lacks must be disconnected before its seat is taken: longer than a replica's restart."""
+
+
+class CellKey(NamedTuple):
+    """What tells cells apart: the id, the peer addresses of the first members, and the origin, which a blank disk lacks."""
+
+    id: str
+    first: tuple[str, ...]
+    origin: str | None
+
+    def admits(self, other: CellKey) -> bool:
+        """Whether a disk with the other key belongs to this cell, or still could."""
+        return (self.id, self.first) == (other.id, other.first) and other.origin in (None, self.origin)
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Disk:
+    """This machine's replica directory.
+
+    Args:
+        entry: the machine for which it was formatted.
+        number: the random number by which the log names it.
+        generation: of the members when it got its seat.
+        is_outdated: it was formatted for another list, secret or backup than the machine has now.
+        is_rolled_back: a peer has shown that it is an older copy.
+    """
+
+    entry: Entry
+    id: int
+    incarnation: int
+    number: int
+    generation: int
+    cell: CellKey
+    has_data: bool
+    is_outdated: bool = False
+    is_rolled_back: bool = False
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Report:
+    """What a replica says about itself. `votes` also means that it is in contact with a quorum."""
+
+    cell: CellKey
+    has_data: bool
+    votes: bool
+    members: int
+
+    @classmethod
+    def of(cls, status: Mapping[str, Any]) -> Self:
+        """Read the document of `/status`."""
+        return cls(
+            cell=CellKey(status["cell_id"], tuple(status["first_members"]), status["origin"]),
+            has_data=status["has_data"],
+            votes=status["votes"] and status["readable"] and not status["abstaining"],
+            members=len(status["peers"]) + 1,
+        )
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Seat:
+    """A member as the leader sees it. `disk` is 0 until the log names one, and `away_s` is None while it is connected."""
+
+    id: int
+    address: str
+    incarnation: int
+    role: str
+    disk: int
+    away_s: float | None
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Members:
+    """The members of a cell, from a leader that has a quorum."""
+
+    cell: CellKey
+    generation: int
+    all: tuple[Seat, ...]
+
+    def member(self, id_: int) -> Seat | None:
+        """Return the member with this id, if there is one."""
+        return next((member for member in self.all if member.id == id_), None)
+
+    @property
+    def seats(self) -> list[Seat]:
+        """The voters and the learners."""
+        return [member for member in self.all if member.role != "observer"]
+
+    @property
+    def voters(self) -> list[Seat]:
+        """The members that vote."""
+        return [member for member in self.all if member.role == "voter"]
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class View:
+    """Everything that a step depends on.
+
+    Args:
+        me: None on a machine that is not listed.
+        is_running: whether this machine's replica runs. Only while it does not is `disk` certain to be up to date.
+        own: the report of that replica.
+        reports: of the other listed replicas that answer.
+        silent: why each of the rest does not answer, as the end of a sentence.
+        strangers: the fingerprint of each machine that has another secret.
+        members: None if no leader answers.
+        obstacle: why this machine cannot start a replica, or empty.
+        no_new_cell: why the secret may not create a cell, or empty.
+    """
+
+    listed: tuple[Entry, ...]
+    me: Entry | None
+    disk: Disk | None = None
+    is_running: bool = False
+    own: Report | None = None
+    reports: Mapping[Entry, Report] = field(default_factory=dict)
+    silent: Mapping[Entry, str] = field(default_factory=dict)
+    strangers: Mapping[Entry, str] = field(default_factory=dict)
+    members: Members | None = None
+    obstacle: str = ""
+    no_new_cell: str = ""
+    fingerprint: str = ""
+    directory: str = "the data directory"
+
+
+class Step(NamedTuple):
+    """What to do next. The replica runs after `serve` and `promote`, and is stopped by `wait`.
+
+    Args:
+        text: what is done, or why the machine waits.
+        id: the seat that the action is about.
+        is_ready: whether instances may start.
+        is_final: whether there is nothing more to do until the replica exits.
+    """
+
+    action: Literal["serve", "promote", "replace", "add", "format", "wait"]
+    text: str
+    id: int = 0
+    is_ready: bool = False
+    is_final: bool = False
+
+
+def choose_step(view: View) -> Step:
+    """Return the next step of a machine."""
+    disk, me, members = view.disk, view.me, view.members
+    if disk is not None and me is None and disk.entry in view.listed:
+        return Step(
+            "wait",
+            f"{view.directory} holds the replica of {disk.entry}, which is not this machine's name or address. If "
+            f"this machine is {disk.entry}, set SYNOD_HOST={disk.entry}. If the directory is a copy, empty it.",
+        )
+    if disk is not None and disk.has_data and members is not None and not members.cell.admits(disk.cell):
+        return Step(
+            "wait" if _is_spent(view, disk) else "serve",
+            f"{view.directory} holds the data of another cell than the one that the listed machines run. Nothing was "
+            "changed. Correct the list, or move the directory away to join their cell.",
+        )
+    if disk is not None and not _is_spent(view, disk):
+        return _serve(view, disk)
+    if me is None:
+        if members is None:
+            return Step("wait", _why_no_leader(view))
+        text = f"this machine is not listed, so it runs no replica; the cell has {_count_voters(members)}"
+        return Step("wait", text, is_ready=True, is_final=True)
+    if view.is_running:  # it may take an origin or a slot at any moment, so judge its disk again when it has stopped
+        return Step("wait", "stopping the replica, because its disk cannot vote")
+    if me in view.reports:
+        return Step("wait", _name_in_use(me))
+    if view.obstacle:
+        return Step("wait", view.obstacle)
+    return _begin(view, me) if members is None else _take_seat(view, me, members)
+
+
+def _is_spent(view: View, disk: Disk) -> bool:
+    """Whether a disk can never vote for this machine. Data of another cell is left alone, so it does not count as spent."""
+    members = view.members
+    if disk.is_rolled_back or view.me not in (None, disk.entry):
+        return True
+    if members is None:
+        # A disk with an origin may have a part in the creation of a cell, so it must not help to create another one.
+        return disk.is_outdated and disk.cell.origin is None
+    if not members.cell.admits(disk.cell):
+        return not disk.has_data
+    if members.generation < disk.generation:  # a deposed leader, which has not heard of this disk's seat
+        return False
+    seat = members.member(disk.id)
+    return seat is None or seat.incarnation != disk.incarnation or seat.disk not in (0, disk.number)
+
+
+def _serve(view: View, disk: Disk) -> Step:
+    """Run the replica, and bring it to a vote."""
+    members = view.members
+    if view.own is not None and view.own.votes:
+        text = f"this machine votes as replica {disk.id}"
+        if members is not None:
+            text += f"; the cell has {_count_voters(members)}"
+        if view.me is None:
+            text += f". It is not listed any more, and keeps its vote until you run `synod member remove {disk.id}`"
+        return Step("serve", text, is_ready=True, is_final=True)
+    seat = None if members is None else members.member(disk.id)
+    if seat is None or seat.away_s is not None:
+        if view.own is None and not view.strangers:
+            return Step("serve", "waiting for this machine's replica to start")
+        if members is None:
+            return Step("serve", _why_no_leader(view))
+        return Step("serve", f"replica {disk.id} of this machine is not connected to the leader. {_open_ports(view)}")
+    text = f"replica {disk.id} of this machine is catching up with the cell"
+    return Step("promote" if seat.role == "learner" else "serve", text, disk.id)
+
+
+def _take_seat(view: View, me: Entry, members: Members) -> Step:
+    """Ask a running cell for this machine's seat."""
+    seats, listed = members.seats, {entry.address("peer") for entry in view.listed}
+    seat = next((member for member in members.all if member.address == me.address("peer")), None)
+    if seat is not None and seat.away_s is None:
+        return Step("wait", _name_in_use(me))
+    if seat is None and len(seats) < len(listed):
+        id_ = max(member.id for member in members.all) + 1
+        return Step("add", f"joining the cell as replica {id_}", id_)
+    if seat is None:
+        unlisted = [member for member in seats if member.address not in listed]
+        seat = max(unlisted, key=lambda member: -1 if member.away_s is None else member.away_s)
+        holder = entry_at(seat.address)
+        if seat.away_s is None:
+            text = (
+                f"the cell has {_count_voters(members)}, and {holder}, which this list lacks, still answers. This "
+                f"machine runs no replica until you stop {holder}, or list it."
+            )
+            return Step("wait", text, is_ready=True)
+        if seat.away_s < AWAY_S:
+            return Step("wait", f"this machine takes the seat of {holder} once that has been away for {AWAY_S:g} s")
+    if seat.role == "voter" and 2 * (len(members.voters) - 1) <= len(seats):
+        learners = _names(entry_at(member.address) for member in seats if member.role == "learner")
+        return Step(
+            "wait",
+            f"replacing replica {seat.id} would leave {counted(len(members.voters) - 1, 'voter')} for {len(seats)} "
+            f"seats. Nothing was changed. Start {learners}, or remove what is gone with `synod member remove`.",
+        )
+    return Step("replace", f"taking the seat of replica {seat.id} with an empty disk", seat.id)
+
+
+def _begin(view: View, me: Entry) -> Step:
+    """Become a first member, unless anything suggests that the cell exists."""
+    disk = view.disk
+    if disk is not None and disk.entry != me and disk.cell.origin is not None:
+        return Step(
+            "wait",
+            f"{view.directory} holds the replica of {disk.entry}, but this machine is {me}, and the cell has no leader "
+            "that could give it a seat. Nothing was changed. Start the other machines, or restore the old names.",
+        )
+    if view.strangers or (disk is not None and disk.cell.origin is not None) or _holders(view):
+        return Step("wait", _why_no_leader(view))
+    if view.no_new_cell:
+        return Step(
+            "wait",
+            f"no machine that answers has data, and {view.no_new_cell}, so its cell may be lost. Nothing was changed. "
+            "Start the other machines, or mount the disks. To restore a backup or begin an empty cell, make a new "
+            "secret with `synod secret`.",
+        )
+    others = [entry for entry in view.listed if entry != me]
+    text = f"a new cell begins when {_names(others)} run too" if others else "a new cell begins"
+    return Step("format", text, view.listed.index(me) + 1)
+
+
+# -- sentences -------------------------------------------------------------------------------------------------
+
+
+def _why_no_leader(view: View) -> str:
+    for entry, fingerprint in sorted(view.strangers.items()):
+        return (
+            f"{entry} has another SYNOD_SECRET (its fingerprint is {fingerprint}, and this machine's is "
+            f"{view.fingerprint}). Nothing was changed. Give all machines the same secret."
+        )
+    silent = "; ".join(f"{entry} {why}" for entry, why in sorted(view.silent.items()) if entry != view.me)
+    if holders := _holders(view):
+        seats = max((report.members for report in view.reports.values() if report.has_data), default=len(view.listed))
+        if 2 * len(holders) > seats:
+            return f"{_names(holders)} have data, but the cell has no leader. {_open_ports(view)}"
+        return (
+            f"the cell has data at {_names(holders)} only, and needs {seats // 2 + 1} of {seats}"
+            f"{silent and f' ({silent})'}. Nothing was changed. Start the other machines with their disks. If the disks "
+            "are lost, restore a backup: that takes a new secret, and an empty data directory on every machine."
+        )
+    first = tuple(entry.address("peer") for entry in view.listed)
+    if view.disk is not None and view.disk.is_outdated:
+        return (
+            f"{view.directory} has a part in the creation of a cell with another list, secret or backup. Start this "
+            "machine as before, or stop all machines and empty their data directories."
+        )
+    for entry, report in sorted(view.reports.items()):
+        if report.cell.first != first:
+            return (
+                f"{entry} waits for {','.join(str(entry_at(at)) for at in report.cell.first)}, and this machine for "
+                f"{','.join(map(str, view.listed))}. No cell has begun. Give all machines the same list."
+            )
+    if silent:
+        return f"waiting for the other machines: {silent}. {_open_ports(view)}"
+    if any(report.cell.origin is not None for report in view.reports.values()):
+        return (
+            "the creation of the cell does not finish. If a disk was emptied during it, no client has been served yet: "
+            f"stop all machines, and empty their data directories. {_open_ports(view)}"
+        )
+    return f"all machines run, but their replicas have not met. {_open_ports(view)} With --restore, give all the same file."
+
+
+def _holders(view: View) -> list[Entry]:
+    """Return the machines that are known to have data."""
+    own = [view.disk.entry] if view.disk is not None and view.disk.has_data else []
+    return sorted({*own, *(entry for entry, report in view.reports.items() if report.has_data)})
+
+
+def _name_in_use(me: Entry) -> str:
+    return (
+        f"a replica runs at {me} already, and it is not this machine's: two machines have this name. Nothing was "
+        "changed. Stop one of them, or correct SYNOD_HOST."
+    )
+
+
+def _open_ports(view: View) -> str:
+    ports = sorted({port for entry in view.listed for port in entry.ports.values()})
+    return f"Check that ports {_names(ports)} are open between the machines."
+
+
+def _count_voters(members: Members) -> str:
+    return counted(len(members.voters), "voter")
+
+
+def _names(things: Iterable[object]) -> str:
+    *rest, last = [*map(str, things)] or ["the other machines"]
+    return f"{', '.join(rest)} and {last}" if rest else last

@@ -1,0 +1,179 @@
+"""Asks replicas over HTTPS, as an operator: for their status, for the members, and for a change of the members."""
+
+from __future__ import annotations
+
+import contextlib
+import queue
+import socket
+import ssl
+import threading
+import time
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from http import HTTPStatus
+from typing import Any, Final
+from urllib.parse import urlsplit
+
+from synod.base import parse_address
+from synod.certs import Keyring, fingerprint_in
+from synod.processes import REQUEST_ERRORS, AdminClient, AdminResponse
+
+from ._list import Entry
+from ._steps import Members, Report, Seat
+
+ASK_S: Final = 3.0
+"""Longest wait for a status. A machine that drops packets delays a round by this much, unless another one knows the leader."""
+
+STRAGGLERS_S: Final = 0.2
+"""Longest wait for the other answers, once one of them names the leader."""
+
+CHANGE_S: Final = 15.0
+"""Longer than a leader takes to give up a change, with the default election timeout."""
+
+Document = dict[str, Any]
+
+
+@dataclass(slots=True)
+class Findings:
+    """The result of a survey. `View` describes the fields; `leader` is the HTTP address that told the members."""
+
+    reports: dict[Entry, Report] = field(default_factory=dict)
+    silent: dict[Entry, str] = field(default_factory=dict)
+    strangers: dict[Entry, str] = field(default_factory=dict)
+    members: Members | None = None
+    leader: str = ""
+
+
+class Absences:
+    """Measures for how long each member has been disconnected, over consecutive answers of a leader."""
+
+    def __init__(self) -> None:
+        self._since: dict[tuple[int, int], float] = {}
+
+    def seats(self, members: Iterable[Mapping[str, Any]], now_s: float) -> tuple[Seat, ...]:
+        """Read the members of an answer to `member-list`. No members, for a round without a leader, reset all times."""
+        known = {(member["id"], member["incarnation"]): member for member in members}
+        self._since = {key: self._since.get(key, now_s) for key, member in known.items() if not member["connected"]}
+        return tuple(
+            Seat(
+                id=member["id"],
+                address=member["address"],
+                incarnation=member["incarnation"],
+                role=member["role"],
+                disk=int(member["disk"] or "0", 16),
+                away_s=now_s - self._since[key] if key in self._since else None,
+            )
+            for key, member in known.items()
+        )
+
+
+class Surveyor:
+    """The requests of one machine."""
+
+    def __init__(self, keyring: Keyring) -> None:
+        self._tls = keyring.context()
+        self._fingerprint = keyring.signer.fingerprint
+        self._absences = Absences()
+
+    def survey(self, addresses: Mapping[Entry, str]) -> Findings:
+        """Ask these HTTP addresses concurrently for their status, and then their leader for the members."""
+        answers: queue.SimpleQueue[tuple[Entry, Document | Findings]] = queue.SimpleQueue()
+
+        def ask(entry: Entry) -> None:
+            answers.put((entry, self._status(entry, addresses[entry])))
+
+        for entry in addresses:  # daemons, because nothing can interrupt a name lookup
+            threading.Thread(target=ask, args=(entry,), name="synod-survey", daemon=True).start()
+        found = Findings(silent={entry: _no_response(entry) for entry in addresses})
+        leaders: list[str] = []
+        until = time.monotonic() + ASK_S
+        with contextlib.suppress(queue.Empty):
+            for _ in addresses:
+                entry, answer = answers.get(timeout=max(0.0, until - time.monotonic()))
+                del found.silent[entry]
+                if isinstance(answer, Findings):
+                    found.silent |= answer.silent
+                    found.strangers |= answer.strangers
+                    continue
+                found.reports[entry] = Report.of(answer)
+                if answer["readable"]:
+                    others = {peer["id"]: peer["http"] for peer in answer["peers"]}
+                    leaders.append(others.get(answer["leader"], addresses[entry]))
+                    until = min(until, time.monotonic() + STRAGGLERS_S)
+        for leader in filter(None, dict.fromkeys(leaders)):
+            found.members, found.leader = self._members(leader), leader
+            if found.members is not None:
+                return found
+        self._absences.seats((), time.monotonic())
+        return found
+
+    def change(self, leader: str, action: str, request: Document) -> Document | str:
+        """Ask for a change of the members. Returns the leader's answer, or why the change may not have been made."""
+        try:
+            answer = self._request(leader, f"/operator/member-{action}", request, CHANGE_S).json()
+        except REQUEST_ERRORS:
+            return "the leader did not respond"
+        return answer if "members" in answer else str(answer.get("error", "the leader has changed"))
+
+    def is_stoppable(self, address: str) -> bool | None:
+        """Whether the cell keeps its quorum without the replica at this address; None if it has no leader to say so."""
+        with contextlib.suppress(*REQUEST_ERRORS):
+            response = self._request(address, "/stoppable")
+            if response.status == HTTPStatus.TEMPORARY_REDIRECT:
+                leader = urlsplit(response.headers["location"])
+                response = self._request(leader.netloc, f"{leader.path}?{leader.query}")
+            if response.status == HTTPStatus.OK:
+                return True
+            if self._request(address, "/readyz").status == HTTPStatus.OK:
+                return False
+        return None
+
+    def _status(self, entry: Entry, address: str) -> Document | Findings:
+        """Return a replica's status, or findings that say why there is none."""
+        try:
+            status = self._request(address, "/status").json()
+            Report.of(status)
+        except ssl.SSLError:  # either side may have rejected the other one
+            fingerprint = _fingerprint_at(address)
+            if fingerprint is not None and fingerprint != self._fingerprint:
+                return Findings(strangers={entry: fingerprint})
+            why = f"fails the TLS handshake on port {entry.ports['http']}"
+        except socket.gaierror:
+            why = "does not resolve"
+        except (*REQUEST_ERRORS, KeyError):
+            why = _no_response(entry)
+        else:
+            return status
+        return Findings(silent={entry: why})
+
+    def _members(self, leader: str) -> Members | None:
+        """Return the members, if the replica at this address leads them with a quorum."""
+        with contextlib.suppress(*REQUEST_ERRORS, KeyError), AdminClient(leader, ASK_S, self._tls) as client:
+            listed, status = client.request("/operator/member-list", {}).json(), client.request("/status").json()
+            if status["role"] == "leader" and status["readable"] and status["generation"] == listed["generation"]:
+                seats = self._absences.seats(listed["members"], time.monotonic())
+                return Members(cell=Report.of(status).cell, generation=listed["generation"], all=seats)
+        return None
+
+    def _request(
+        self, address: str, path: str, document: Document | None = None, timeout_s: float = ASK_S
+    ) -> AdminResponse:
+        with AdminClient(address, timeout_s, self._tls) as client:
+            return client.request(path, document)
+
+
+def _no_response(entry: Entry) -> str:
+    return f"does not respond on port {entry.ports['http']}"
+
+
+def _fingerprint_at(address: str) -> str | None:
+    """Return the fingerprint of the secret behind a server's certificate. It is unverified, and only used in a message."""
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
+    context.check_hostname, context.verify_mode = False, ssl.CERT_NONE
+    with (
+        contextlib.suppress(OSError, ValueError),
+        socket.create_connection(parse_address(address), ASK_S) as plain,
+        context.wrap_socket(plain) as secured,
+    ):
+        return fingerprint_in(secured.getpeercert(binary_form=True) or b"")
+    return None
