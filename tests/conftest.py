@@ -38,7 +38,7 @@ for _number in (signal.SIGHUP, signal.SIGINT, signal.SIGQUIT):
         # Under `nohup`, or behind `&` in a script: the commands that tests start would ignore it as well.
         signal.signal(_number, signal.default_int_handler if _number == signal.SIGINT else signal.SIG_DFL)
 
-for _name in ("CONFIG", "CELL", "CA", "CERT", "KEY", "USER", "TOKEN_FILE"):
+for _name in ("CONFIG", "CELL", "CA", "CERT", "KEY", "USER", "TOKEN_FILE", "SECRET", "SECRET_FILE", "JOIN", "PREFER"):
     os.environ.pop(f"SYNOD_{_name}", None)  # the login of the person who runs the tests is not for them
 os.environ["XDG_CONFIG_HOME"] = "/nowhere"
 # Each HTTP client reads the authorities of the system, which takes 50 ms of a core. No test speaks to the internet.

@@ -223,7 +223,7 @@ class Credentials:
         return [("digest", f"{user}:{token}")]
 
 
-def find_credentials(hosts: str | None = None) -> Credentials:
+def find_credentials(hosts: str | None = None, *, ignore_secret: bool = False) -> Credentials:
     """Return the login from the variables and `client.toml`.
 
     If `hosts` is on this machine and is not the cell that they name, it is another cell, such as one for tests. Then
@@ -231,6 +231,7 @@ def find_credentials(hosts: str | None = None) -> Credentials:
 
     Args:
         hosts: the cell that the program names; None uses the cell of the variables or the file.
+        ignore_secret: behave as if no secret were set.
 
     Raises:
         ConfigError: a value cannot be used, or a file or variable is there and names no cell. The message says which.
@@ -238,6 +239,7 @@ def find_credentials(hosts: str | None = None) -> Credentials:
     cell = os.environ.get(_VARIABLES["cell"]) if hosts is None else hosts
     if is_local(cell):
         return Credentials(cell, None, dict)
+    secret = None if ignore_secret else secret_variable()
     path = credentials_file()
     if path == Path(os.devnull):  # the way to ignore the user's own file
         path = None
@@ -252,26 +254,26 @@ def find_credentials(hosts: str | None = None) -> Credentials:
                 settings.clear()
         chosen = {**found, **variables} if os.environ.get(CONFIG) else variables
         is_other_cell = named is not None and asked is not None and _is_other_cell_here(asked, named.value)
-        if secret_variable() is None or is_other_cell or is_local(asked) or not _LOGIN_KEYS.isdisjoint(chosen):
+        if secret is None or is_other_cell or is_local(asked) or not _LOGIN_KEYS.isdisjoint(chosen):
             return {**found, **variables}
         return {key: found[key] for key in found.keys() - _LOGIN_KEYS} | variables | _login_from_secret()
 
     login = Credentials(hosts, path, read)
     if login.named is None:
-        _refuse_empty_sources(path)
+        _refuse_empty_sources(path, secret)
     elif path is not None and os.environ.get(CONFIG) and hosts is None and not _settings_in(path):
         _warn_of_empty_file(path)
     return login
 
 
-def _refuse_empty_sources(path: Path | None) -> None:
+def _refuse_empty_sources(path: Path | None, secret: str | None) -> None:
     """Refuse a file or variable that was meant to name the cell: a default cell would split the processes silently."""
     if path is not None:
         raise ConfigError(
             f'the client config file {path} specifies no cell. Add `cell = "host:port,..."` to the file, or set '
             "SYNOD_CELL. If a template or a secret should have filled the file, check that it did."
         )
-    if (secret := secret_variable()) is not None:
+    if secret is not None:
         raise ConfigError(
             f"{secret} is set, but no cell is named. Set SYNOD_CELL to the cell's machines, as in SYNOD_CELL=a,b,c, or "
             f"pass them to `synod run` with --join. To work without that cell, unset {secret}."

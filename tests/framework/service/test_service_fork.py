@@ -82,7 +82,7 @@ def test_a_blocking_system(local_hosts, unique):
                 assert own.get_lock("k", timeout=60)
                 assert not own.get_lock("held", timeout=0)
 
-        system._nodes._turn(in_child, child)
+        system._connection.nodes._turn(in_child, child)
         assert lock.is_held and system.release_lock("held")
         system.close()
     """
@@ -98,7 +98,7 @@ def test_systems_without_a_cell(local_hosts, unique):
         def child():
             with DistributedSystem([len], "local") as own:
                 assert own.get_lock("k", timeout=60)
-                assert own._twin._cell.hosts != system._twin._cell.hosts
+                assert own._connection.cell.hosts != system._connection.cell.hosts
 
         with _in_process._mutex:
             in_child(child)

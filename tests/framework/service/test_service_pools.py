@@ -252,7 +252,7 @@ async def test_connect_timeouts_of_dead_nodes_do_not_add_up(http, cell, unique):
 
     urls = [f"http://i{i}" for i in range(5)]
     async with AsyncDistributedSystem(urls, cell, http=http) as system:
-        system._sender._client = http.AsyncClient(transport=http.MockTransport(silent))
+        system._connection.sender._client = http.AsyncClient(transport=http.MockTransport(silent))
         with pytest.raises(Exception, match="no answer"):
             await system.process_request(Request("write", unique))
     assert seconds == [3.0, 0.5, 0.5, 0.5, 3.0]  # no other node is left after the last one
@@ -277,7 +277,7 @@ async def test_one_timeout_limits_the_whole_call(kind, http, cell, local_hosts, 
         async with AsyncDistributedSystem(urls, cell, http=http, request_timeout=600.0) as system:
             with contextlib.suppress(NodeLost, NodeUnreachable):
                 assert not await system.process_request(Request(kind, unique), timeout=0.3)
-            assert {line.state for line in system._nodes._balancer.statistics()} == {HealthState.HEALTHY}
+            assert {line.state for line in system._connection.nodes._balancer.statistics()} == {HealthState.HEALTHY}
 
         def block() -> None:
             with (

@@ -34,7 +34,7 @@ from client.client_systems import end_raised_at, interrupted, left_in, raised_at
 from synod.balance import NoEndpoint
 from synod.base import BadArguments, NotApplied, SynodError, UserError
 from synod.client import BlockingCell
-from synod.framework.service.request_locks._system import _warn_unshared
+from synod.framework.service.request_locks._system_connection import _warn_unshared
 from synod.recipes import TokenGuard
 from synod.service import (
     AsyncDistributedSystem,
@@ -426,7 +426,7 @@ def test_a_request_for_the_callers_own_lock_fails_at_once(system, unique, caplog
         return inner, system.get_lock(unique, timeout=600), system.release_lock(unique)
 
     system.lock_timeout = 600.0
-    system._nodes._handlers.update(dict.fromkeys(system._nodes._handlers, handler))
+    system._connection.nodes._handlers.update(dict.fromkeys(system._connection.nodes._handlers, handler))
     inner, lock, released = system.process_request(Request("write", unique, value=1)).value
     assert not inner
     assert "the caller already holds the lock" in inner.reason
@@ -445,7 +445,7 @@ def test_a_handler_may_acquire_its_own_lock_again(system, unique):
             lock.is_held,
         )
 
-    system._nodes._handlers.update(dict.fromkeys(system._nodes._handlers, handler))
+    system._connection.nodes._handlers.update(dict.fromkeys(system._connection.nodes._handlers, handler))
     assert system.process_request(Request("write", unique)).value == (True, True, False, True)
     assert system.get_lock(unique, timeout=60)
 
@@ -468,7 +468,7 @@ def test_a_coroutine_handler_cannot_block_its_loop(system, unique):
     async def handler(_request):
         return system.get_lock("other")
 
-    system._nodes._handlers.update(dict.fromkeys(system._nodes._handlers, handler))
+    system._connection.nodes._handlers.update(dict.fromkeys(system._connection.nodes._handlers, handler))
     with pytest.raises(UserError, match="AsyncDistributedSystem"):
         system.process_request(Request("read", unique))
 
@@ -673,10 +673,10 @@ def test_a_service_without_instances_is_named(local_hosts, unique):
 
 def test_an_unreachable_cell_is_reported_in_bounded_time(monkeypatch):
     """This is a common first error: the address is wrong, or the cell does not run."""
-    from synod.framework.service.request_locks import _system
+    from synod.framework.service.request_locks import _system_connection
 
-    connect = _system.connect_or_local
-    monkeypatch.setattr(_system, "connect_or_local", lambda hosts: connect(hosts, timeout=0.3))
+    connect = _system_connection.connect_or_local
+    monkeypatch.setattr(_system_connection, "connect_or_local", lambda hosts: connect(hosts, timeout=0.3))
     threads = set(threading.enumerate())
     with pytest.raises(SynodError, match=r"127\.0\.0\.1:1"):
         DistributedSystem([one], cell="127.0.0.1:1")
@@ -704,8 +704,8 @@ def test_a_write_runs_under_its_lock_and_a_read_without(system, unique):
         seen.append((fencing_token(), lock))
         return request.value
 
-    with DistributedSystem([one], cell=",".join(f"{h}:{p}" for h, p in system._twin._cell.hosts)) as other:
-        system._nodes._handlers.update(dict.fromkeys(system._nodes._handlers, handler))
+    with DistributedSystem([one], cell=",".join(f"{h}:{p}" for h, p in system._connection.cell.hosts)) as other:
+        system._connection.nodes._handlers.update(dict.fromkeys(system._connection.nodes._handlers, handler))
         outcome = system.process_request(Request("write", unique, value=5))
         assert outcome
         assert (outcome.value, outcome.node, outcome.fencing_token) == (5, handler, seen[0][0])
@@ -892,11 +892,11 @@ async def test_a_service_name_finds_its_instances(cell, local_hosts, instances, 
     async with AsyncDistributedSystem(unique, cell=local_hosts) as system, Registration(cell, unique, one_.url):
         second = Registration(cell, unique, two_.url)
         await second.start()
-        await wait_until(lambda: len(system._discovery.view) == 2, "both instances")
+        await wait_until(lambda: len(system._connection._discovery.view) == 2, "both instances")
         nodes = Counter([(await system.process_request(Request("write", unique))).node for _ in range(6)])
         assert nodes == {one_.url: 3, two_.url: 3}
         await second.close()
-        await wait_until(lambda: len(system._discovery.view) == 1, "the end of one")
+        await wait_until(lambda: len(system._connection._discovery.view) == 1, "the end of one")
         assert (await system.process_request(Request("read", unique))).node == one_.url
 
 
@@ -1017,7 +1017,7 @@ async def test_a_start_that_fails_or_is_cancelled_leaves_no_session(cell, unique
         await asyncio.Event().wait()
 
     with monkeypatch.context() as patch:
-        patch.setattr("synod.framework.service.request_locks._system.Discovery.start", start)
+        patch.setattr("synod.framework.service.request_locks._system_connection.Discovery.start", start)
         starting = asyncio.create_task(system.start())
         await wait_until(lambda: started, "the start")
         starting.cancel()

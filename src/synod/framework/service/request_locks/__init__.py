@@ -2,12 +2,16 @@
 
 Either side of a request can take the lock:
 
-    the caller   `DistributedSystem` (`_system`) locks the key, picks a node (`_nodes`), and calls a function or sends an
-                 HTTP request (`_sender`). `_dispatch` decides whether to retry, and `_loop_thread` serves the blocking API.
+    the caller   `DistributedSystem` locks the key, picks a node (`_nodes`), and calls a function or sends an HTTP
+                 request (`_sender`). `_dispatch` decides whether to retry.
     the server   `KeyedRequests` (`_keyed_requests`) is ASGI middleware that locks the key around the application.
 
-Named nodes (`_node_list`) are replicas inside the process (`_own_cell`) that store the values of writes (`_values`).
-`_system_state` loads and saves those values, and the state of node functions.
+`_async_system` and `_blocking_system` are the two public classes. Each owns a `_system_connection`, which opens and closes
+everything, and a `_request_runner`. `_loop_thread` and `_thread_locks` serve the blocking class.
+
+Named nodes (`_node_list`) store the values of writes (`_values`). `_placement` decides whether they are replicas inside the
+process (`_own_cell`), machines (`_machine_cell`), or names for a configured cell. `_system_state` loads and saves the
+values, and the state of node functions.
 
 `_locks` and `_lock_paths` implement the locks for both. A server lists itself with a `Registration` (`_registration`),
 so that callers can discover it.
@@ -15,14 +19,16 @@ so that callers can discover it.
 
 from __future__ import annotations
 
+from ._async_system import AsyncDistributedSystem
+from ._blocking_system import DistributedSystem
 from ._dispatch import Request, RequestOutcome
+from ._handler_token import fencing_token
 from ._keyed_requests import KeyedRequests
 from ._lock_paths import LOCKS, NAMESPACE_DEFAULT, key_name, lock_path
 from ._locks import KeyLock
 from ._nodes import Node
 from ._registration import Registration
 from ._sender import NodeError, NodeFailed, NodeLost, NodeRefused, NodeUnreachable
-from ._system import AsyncDistributedSystem, DistributedSystem, fencing_token
 
 __all__ = [
     "LOCKS",

@@ -412,3 +412,11 @@ class Locks:
         everything = [lock for locks in self._held.values() for lock in locks]
         self._held.clear()
         await asyncio.gather(*(lock.release() for lock in everything), return_exceptions=True)
+
+
+def this_owner() -> object:
+    """The owner of new locks: the calling task, or without an event loop the job that the calling thread runs."""
+    with contextlib.suppress(RuntimeError):
+        if (task := asyncio.current_task()) is not None:
+            return task
+    return threads.this_caller()

@@ -2,10 +2,7 @@
 
 from __future__ import annotations
 
-import ipaddress
 import math
-import re
-import socket
 from collections.abc import Callable, Collection, Iterable, Mapping
 from typing import Any, Final
 
@@ -19,9 +16,6 @@ URL_SCHEMES: Final = ("http://", "https://")
 
 _SCALED_MAX: Final = 10_000
 """What the largest weight becomes if the weights are not all integers in the balancer's range."""
-
-_ADDRESS: Final = re.compile(r"/|:\d+$")
-_DOMAIN: Final = re.compile(r"[\w-]+(\.[\w-]+)*\.[a-z]{2,}\.?", re.IGNORECASE)
 
 
 def is_name(node: object) -> bool:
@@ -68,11 +62,6 @@ def _check_node(node: object) -> None:
             f'{node!r} is not a node. Pass a name such as "node1", a function that takes a request, or a URL such as '
             "http://host:port. To set weights, pass a dict from node to weight."
         )
-    if _ADDRESS.search(node) and not _is_ip_address(node):
-        raise UserError(
-            f"{node!r} is not a node: it looks like an address. For an HTTP server, write http://host:port. For the "
-            "replicas of a cell, pass their addresses as `cell` or in SYNOD_CELL, and give the nodes plain names."
-        )
 
 
 def label(node: object) -> str:
@@ -86,32 +75,3 @@ def integer_weights(weights: Collection[float]) -> list[int]:
     if largest <= WEIGHT_MAX and all(weight == int(weight) for weight in weights):
         return [int(weight) for weight in weights]
     return [max(1, round(weight / largest * _SCALED_MAX)) if weight else 0 for weight in weights]
-
-
-def refuse_machines(names: Iterable[str]) -> None:
-    """Check that no name is evidently a machine: each machine would run a private system, and nothing would say so.
-
-    Raises:
-        UserError: a name is an IP address, a domain name, or this machine's own name.
-    """
-    host = socket.gethostname().casefold()
-    for name in names:
-        if name.casefold() in ("localhost", host, host.partition(".")[0]):
-            what = "this machine"
-        elif _is_ip_address(name) or _DOMAIN.fullmatch(name):
-            what = "a machine"
-        else:
-            continue
-        raise UserError(
-            f"{name!r} names {what}, but without a cell all named nodes run inside this process, so each machine "
-            "would have its own data and locks. To share them, start a cell on the machines, and set SYNOD_CELL or "
-            "the `cell` argument to its addresses. For a system inside this process, choose other names."
-        )
-
-
-def _is_ip_address(name: str) -> bool:
-    try:
-        ipaddress.ip_address(name.strip("[]"))
-    except ValueError:
-        return False
-    return True

@@ -185,6 +185,8 @@ class Nodes:
             NoEndpoint: there is no node, or none that is not in `tried`.
         """
         stopped = self.stopped()
+        if len(stopped) == len(self.names):
+            stopped = frozenset()  # try each, so that the error names a node and its failure
         skipped = tried | {one.name for one in self._view if one.address in stopped} if stopped else tried
         try:
             lease = self._turn(self._balancer.pick, now_micros(), key, skipped)

@@ -7,16 +7,14 @@ survives that. Each node also has a client that only ever connects to that node'
 from __future__ import annotations
 
 import asyncio
-import contextlib
 from collections.abc import Sequence
 from typing import Final
 
 from synod.base import SynodError, UserError
 from synod.client import Cell, Unavailable, connect
-from synod.framework.balance import Outcome
 from synod.framework.state import CellStore
 
-from ._sender import NodeUnreachable
+from ._node_reads import NodeReads, unreachable
 
 START_S: Final = 60.0
 """Maximum wait for a node to serve. It may have to fetch all data, on a busy machine."""
@@ -32,9 +30,6 @@ class OwnCell:
         names: of the nodes.
         data_dir: where the replicas keep their data; None is memory.
         state_name: under which the values are stored.
-
-    Attributes:
-        client: for locks and writes; `open` starts it.
     """
 
     def __init__(self, names: Sequence[str], data_dir: str | None, state_name: str) -> None:
@@ -42,27 +37,28 @@ class OwnCell:
 
         self._names = tuple(names)
         self._replicas = LocalReplicas(names, data_dir)
-        self.client = _client(*map(self._replicas.address, names))
+        self._client = _client(*map(self._replicas.address, names))
         self._copies = {name: CellStore(_client(self._replicas.address(name)), state_name) for name in names}
-        self._reads: dict[asyncio.Timeout, str] = {}  # those in flight, with their node
+        self._reads = NodeReads()
 
     @property
     def stopped(self) -> frozenset[str]:
         """The nodes that do not run. Any thread may read this."""
         return frozenset(self._names) - self._replicas.running
 
-    async def open(self) -> None:
-        """Start the replicas, and wait until each serves."""
+    async def open(self) -> Cell:
+        """Start the replicas, and wait until each serves. Returns the client for locks and writes."""
         await self._replicas.open()
         self.check_majority()
-        await self.client.start()
+        await self._client.start()
         async with asyncio.timeout(START_S):
-            await self._replicas.expire_sessions(keep=self.client.session_id)
+            await self._replicas.expire_sessions(keep=self._client.session_id)
         await self._wait_serving()
+        return self._client
 
     async def close(self) -> None:
         """End the sessions, and stop the replicas."""
-        clients = [self.client, *(copy.cell for copy in self._copies.values())]
+        clients = [self._client, *(copy.cell for copy in self._copies.values())]
         closing = asyncio.gather(*(client.close() for client in clients), return_exceptions=True)
         try:
             await asyncio.wait([closing], timeout=_CLOSE_S)
@@ -90,9 +86,7 @@ class OwnCell:
     async def stop(self, name: str) -> None:
         """Stop a node, and send the reads that wait for it to other nodes."""
         await self._replicas.stop(self._known(name))
-        for limit, node in self._reads.items():
-            if node == name and not limit.expired():
-                limit.reschedule(0)
+        self._reads.abort(name)
 
     async def start(self, name: str) -> None:
         """Start a node. If a majority runs then, wait until all running nodes serve."""
@@ -115,7 +109,7 @@ class OwnCell:
                 else:
                     return
 
-        await serving(self.client, None)
+        await serving(self._client, None)
         for name, copy in self._copies.items():
             await serving(copy.cell, name)
 
@@ -131,17 +125,11 @@ class OwnCell:
             NodeUnreachable: the node is stopped, or did not respond.
             Unavailable: too few nodes run.
         """
-        with contextlib.suppress(TimeoutError, Unavailable):
-            async with asyncio.timeout(seconds) as limit:
-                self._reads[limit] = name
-                try:
-                    if name not in self.stopped:
-                        return await self._copies[name].read(key)
-                finally:
-                    del self._reads[limit]
-        self.check_majority()
-        # A stopped node is skipped anyway, and must get requests again as soon as it returns.
-        raise NodeUnreachable(f"{name} did not respond. Nothing was changed.", Outcome.CANCELLED)
+        state = None if name in self.stopped else await self._reads.read(name, self._copies[name], key, seconds)
+        if state is None:
+            self.check_majority()
+            raise unreachable(name)
+        return state
 
 
 def _client(*addresses: str) -> Cell:

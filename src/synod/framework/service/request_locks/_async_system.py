@@ -1,0 +1,283 @@
+"""`AsyncDistributedSystem`: locks on keys, and requests that are balanced over nodes, for asyncio code.
+
+`process_request` acquires the key's lock for a write (`_locks`), runs the request (`_request_runner`), and releases the lock.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Coroutine
+from types import ModuleType, TracebackType
+from typing import Any, Self
+
+from synod.client import Cell, arguments
+from synod.framework.service.transport import PolicyChoice
+
+from ._dispatch import Attempt, RequestDeadline, RequestOutcome
+from ._lock_paths import NAMESPACE_DEFAULT, Key
+from ._locks import KeyLock, Locks, this_owner
+from ._node_list import NodeChoice
+from ._nodes import Node, check_request
+from ._request_runner import RequestRunner, lent, lost_before
+from ._sender import REQUEST_TIMEOUT_S
+from ._system_connection import LOCK_TIMEOUT_S, SystemConnection
+
+
+class AsyncDistributedSystem:
+    """Lock keys across machines and balance requests over nodes, from asyncio code.
+
+    This is the asyncio version of `DistributedSystem`. Start it with `async with`, or call `start` and `close`. Use it
+    only on the event loop that started it.
+
+    Args:
+        nodes: Where requests go: a list of names, a list of functions or URLs, a dict from such nodes to weights, or
+            the name of a registered service; see `DistributedSystem`. A function takes one request, and may be a
+            coroutine function. A sync function runs on the event loop and must not block.
+        cell: The cell that stores the locks: addresses as `"host:port,..."`, or a started `synod.Cell`, which the
+            system uses but does not close. `"local"` starts an in-process cell. By default, the system uses the cell
+            from `SYNOD_CELL` or your `client.toml`. If there is none, named nodes form their own cell; see `join`. Other
+            nodes fall back to an in-process cell, with a warning at the first lock. The locks of an in-process cell do
+            not exclude other processes.
+        policy: The load balancing policy: a name from `synod.balance.POLICY_NAMES`, or a function that returns a
+            `synod.balance.Rule`. The default is round robin, which is weighted if `nodes` is a dict.
+        lock_timeout: How long `get_lock` and a write wait for a lock, in seconds. The default is 10.
+        namespace: A prefix for the keys. The same key in two namespaces has two independent locks. The default is
+            `"default"`.
+        request_timeout: How long an HTTP node may take to respond, in seconds. The default is 10.
+        http: The HTTP library, the module `httpx2` or `httpx`. By default, whichever is installed.
+        seed: A seed for the policy's random choices, for repeatable tests.
+        owned: Set this if `nodes` is the name of a `synod.Service`. That service already serializes the writes to each
+            key, so the system takes no lock for a request, and `get_lock` raises `UserError`.
+        data_dir: A directory in which named nodes keep their data, so that it survives a restart of the program. By
+            default, nodes inside this process keep it in memory, and a machine keeps it in `SYNOD_DATA_DIR` or
+            `./synod-data`. Only one process at a time runs replicas in the directory.
+        state: `True` gives node functions `synod.state()`, a dict for each key that is stored in the cell. The URL of a
+            PostgreSQL database stores it there instead. A write's changes are saved before `process_request` returns.
+        state_ttl_s: Delete a key's state or value this many seconds after its last change. By default, it is kept.
+        join: Whether named nodes are machines that form a cell. By default, they are machines if `SYNOD_SECRET` or
+            `SYNOD_SECRET_FILE` is set and no cell is configured. `True` raises an error without a secret, and ignores a
+            configured cell. `False` ignores the secret.
+
+    Raises:
+        UserError: `nodes`, `policy` or a timeout is not valid.
+
+    Example:
+        ```python
+        from synod.service import AsyncDistributedSystem, Request
+
+
+        async def reserve(request):
+            return f"reserved {request.key}"
+
+
+        async with AsyncDistributedSystem([reserve], cell="local") as system:
+            outcome = await system.process_request(Request("write", "sku-17"))
+            print(outcome.value)  # reserved sku-17
+        ```
+    """
+
+    def __init__(
+        self,
+        nodes: NodeChoice,
+        cell: str | Cell | None = None,
+        policy: PolicyChoice | None = None,
+        lock_timeout: float = LOCK_TIMEOUT_S,
+        *,
+        namespace: str = NAMESPACE_DEFAULT,
+        request_timeout: float = REQUEST_TIMEOUT_S,
+        http: ModuleType | None = None,
+        seed: int | None = None,
+        owned: bool = False,
+        data_dir: str | os.PathLike[str] | None = None,
+        state: bool | str = False,
+        state_ttl_s: float | None = None,
+        join: bool | None = None,
+    ) -> None:
+        self.lock_timeout = arguments.seconds(lock_timeout, "a lock's timeout")
+        self._connection = SystemConnection(
+            nodes,
+            cell,
+            policy,
+            namespace=namespace,
+            request_timeout=request_timeout,
+            http=http,
+            seed=seed,
+            owned=owned,
+            data_dir=data_dir,
+            state=state,
+            state_ttl_s=state_ttl_s,
+            join=join,
+        )
+        self._runner = RequestRunner(self._connection)
+
+    async def __aenter__(self) -> Self:
+        await self.start()
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.close()
+
+    async def start(self) -> None:
+        """Connect to the cell and, if `nodes` is a service name, discover its instances. `async with` calls this.
+
+        If the nodes are machines, this waits without a time limit until their cell is available, and logs why it waits.
+
+        Raises:
+            NotApplied: No replica of the cell accepted the connection.
+        """
+        await self._connection.start()
+
+    async def close(self) -> None:
+        """Release all locks and disconnect from the cell. A second call, or a call in a forked child, does nothing."""
+        await self._connection.close()
+
+    @property
+    def nodes(self) -> list[Node]:
+        """Each node with its state, its weight and its number of requests, at this moment."""
+        return self._connection.nodes.shown()
+
+    async def stop_node(self, name: str) -> None:
+        """Stop the replica of a named node, as if it had crashed. The node keeps its data for `start_node`.
+
+        Requests succeed for as long as a majority of the nodes runs. Stopping a stopped node does nothing.
+
+        Args:
+            name: One of the names in `nodes`.
+
+        Raises:
+            UserError: There is no such node, or the nodes are not replicas inside this process.
+        """
+        await self._connection.stop_node(name)
+
+    async def start_node(self, name: str) -> None:
+        """Start a stopped node. If a majority of the nodes runs, wait until the node has caught up with the others.
+
+        Args:
+            name: One of the names in `nodes`.
+
+        Raises:
+            UserError: There is no such node, or the nodes are not replicas inside this process.
+        """
+        await self._connection.start_node(name)
+
+    @property
+    def locks(self) -> Locks:
+        """The locks of this system.
+
+        Raises:
+            NotApplied: the system is not started, is closed, or was started before a fork.
+            UserError: the instances own their keys.
+        """
+        return self._connection.locks
+
+    def get_lock(
+        self, key: Key, timeout: float | None = None, *, reentrant: bool = False
+    ) -> Coroutine[Any, Any, KeyLock | None]:
+        """Acquire the lock on a key. Await the result.
+
+        The lock belongs to the task that calls this method, even if another task awaits the result. Release it with
+        `release_lock`, or write `async with await system.get_lock(key) as lock:`.
+
+        Args:
+            key: A string, bytes or an integer; `"17"`, `b"17"` and `17` are the same key.
+            timeout: How long to wait, in seconds. The default is the system's `lock_timeout`; 0 tries once.
+            reentrant: If this task already holds the lock, acquire it again. Each acquisition needs its own release.
+                Without this option, such a call logs a warning and returns `None` immediately.
+
+        Returns:
+            The lock, or `None` if it was not acquired in time.
+
+        Raises:
+            NotApplied: The system is not started, or is closed, or a majority of its named nodes is stopped.
+            UserError: The system has `owned=True`, or belongs to another event loop or process.
+        """
+        return self._get_lock(key, timeout, this_owner(), reentrant=reentrant)
+
+    async def _get_lock(
+        self,
+        key: Key,
+        timeout: float | None,  # noqa: ASYNC109 - the interface says so
+        owner: object,
+        *,
+        reentrant: bool,
+    ) -> KeyLock | None:
+        self._connection.check_loop()
+        if reentrant and (again := self.locks.again(key, owner)) is not None:
+            return again
+        self._connection.check_majority()
+        got = await self.locks.acquire(key, self.lock_timeout if timeout is None else timeout, owner)
+        return got if isinstance(got, KeyLock) else None
+
+    def release_lock(self, key: Key | KeyLock) -> Coroutine[Any, Any, bool]:
+        """Release a lock. Await the result.
+
+        Args:
+            key: A key that this task has locked, or the `KeyLock` that `get_lock` returned. Any task on the system's
+                event loop can release a `KeyLock`.
+
+        Returns:
+            `True` if the lock was held. `False` if this task did not acquire the lock, or has lost it.
+
+        Raises:
+            UserError: The system belongs to another event loop or process.
+        """
+        return self._release_lock(key, this_owner())
+
+    async def _release_lock(self, key: Key | KeyLock, owner: object) -> bool:
+        self._connection.check_loop()
+        lock = self.locks.take(key, owner)
+        return False if lock is None else await self.locks.release(lock)
+
+    async def process_request(self, request: Any, timeout: float | None = None) -> RequestOutcome:  # noqa: ANN401, ASYNC109 - any object with type and key; the interface says so
+        """Send a request to a node. A write runs under the lock on its key; a read takes no lock.
+
+        If the caller has locked the key with `get_lock`, the write runs under that lock, which stays held.
+
+        If a node cannot be reached, the next node is tried. A node function can call `fencing_token()` to get the
+        lock's token. The function is not interrupted if the lock is lost while it runs.
+
+        Args:
+            request: A `Request`, or any object with the attributes `type` (`"write"` or `"read"`) and `key`.
+            timeout: A limit in seconds for the whole call, including the wait for the lock and all retries. It does
+                not interrupt a running function. By default, only `lock_timeout` and `request_timeout` apply.
+
+        Returns:
+            An outcome that is true if a node handled the request. It is false if the lock was not acquired, or if
+            the state was not saved because the lock was lost. `lock_lost` says whether the lock was lost.
+
+        Raises:
+            ValueError: The request's type is neither `"write"` nor `"read"`.
+            UserError: The value or state is too large or is not JSON, or a read changed the state. Nothing was saved.
+            NotApplied: The state could not be read or saved, as without a majority of the nodes. Nothing was saved.
+            OutcomeUnknown: The cell did not confirm the write in time. It may have been saved.
+            NodeUnreachable: No node could be reached. The request was not applied.
+            NoEndpoint: The service has no registered instance. The request was not applied.
+            NodeRefused: An HTTP node rejected the request. The request was not applied.
+            NodeFailed: An HTTP node responded with a server error. A write may have been applied.
+            NodeLost: An HTTP node did not respond. A write may have been applied.
+            Exception: Whatever the node function raised.
+        """
+        is_write, key = check_request(request)
+        deadline = RequestDeadline(timeout)
+        self._connection.check_process()
+        self._connection.check_majority()
+        if not is_write or key is None or self._connection.owned:
+            return await self._runner.run(request, key, None, deadline)
+        self._connection.check_loop()
+        locks = self.locks
+        if (held := locks.lendable(key, this_owner())) is not None:
+            with lent(held):
+                return await self._runner.run(request, key, held, deadline) if held.is_held else lost_before(held)
+        lock = await locks.acquire(key, deadline.at_most(self.lock_timeout), this_owner(), is_requests=True)
+        if isinstance(lock, str):
+            return RequestOutcome(handled=False, reason=lock)
+        try:
+            return await self._runner.run(request, key, lock, deadline)
+        finally:
+            await locks.force_release(lock)
+
+    async def send(self, attempt: Attempt, request: Any) -> None:  # noqa: ANN401 - any object with type and key
+        """Make one attempt over HTTP. It remains for compatibility; use `process_request`."""
+        await attempt.send(self._connection.sender, request)

@@ -1,0 +1,345 @@
+"""`DistributedSystem`: locks on keys, and requests that are balanced over nodes, for code that uses threads.
+
+It runs node functions in the calling thread, and everything else on a background event loop (`_loop_thread`). Start with
+`AsyncDistributedSystem.process_request`, which takes the same steps without the care for signal handlers.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+import os
+import threading
+import weakref
+from functools import partial
+from types import ModuleType, TracebackType
+from typing import Any, Self
+
+from synod.base import NotApplied, OutcomeUnknown, UserError
+from synod.client import BlockingCell, Cell, arguments, threads
+from synod.framework.service.transport import PolicyChoice
+
+from ._dispatch import Dispatcher, RequestDeadline, RequestOutcome
+from ._handler_token import token_set
+from ._lock_paths import NAMESPACE_DEFAULT, Key
+from ._locks import KeyLock, Locks, this_owner
+from ._loop_thread import SystemLoop
+from ._node_list import NodeChoice
+from ._nodes import Node, check_request
+from ._request_runner import RequestRunner, lent, lost_before, reported
+from ._sender import REQUEST_TIMEOUT_S
+from ._system_connection import LOCK_TIMEOUT_S, SystemConnection
+from ._system_state import RequestState
+from ._thread_locks import Taking, leave_block, release_for_thread
+
+
+class DistributedSystem:
+    """Replicate writes, lock keys, and balance requests over nodes.
+
+    `process_request` sends each request to one of the nodes. Writes to the same key run one at a time, because each
+    write holds the key's lock in the cell. `get_lock` and `release_lock` give you the same locks directly. If the nodes
+    are names, a majority of them votes on each write, and every node applies the write to its own copy.
+
+    The methods block, and any number of threads can share one system. The constructor connects to the cell. Call
+    `close`, or use a `with` block, to disconnect. In asyncio code, use `AsyncDistributedSystem`.
+
+    With the cell's secret in `SYNOD_SECRET`, the names are machines, and the same program runs on each of them. A listed
+    machine runs its replica for as long as the system is open. The constructor then waits without a time limit until the
+    cell is available, and logs why it waits.
+
+    Args:
+        nodes: Where requests go: a list of names, a list of functions or URLs, a dict from such nodes to weights, or
+            the name of a registered service. Named nodes store the value of each write, and return it for a read.
+            Unless a cell is configured, each name is a replica: inside this process, or on the machine with that name
+            (see `join`). A function takes one request and runs in this process.
+        cell: The addresses of the cell or ZooKeeper ensemble that stores the locks, as `"host:port,..."`. `"local"`
+            starts an in-process cell. By default, the system uses the cell from `SYNOD_CELL` or your `client.toml`. If
+            there is none, named nodes form their own cell. Other nodes fall back to an in-process cell, with a warning
+            at the first lock. The locks of an in-process cell do not exclude other processes.
+        policy: The load balancing policy: a name from `synod.balance.POLICY_NAMES`, or a function that returns a
+            `synod.balance.Rule`. The default is round robin, which is weighted if `nodes` is a dict.
+        lock_timeout: How long `get_lock` and a write wait for a lock, in seconds. The default is 10.
+        namespace: A prefix for the keys. The same key in two namespaces has two independent locks. The default is
+            `"default"`.
+        request_timeout: How long an HTTP node may take to respond, in seconds. The default is 10. A read that gets no
+            response is retried on up to two more nodes, each with this timeout.
+        http: The HTTP library, the module `httpx2` or `httpx`. By default, whichever is installed. A system whose nodes
+            are all functions needs neither.
+        seed: A seed for the policy's random choices, for repeatable tests.
+        owned: Set this if `nodes` is the name of a `synod.Service`. That service already serializes the writes to each
+            key, so the system takes no lock for a request, and `get_lock` raises `UserError`.
+        data_dir: A directory in which named nodes keep their data, so that it survives a restart of the program. By
+            default, nodes inside this process keep it in memory, and a machine keeps it in `SYNOD_DATA_DIR` or
+            `./synod-data`. Only one process at a time runs replicas in the directory.
+        state: `True` gives node functions `synod.state()`, a dict for each key that is stored in the cell. The URL of a
+            PostgreSQL database stores it there instead. A write's changes are saved before `process_request` returns.
+        state_ttl_s: Delete a key's state or value this many seconds after its last change. By default, it is kept.
+        join: Whether named nodes are machines that form a cell. By default, they are machines if `SYNOD_SECRET` or
+            `SYNOD_SECRET_FILE` is set and no cell is configured. `True` raises an error without a secret, and ignores a
+            configured cell. `False` ignores the secret.
+
+    Raises:
+        UserError: `nodes`, `policy`, `cell` or a timeout is not valid.
+        NotApplied: No replica of the cell accepted the connection.
+
+    Example:
+        ```python
+        from synod import DistributedSystem, Request
+
+        with DistributedSystem(["node1", "node2", "node3"]) as system:
+            system.process_request(Request("write", "sku-17", 5))
+            print(system.process_request(Request("read", "sku-17")).value)  # 5
+        ```
+    """
+
+    def __init__(
+        self,
+        nodes: NodeChoice,
+        cell: str | None = None,
+        policy: PolicyChoice | None = None,
+        lock_timeout: float = LOCK_TIMEOUT_S,
+        *,
+        namespace: str = NAMESPACE_DEFAULT,
+        request_timeout: float = REQUEST_TIMEOUT_S,
+        http: ModuleType | None = None,
+        seed: int | None = None,
+        owned: bool = False,
+        data_dir: str | os.PathLike[str] | None = None,
+        state: bool | str = False,
+        state_ttl_s: float | None = None,
+        join: bool | None = None,
+    ) -> None:
+        if isinstance(cell, Cell | BlockingCell):
+            raise UserError(
+                "DistributedSystem creates its own client. Pass the addresses of the cell instead of a client."
+            )
+        self.lock_timeout = arguments.seconds(lock_timeout, "a lock's timeout")
+        self._connection = SystemConnection(
+            nodes,
+            cell,
+            policy,
+            namespace=namespace,
+            request_timeout=request_timeout,
+            http=http,
+            seed=seed,
+            owned=owned,
+            data_dir=data_dir,
+            state=state,
+            state_ttl_s=state_ttl_s,
+            join=join,
+        )
+        self._runner = RequestRunner(self._connection)
+        self._loop = SystemLoop()
+        # If `close` is not called, the system is closed by garbage collection or at the end of the process.
+        self._finalizer = weakref.finalize(self, _shut_down, self._loop, self._connection, owner=weakref.ref(self))
+        threads.close_at_end(self, self._finalizer)
+        try:
+            self._loop.run(self._connection.start())
+        except BaseException:
+            self._finalizer()
+            raise
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, value: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if threads.must_not_wait(kind):
+            threading.Thread(target=self.close, name="synod-system-end").start()
+        else:
+            self.close()
+
+    def close(self) -> None:
+        """Release all locks and disconnect from the cell. A second call does nothing."""
+        self._finalizer()
+
+    @property
+    def nodes(self) -> list[Node]:
+        """Each node with its state, its weight and its number of requests, at this moment."""
+        return self._connection.nodes.shown()
+
+    def stop_node(self, name: str) -> None:
+        """Stop the replica of a named node, as if it had crashed. The node keeps its data for `start_node`.
+
+        Requests succeed for as long as a majority of the nodes runs. Stopping a stopped node does nothing.
+
+        Args:
+            name: One of the names in `nodes`.
+
+        Raises:
+            UserError: There is no such node, or the nodes are not replicas inside this process.
+        """
+        self._loop.run(self._connection.stop_node(name))
+
+    def start_node(self, name: str) -> None:
+        """Start a stopped node. If a majority of the nodes runs, wait until the node has caught up with the others.
+
+        Args:
+            name: One of the names in `nodes`.
+
+        Raises:
+            UserError: There is no such node, or the nodes are not replicas inside this process.
+        """
+        self._loop.run(self._connection.start_node(name))
+
+    @property
+    def _locks(self) -> Locks:
+        """The locks of this system.
+
+        Raises:
+            NotApplied: the system is closed, or was made before a fork.
+        """
+        self._loop.home.check()
+        if not self._finalizer.alive:
+            threads.leave_at_end()
+            raise NotApplied("this system is closed. Create a new one.")
+        return self._connection.locks
+
+    def get_lock(self, key: Key, timeout: float | None = None, *, reentrant: bool = False) -> KeyLock | None:
+        """Acquire the lock on a key.
+
+        This is the lock that `process_request` takes for a write. Release it with `release_lock`, or use it in a `with`
+        block. Check the result first, because `with None` raises `TypeError`.
+
+        Args:
+            key: A string, bytes or an integer; `"17"`, `b"17"` and `17` are the same key.
+            timeout: How long to wait, in seconds. The default is the system's `lock_timeout`; 0 tries once. The call
+                returns at most half a second late, even if the cell does not respond.
+            reentrant: If this thread already holds the lock, acquire it again. Each acquisition needs its own release.
+                Without this option, such a call logs a warning and returns `None` immediately.
+
+        Returns:
+            The lock, which has a `fencing_token`, or `None` if it was not acquired in time.
+
+        Raises:
+            NotApplied: The system is closed, or a majority of its named nodes is stopped.
+            UserError: The system has `owned=True`, or was created before a fork.
+        """
+        locks, owner = self._locks, this_owner()
+        leave = partial(leave_block, self._loop, asked=lambda: (locks, owner, ()))
+        if reentrant and (again := locks.again(key, owner)) is not None:
+            again.leave = again.leave or leave  # the lock of a request has none
+            return again
+        self._connection.check_majority()
+        seconds = self.lock_timeout if timeout is None else timeout
+        taking = Taking(locks)
+        try:
+            got = self._loop.run(taking.take(key, seconds, owner), undo=taking.undo)
+            if isinstance(got, KeyLock):
+                got.leave = leave
+                got.generators = threads.generators()
+            return got if isinstance(got, KeyLock) else None
+        except BaseException:
+            self._loop.finish(taking.give_back)
+            raise
+
+    def release_lock(self, key: Key | KeyLock) -> bool:
+        """Release a lock.
+
+        Args:
+            key: A key that this thread has locked, or the `KeyLock` that `get_lock` returned. Any thread can release a
+                `KeyLock`. In a thread pool, only the job or generator that locked a key can release it by key.
+
+        Returns:
+            `True` if the lock was held. `False` if the caller did not acquire the lock, or has lost it.
+
+        Raises:
+            NotApplied: The system is closed.
+        """
+        return release_for_thread(self._loop, key, asked=lambda: (self._locks, this_owner(), threads.generators()))
+
+    def process_request(self, request: Any, timeout: float | None = None) -> RequestOutcome:  # noqa: ANN401 - any object with type and key
+        """Send a request to a node. A write runs under the lock on its key; a read takes no lock.
+
+        If the caller has locked the key with `get_lock`, the write runs under that lock, which stays held.
+
+        If a node cannot be reached, the next node is tried. A node function runs in the calling thread, and can call
+        `fencing_token()` to get the lock's token. The function is not interrupted if the lock is lost while it runs.
+
+        Args:
+            request: A `Request`, or any object with the attributes `type` (`"write"` or `"read"`) and `key`.
+            timeout: A limit in seconds for the whole call, including the wait for the lock and all retries. It does
+                not interrupt a running function. By default, only `lock_timeout` and `request_timeout` apply.
+
+        Returns:
+            An outcome that is true if a node handled the request. It is false if the lock was not acquired, or if
+            the state was not saved because the lock was lost. `lock_lost` says whether the lock was lost.
+
+        Raises:
+            ValueError: The request's type is neither `"write"` nor `"read"`.
+            UserError: The value or state is too large or is not JSON, or a read changed the state. Nothing was saved.
+            NotApplied: The state could not be read or saved, as without a majority of the nodes. Nothing was saved.
+            OutcomeUnknown: The cell did not confirm the write in time. It may have been saved.
+            NodeUnreachable: No node could be reached. The request was not applied.
+            NoEndpoint: The service has no registered instance. The request was not applied.
+            NodeRefused: An HTTP node rejected the request. The request was not applied.
+            NodeFailed: An HTTP node responded with a server error. A write may have been applied.
+            NodeLost: An HTTP node did not respond. A write may have been applied.
+            Exception: Whatever the node function raised.
+        """
+        is_write, key = check_request(request)
+        deadline = RequestDeadline(timeout)
+        self._loop.home.check()
+        self._connection.check_majority()
+        if not is_write or key is None or self._connection.owned:
+            return self._run(request, key, None, deadline)
+        locks = self._locks
+        if (held := locks.lendable(key, this_owner())) is not None:
+            with lent(held):
+                return self._run(request, key, held, deadline) if held.is_held else lost_before(held)
+        taking = Taking(locks)
+        try:
+            waiting = taking.take(key, deadline.at_most(self.lock_timeout), this_owner(), is_requests=True)
+            lock = self._loop.run(waiting, undo=taking.undo)
+            if isinstance(lock, str):
+                return RequestOutcome(handled=False, reason=lock)
+            try:
+                return self._run(request, key, lock, deadline)
+            finally:
+                with contextlib.suppress(NotApplied, OutcomeUnknown):  # the system was closed, which released the lock
+                    self._loop.run(taking.give_back())
+        except BaseException:
+            self._loop.finish(taking.give_back)
+            raise
+
+    def _run(self, request: Any, key: Key | None, lock: KeyLock | None, deadline: RequestDeadline) -> RequestOutcome:  # noqa: ANN401 - any object with type and key
+        """Do what `RequestRunner.run` does, but call a node function in this thread."""
+        nodes, state = self._connection.nodes, RequestState()
+        if nodes.names:  # none of the caller's code runs
+            return self._loop.run(self._runner.run(request, key, lock, deadline))
+        if self._connection.has_state:
+            self._loop.run(self._runner.load(state, key, lock, deadline))
+        dispatcher = Dispatcher(nodes, key, lock, deadline, is_write=check_request(request)[0])
+        while True:
+            with dispatcher.one() as attempt, state.for_attempt():
+                handler = nodes.handler(attempt.lease)
+                if handler is None:
+                    self._loop.run(attempt.send(self._connection.sender, request))
+                else:
+                    with token_set(attempt.token):
+                        result = handler(request)
+                        if inspect.iscoroutine(result):
+                            result = self._loop.run(result)
+                        attempt.value = result
+            if dispatcher.outcome is not None and state.current is not None:
+                return self._loop.run(self._runner.finish(dispatcher.outcome, state, lock))
+            if dispatcher.outcome is not None:
+                return reported(dispatcher.outcome, lock)
+
+
+def _shut_down(
+    loop: SystemLoop,
+    connection: SystemConnection,
+    *,
+    owner: weakref.ref[DistributedSystem],
+) -> None:
+    """Close a system. Also called by garbage collection, in any thread, and at the end of the process."""
+    if loop.home.is_forked_child:  # the system and its threads belong to the parent process
+        return
+    # Garbage collection may run in the thread that must end, or in the cell's thread, whose responses `stop` needs.
+    if loop.is_current or (owner() is None and threads.runs_event_loop()):
+        ending = partial(_shut_down, loop, connection, owner=owner)
+        threading.Thread(target=ending, name="synod-system-end").start()
+        return
+    loop.stop(connection.close())

@@ -1,0 +1,166 @@
+"""The cell of a system whose nodes are machines: this machine's supervisor (`synod.machine`), and the clients of that cell.
+
+The system's client holds the locks and sends the writes, and prefers the replica of this machine. Each node also has a client
+that only connects to that node's replica, and serves the node's reads. A node is down while that client is not connected.
+
+Several processes of one machine may open the system, as the workers of a web server do. The process that has locked the data
+directory runs the replica. The others keep trying to lock it, so that one of them takes over when that process ends.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import logging
+import threading
+from collections.abc import Sequence
+from functools import partial
+from typing import Final
+
+from synod.base import UserError
+from synod.certs import require_keyring
+from synod.client import Cell, Unavailable, connect
+from synod.framework.state import CellStore
+
+from ._node_reads import NodeReads, unreachable
+
+_log = logging.getLogger("synod.service._system")
+
+_POLL_S: Final = 0.05
+"""Pause between two looks at the supervisor's thread, while the system starts."""
+_TAKE_OVER_S: Final = 1.0
+"""Pause between two attempts to lock a data directory that another process uses."""
+_NOTICE_S: Final = 5.0
+"""Time after which a system that still starts explains why. A machine of a running cell is usually ready by then."""
+_NODES_S: Final = 1.0
+"""Longest wait for the clients of the other nodes, once one node serves."""
+_NODE_SESSION_MS: Final = 4_000
+"""The shortest session that a cell grants by default. A client notices a silent replica within its session timeout."""
+
+
+class MachineCell:
+    """Runs this machine's replica, and reads from the replicas of all nodes. Its coroutines run on the system's event loop.
+
+    Args:
+        names: the list of machines, as for `--join`.
+        data_dir: where this machine's replica keeps its data; None is the default of `--join`.
+        state_name: under which the values are stored.
+
+    Raises:
+        UserError: the list or the secret cannot be used.
+    """
+
+    def __init__(self, names: Sequence[str], data_dir: str | None, state_name: str) -> None:
+        from synod.machine import Machine  # only here: other systems need not load it
+
+        keyring = require_keyring("a DistributedSystem on machines")
+        self._names = tuple(names)
+        self._state_name = state_name
+        self._machine = Machine(names, keyring, data_dir=data_dir)
+        self._turn = (
+            threading.Lock()
+        )  # the supervisor starts and stops in other threads, which a cancellation does not end
+        self._is_closed = False
+        self._connect = partial(connect, tls=keyring.context())
+        self._clients: list[Cell] = []
+        self._copies: dict[str, CellStore] = {}
+        self._reads = NodeReads()
+        self._tasks: list[asyncio.Task[None]] = []
+        self._failure = ""  # of the last attempt to connect to the cell
+
+    @property
+    def stopped(self) -> frozenset[str]:
+        """The nodes that this process cannot reach. Any thread may read this."""
+        copies = self._copies
+        return frozenset(name for name in self._names if name not in copies or copies[name].cell.state != "connected")
+
+    async def open(self) -> Cell:
+        """Start the supervisor, and wait until the cell is available. Returns the client for locks and writes."""
+        notice = asyncio.get_running_loop().call_later(_NOTICE_S, self._explain_wait)
+        try:
+            is_supervisor = await asyncio.to_thread(self._supervise)
+            if not is_supervisor:
+                self._tasks.append(asyncio.create_task(self._take_over()))
+            while is_supervisor and not self._machine.wait_ready(0):  # noqa: ASYNC110 -- the event is a thread's
+                await asyncio.sleep(_POLL_S)
+            client = await self._started(self._machine.hosts, prefer=self._machine.own_client)
+            connecting = [asyncio.create_task(self._connect_node(name)) for name in self._names]
+            self._tasks += connecting
+            await asyncio.wait(connecting, return_when=asyncio.FIRST_COMPLETED)
+            await asyncio.wait(connecting, timeout=_NODES_S)
+            return client
+        finally:
+            notice.cancel()
+
+    def _supervise(self) -> bool:
+        """Start the supervisor, unless another process has locked the directory. Returns whether it runs."""
+        from synod.machine import DirectoryInUse
+
+        with self._turn, contextlib.suppress(DirectoryInUse):
+            if not self._is_closed:
+                self._machine.start()  # it resolves the names
+                return True
+        return False
+
+    def _stop_supervising(self) -> None:
+        with self._turn:
+            self._is_closed = True
+            self._machine.stop()
+
+    async def _take_over(self) -> None:
+        try:
+            while not await asyncio.to_thread(self._supervise):  # noqa: ASYNC110 -- a file lock's release is not announced
+                await asyncio.sleep(_TAKE_OVER_S)
+        except UserError as failure:
+            _log.error("this process cannot take over the replica of this machine: %s", failure)
+
+    def _explain_wait(self) -> None:
+        _log.warning(
+            "DistributedSystem is waiting for the cell of the machines %s (%s). If these names are not machines, unset "
+            "SYNOD_SECRET or pass join=False.",
+            ", ".join(self._names),
+            self._machine.waits_for or self._failure or "no replica has responded yet",
+        )
+
+    async def _started(self, hosts: str, **options: object) -> Cell:
+        """Return a connected client, however long that takes. From then on, the client reconnects by itself."""
+        while True:
+            client = self._connect(hosts, **options)  # type: ignore[arg-type]  # they are options of `connect`
+            try:
+                await client.start()
+            except Unavailable as failure:  # after the client's timeout
+                self._failure = str(failure)
+            else:
+                self._clients.append(client)
+                return client
+
+    async def _connect_node(self, name: str) -> None:
+        client = await self._started(name, session_timeout_ms=_NODE_SESSION_MS)
+        client.add_listener(lambda state: None if state == "connected" else self._reads.abort(name))
+        self._copies[name] = CellStore(client, self._state_name)
+
+    async def read(self, name: str, key: str, seconds: float | None) -> bytes:
+        """Return the state of a key from one node's copy, once that copy has every acknowledged write.
+
+        Raises:
+            NodeUnreachable: the node is down, or did not respond.
+        """
+        state = None if name in self.stopped else await self._reads.read(name, self._copies[name], key, seconds)
+        if state is None:
+            raise unreachable(name)
+        return state
+
+    async def close(self) -> None:
+        """End the sessions, and then stop this machine's replica, which first waits until the cell can spare it."""
+        try:
+            for task in self._tasks:
+                task.cancel()
+            await asyncio.gather(*self._tasks, return_exceptions=True)
+            await asyncio.gather(*(client.close() for client in self._clients), return_exceptions=True)
+        finally:
+            try:
+                stopping = asyncio.get_running_loop().run_in_executor(None, self._stop_supervising)
+            except RuntimeError:  # the interpreter is exiting, and starts no more threads
+                self._stop_supervising()
+            else:
+                await asyncio.shield(stopping)

@@ -1,0 +1,106 @@
+"""Decides where the named nodes of a `DistributedSystem` run.
+
+The first row that applies counts:
+
+    join=True                               "machines"   they form a cell, and need the secret
+    the `cell` argument, or a named cell    "cell"       the names are only labels
+    a secret, unless join=False             "machines"
+    otherwise                               "process"    replicas inside this process
+
+So a secret never leads to a private cell by default, even if it was set for something else. The dangerous case is a
+forgotten secret, which would give each machine its own data and locks. Without `join=False`, the last row is therefore an
+error if anything suggests machines, and is logged unless a person watches the terminal. Names are never looked up in DNS:
+a program that runs in one process must not depend on the network.
+"""
+
+from __future__ import annotations
+
+import logging
+import os
+import re
+import socket
+from collections.abc import Sequence
+from functools import cache
+from typing import Final, Literal
+
+from synod.base import UserError, is_ip_address
+from synod.certs import SECRET, SECRET_FILE, require_keyring
+from synod.client import find_credentials, secret_variable
+
+_log = logging.getLogger("synod.service._system")
+
+Placement = Literal["cell", "machines", "process"]
+
+_ADDRESS: Final = re.compile(r"/|:\d+$")
+_DOMAIN: Final = re.compile(r"[\w-]+(\.[\w-]+)*\.[a-z]{2,}\.?", re.IGNORECASE)
+_STDERR: Final = 2
+
+
+def place(names: Sequence[str], cell: object, *, join: bool | None, data_dir: str | None) -> Placement:
+    """Return where these nodes run; "cell" for a system whose nodes are not names.
+
+    Raises:
+        UserError: the arguments contradict each other, the secret is missing or unusable, or the names seem to be machines.
+    """
+    if join and (not names or cell is not None):
+        raise UserError("join=True needs the names of machines as `nodes`, and no `cell` argument")
+    placement: Placement
+    if not join and (not names or cell is not None or find_credentials(ignore_secret=True).named is not None):
+        placement = "cell"
+    elif join or (join is None and secret_variable() is not None):
+        require_keyring("a DistributedSystem on machines")
+        return "machines"
+    else:
+        placement = "process"
+    _refuse_addresses(names)
+    if placement == "process" and join is None:
+        _refuse_machines(names)
+    if placement == "cell" and data_dir is not None:
+        raise UserError(
+            "data_dir is only for named nodes that form their own cell. A cell from the `cell` argument, SYNOD_CELL or "
+            "client.toml stores its own data. Remove data_dir, or pass names as `nodes` and configure no cell."
+        )
+    return placement
+
+
+@cache  # once for each process
+def warn_of_private_nodes(names: tuple[str, ...]) -> None:
+    """Log that these nodes run inside this process, unless it runs in a terminal, as a tutorial or an experiment does."""
+    if not os.isatty(_STDERR):
+        _log.warning(
+            "the nodes %s run inside this process, so no other process shares their data and locks. If they are "
+            "machines, set SYNOD_SECRET. Otherwise, pass join=False to silence this warning.",
+            ", ".join(names),
+        )
+
+
+def _refuse_addresses(names: Sequence[str]) -> None:
+    for name in names:
+        if _ADDRESS.search(name) and not is_ip_address(name.strip("[]")):
+            raise UserError(
+                f"{name!r} is not a node: it looks like an address. For an HTTP server, write http://host:port. For "
+                "machines that form a cell, set SYNOD_SECRET and configure no other cell. For an existing cell, pass "
+                "its addresses as `cell` or in SYNOD_CELL, and give the nodes plain names."
+            )
+
+
+def _refuse_machines(names: Sequence[str]) -> None:
+    if (sign := _sign_of_machines(names)) is not None:
+        raise UserError(
+            f"{sign}, but without a secret or a cell all named nodes run inside this process, so each machine would "
+            "have its own data and locks. To form a cell on the machines, set SYNOD_SECRET to the same output of "
+            "`synod secret` on each. To use an existing cell, set SYNOD_CELL. For a system inside this process, pass "
+            "join=False."
+        )
+
+
+def _sign_of_machines(names: Sequence[str]) -> str | None:
+    """Return what suggests that the names are machines, if anything does."""
+    host = socket.gethostname().casefold()
+    own = ("localhost", host, host.partition(".")[0], os.environ.get("SYNOD_HOST", "").casefold())
+    for name in names:
+        if name.casefold() in own:
+            return f"{name!r} names this machine"
+        if is_ip_address(name.strip("[]")) or _DOMAIN.fullmatch(name):
+            return f"{name!r} names a machine"
+    return next((f"{name} is empty" for name in (SECRET, SECRET_FILE) if name in os.environ), None)

@@ -1,0 +1,295 @@
+"""What a `DistributedSystem` holds while it is open: its client of the cell, its locks, its store and its HTTP pool.
+
+The blocking class and the asyncio class each own one `SystemConnection`. Its coroutines run on the system's event loop.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import os
+from functools import cache, partial
+from types import ModuleType
+from typing import Any, Final
+
+from synod.base import NotApplied, UserError
+from synod.client import Cell, ForkGuard, arguments, connect_or_local, is_cell_named, waiting
+from synod.framework.service.transport import Discovery, PolicyChoice, Transport
+from synod.framework.state import Store, open_store, options_of
+
+from ._lock_paths import key_name
+from ._locks import Locks
+from ._machine_cell import MachineCell
+from ._node_list import NodeChoice
+from ._nodes import Nodes
+from ._own_cell import OwnCell
+from ._placement import place, warn_of_private_nodes
+from ._sender import HttpSender
+
+_log = logging.getLogger("synod.service._system")
+
+LOCK_TIMEOUT_S: Final = 10.0
+
+NOT_STARTED: Final = "this system is not started, or is closed. Use it inside `async with`."
+
+
+@cache  # once for each process
+def _warn_unshared() -> None:
+    _log.warning(
+        "no cell is configured, so the locks of DistributedSystem only work within this process. If the application "
+        "runs in several processes, updates can be lost. Set SYNOD_CELL or the `cell` argument to a shared cell, or to "
+        "`local` if there is only one process."
+    )
+
+
+class SystemConnection:
+    """Validates the arguments of a system, and opens and closes what they name. For the arguments see `DistributedSystem`.
+
+    Attributes:
+        nodes: where requests go.
+        owned: the name of the service whose instances own their keys, if the system sends to one.
+        sender: sends requests to HTTP nodes.
+        cell: the client that holds the locks, while the system is open.
+        store: where the state of keys is kept, while a system with state is open.
+        replicas: the replicas of named nodes, while the system is open and uses no configured cell.
+
+    Raises:
+        UserError: an argument is not valid, or would have no effect.
+    """
+
+    def __init__(
+        self,
+        nodes: NodeChoice,
+        cell: str | Cell | None,
+        policy: PolicyChoice | None,
+        *,
+        namespace: str,
+        request_timeout: float,
+        http: ModuleType | None,
+        seed: int | None,
+        owned: bool,
+        data_dir: str | os.PathLike[str] | None,
+        state: bool | str,
+        state_ttl_s: float | None,
+        join: bool | None,
+    ) -> None:
+        arguments.seconds_or_none(request_timeout, "a request's timeout")
+        self.owned = _service_name(nodes) if owned else None
+        self.nodes = Nodes(f"http://{self.owned}" if self.owned else nodes, policy, seed=seed)
+        self.sender = HttpSender(http, request_timeout)
+        self._make_transport = partial(
+            Transport, service=self.owned, policy=policy or "round_robin", http=http, seed=seed
+        )
+        self._state_options = options_of(True if self.nodes.names and state is False else state, state_ttl_s)
+        self._data_dir = _checked_data_dir(data_dir)
+        _check_state(self.nodes, state)
+        self._place = partial(place, self.nodes.names, cell, join=join, data_dir=self._data_dir)
+        self._place()  # report a mistake now; `start` decides again, because a test may configure a cell until then
+        self._join = join
+        self.store: Store | None = None
+        self.replicas: OwnCell | MachineCell | None = None
+        self._given = cell
+        self._namespace = namespace
+        self.cell: Cell | None = None
+        self._is_unshared = False  # no cell is named, so the locks are those of this process alone
+        self._locks: Locks | None = None
+        self._discovery: Discovery | None = None
+        self._fork_guard: ForkGuard | None = None
+        self._started: asyncio.Event | None = None  # while `start` is in progress
+        self._closed: asyncio.Event | None = None  # while `close` is in progress
+
+    async def start(self) -> None:
+        """Connect to the cell, and discover the instances of a service. It does nothing if the system is open."""
+        # Another task may be starting it, and the caller of `close` may have been cancelled.
+        while (change := self._started or self._closed) is not None:
+            self.check_process()
+            await change.wait()
+        if self._fork_guard is not None:
+            self._fork_guard.check()
+            return
+        self._fork_guard = ForkGuard("this system")
+        started = self._started = asyncio.Event()
+        try:
+            await self._start()
+        except BaseException:
+            await self.close()
+            raise
+        finally:
+            self._started = None
+            started.set()
+
+    async def _start(self) -> None:
+        self.nodes.start()
+        given = self._given
+        state_name = f"system:{key_name(self._namespace)}"
+        if (placement := self._place()) != "cell":
+            if placement == "process" and self._join is None:
+                warn_of_private_nodes(self.nodes.names)
+            kind = OwnCell if placement == "process" else MachineCell
+            replicas = self.replicas = kind(self.nodes.names, self._data_dir, state_name)
+            self.nodes.stopped = lambda: replicas.stopped
+            cell = self.cell = await replicas.open()
+        elif given is None or isinstance(given, str) or not hasattr(given, "submit"):
+            hosts: Any = given  # `connect` raises for a value that is not an address
+            cell = self.cell = connect_or_local(hosts)
+            self._is_unshared = not is_cell_named(hosts)
+            await cell.start()
+        else:  # a client, or the result of `synod.local()`
+            cell = self.cell = given
+        if self.owned:
+            self.sender.transport = self._make_transport(cell)
+        if self._state_options is not None:
+            self.store = await open_store(self._state_options, cell, state_name)
+        self._locks = Locks(cell, self._namespace)
+        if self.nodes.service is not None:
+            self._discovery = Discovery(
+                cell, self.nodes.service, self.nodes.take_view, statistics=self.nodes.statistics
+            )
+            await self._discovery.start()
+
+    async def close(self) -> None:
+        """Release all locks and disconnect from the cell. A second call, or a call in a forked child, does nothing."""
+        fork_guard, self._fork_guard = self._fork_guard, None
+        if fork_guard is None or fork_guard.is_forked_child:
+            self._fork_guard = fork_guard
+            return
+        discovery, self._discovery = self._discovery, None
+        locks, self._locks = self._locks, None
+        closed = self._closed = asyncio.Event()
+        await waiting.shielded(self._close(discovery, locks, closed))
+
+    async def _close(self, discovery: Discovery | None, locks: Locks | None, closed: asyncio.Event) -> None:
+        try:
+            try:
+                if discovery is not None:
+                    await discovery.close()
+                if locks is not None:
+                    await locks.close()
+                await self.sender.close()
+                store, self.store = self.store, None
+                if store is not None:
+                    await store.close()
+            finally:
+                await self._close_cell()
+        finally:
+            self._closed = None
+            closed.set()
+
+    async def _close_cell(self) -> None:
+        cell, self.cell = self.cell, None
+        replicas, self.replicas = self.replicas, None
+        if replicas is not None:
+            await replicas.close()
+        elif cell is not None and cell is not self._given:
+            await cell.close()
+
+    @property
+    def has_state(self) -> bool:
+        """Whether keys have state or values, which a request loads before a node runs."""
+        return self._state_options is not None
+
+    @property
+    def is_open(self) -> bool:
+        """Whether the system has started, and is not closed."""
+        return self._locks is not None
+
+    @property
+    def locks(self) -> Locks:
+        """The locks of this system.
+
+        Raises:
+            NotApplied: the system is not started, is closed, or was started before a fork.
+            UserError: the instances own their keys.
+        """
+        if self.owned:
+            raise UserError(
+                f"locks are not available with owned=True, because they would not block the writes of {self.owned}. "
+                "Put operations that belong together into one request."
+            )
+        self.check_process()
+        if self._locks is None:
+            raise NotApplied(NOT_STARTED)
+        if self._is_unshared:
+            _warn_unshared()
+        return self._locks
+
+    async def stop_node(self, name: str) -> None:
+        """Stop a replica inside this process."""
+        await self._own_cell().stop(name)
+
+    async def start_node(self, name: str) -> None:
+        """Start a stopped replica inside this process."""
+        await self._own_cell().start(name)
+
+    def _own_cell(self) -> OwnCell:
+        """Return the replicas inside this process, to stop or start one of them.
+
+        Raises:
+            NotApplied: the system is not open.
+            UserError: its nodes are no such replicas.
+        """
+        self.check_loop()
+        if self._locks is None:
+            raise NotApplied(NOT_STARTED)
+        if not isinstance(self.replicas, OwnCell):
+            raise UserError(
+                "only named nodes that run inside this process can be stopped and started. Pass names as `nodes`, "
+                "without the `cell` argument, SYNOD_CELL, SYNOD_SECRET or a client.toml."
+            )
+        return self.replicas
+
+    def check_majority(self) -> None:
+        """Fail immediately if too many replicas inside this process are stopped. Any thread may call this."""
+        if isinstance(replicas := self.replicas, OwnCell):
+            replicas.check_majority()
+
+    def check_process(self) -> None:
+        """Check that the caller is not in a forked child of the process that started this system."""
+        if self._fork_guard is not None:
+            self._fork_guard.check()
+
+    def check_loop(self) -> None:
+        """Check that the caller runs on the event loop that started this system.
+
+        Raises:
+            UserError: the caller runs on another event loop.
+        """
+        self.check_process()
+        if self.cell is not None:
+            self.cell.check_owner()
+
+
+def _checked_data_dir(data_dir: object) -> str | None:
+    if data_dir is None:
+        return None
+    if not isinstance(data_dir, str | os.PathLike) or not os.fspath(data_dir):
+        raise UserError(f"data_dir must be the path of a directory, got {data_dir!r}")
+    return os.fsdecode(data_dir)
+
+
+def _check_state(nodes: Nodes, state: object) -> None:
+    """Check that these nodes can use this state.
+
+    Raises:
+        UserError: the argument would have no effect.
+    """
+    if state and nodes.has_servers:
+        raise UserError(
+            "state is only available to nodes that are functions. For HTTP servers, pass state=True to their "
+            "synod.Service."
+        )
+    if nodes.names and isinstance(state, str):
+        raise UserError(
+            "named nodes keep their values in the cell. To keep state in PostgreSQL, pass functions as nodes."
+        )
+
+
+def _service_name(nodes: NodeChoice) -> str:
+    """Return the name of a service whose instances own keys.
+
+    Raises:
+        UserError: the nodes are something else.
+    """
+    if not isinstance(nodes, str) or "/" in nodes:
+        raise UserError("owned=True needs the name of a synod.Service as `nodes`")
+    return nodes

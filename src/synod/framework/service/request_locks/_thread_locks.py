@@ -1,0 +1,96 @@
+"""Acquires and releases a system's locks for a thread, which a signal handler may interrupt at any step."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from types import FrameType
+
+from synod.base import SynodError
+
+from ._lock_paths import Key
+from ._locks import KeyLock, Locks
+from ._loop_thread import SystemLoop
+
+_Asked = tuple[Locks, object, tuple[FrameType, ...]]
+
+
+def release_for_thread(
+    loop: SystemLoop, key: Key | KeyLock, due: list[object] | None = None, *, asked: Callable[[], _Asked]
+) -> bool:
+    """Release a lock for a thread, even if a signal handler raises during the release.
+
+    Args:
+        loop: the system's event loop.
+        key: see `DistributedSystem.release_lock`.
+        due: see `Locks.take`.
+        asked: returns the locks of the system, and the owner and the generators that call.
+    """
+    releasing: _Releasing | None = None
+    try:
+        releasing = _Releasing(key, due, *asked())
+        return loop.run(releasing.release())
+    except SynodError:
+        raise
+    except BaseException:  # perhaps before the release was started
+        releasing = releasing or _Releasing(key, due, *asked())
+        loop.finish(releasing.release)
+        raise
+
+
+def leave_block(loop: SystemLoop, lock: KeyLock, due: list[object], *, asked: Callable[[], _Asked]) -> None:
+    """Release a lock at the end of its `with` block; see `release_for_thread`."""
+    if loop.is_current:  # garbage collection closes a forgotten generator in this thread, which cannot wait for itself
+        loop.finish(_Releasing(lock, due, *asked()).release)
+    else:
+        release_for_thread(loop, lock, due, asked=asked)
+
+
+class _Releasing:
+    """Releases a lock for a thread exactly once, even if a signal handler raises during the release."""
+
+    def __init__(
+        self,
+        key: Key | KeyLock,
+        due: list[object] | None,
+        locks: Locks,
+        owner: object,
+        generators: tuple[FrameType, ...],
+    ) -> None:
+        self._locks = locks
+        self._key = key
+        self._due = due
+        self._owner = owner
+        self._generators = generators
+        self._is_begun = False
+
+    async def release(self) -> bool:
+        """See `DistributedSystem.release_lock`."""
+        if self._is_begun:
+            return False
+        self._is_begun = True
+        lock = self._locks.take(self._key, self._owner, self._generators, due=self._due)
+        return False if lock is None else await self._locks.release(lock)
+
+
+class Taking:
+    """Acquires a lock for a thread, and releases it if a signal handler raises at any step."""
+
+    def __init__(self, locks: Locks) -> None:
+        self._locks = locks
+        self._got: KeyLock | None = None
+
+    async def take(self, key: Key, seconds: float, owner: object, *, is_requests: bool = False) -> KeyLock | str:
+        """See `Locks.acquire`."""
+        got = await self._locks.acquire(key, seconds, owner, is_requests=is_requests)
+        self._got = got if isinstance(got, KeyLock) else None
+        return got
+
+    async def give_back(self) -> None:
+        """Release the lock, if it is held."""
+        got, self._got = self._got, None
+        if got is not None:
+            await self._locks.force_release(got)
+
+    async def undo(self, _: object) -> None:
+        """Release a lock that was acquired at the moment of the interrupt."""
+        await self.give_back()
