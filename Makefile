@@ -90,11 +90,11 @@ searching := -m pytest --quiet --numprocesses 2 --dist worksteal --timeout 3600 
 # Many seeds and every crash point, on the compiled core. A test that needs the pure core fails here, so that it is not skipped forever.
 seeds := tests/core/storage tests/tools/sim tests/framework/shards tests/core/paxos/test_paxos_model.py
 .thorough-seeds:
-	SYNOD_REQUIRE="pure,$$SYNOD_REQUIRE" nice -n 19 .venv-compiled/bin/python $(searching) $(seeds)
+	SYNOD_REQUIRE="pure,$$SYNOD_REQUIRE" nice -n 19 .venv-compiled/bin/python $(searching) $(seeds) $(addprefix --ignore=,$(searches))
 
-# Searches inspect each object, so they need the pure core.
+# These need the pure core: searches inspect each object, and the tests of transfers replace constants.
 searches := tests/core/paxos/test_paxos_exhaustive.py tests/core/model tests/client/recipes/test_recipes_worlds.py \
-  tests/framework/state/test_state_simulated.py
+  tests/framework/state/test_state_simulated.py tests/tools/sim/test_sim_transfer.py
 .thorough-searches:
 	nice -n 19 $(bin)/python $(searching) $(searches)
 

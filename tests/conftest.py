@@ -14,6 +14,7 @@ import shutil
 import signal
 import sys
 import tempfile
+from collections import Counter
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
@@ -126,6 +127,18 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
             if name in os.environ.get("SYNOD_REQUIRE", "").split(","):
                 pytest.fail(f"{name} is not here, and SYNOD_REQUIRE demands it", pytrace=False)
             pytest.skip(f"{name} is not here")
+
+
+_cases_seen: Counter[str] = Counter()
+
+
+def pytest_itemcollected(item: pytest.Item) -> None:
+    """Mark the cases of a `sampled` test that `make test` leaves out. They arrive in the order of their definition."""
+    if sampled := item.get_closest_marker("sampled"):
+        test = item.nodeid.partition("[")[0]
+        if _cases_seen[test] % sampled.kwargs["every"]:
+            item.add_marker("thorough")
+        _cases_seen[test] += 1
 
 
 @pytest.hookimpl(trylast=True)

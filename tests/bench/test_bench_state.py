@@ -46,8 +46,8 @@ def test_a_missing_store_is_skipped_with_a_note(monkeypatch, capsys):
     assert "Redis is skipped: it needs `apt-get install redis-server`" in capsys.readouterr().err
 
 
-@pytest.mark.slow
-@pytest.mark.parametrize(("limits", "rows"), [("none", 0), pytest.param("", 7, marks=pytest.mark.thorough)])
+@pytest.mark.thorough
+@pytest.mark.parametrize(("limits", "rows"), [("none", 0), ("", 7)])
 def test_the_benchmark_runs_and_its_report_fills_the_manual(tmp_path, capsys, limits, rows):
     """With a real cell. A case that takes twice the cell's CPU time in each round has the ratio 2, whatever the drift."""
     path = tmp_path / "report.json"

@@ -50,6 +50,7 @@ def test_every_call_is_known():
     assert coroutines - {"start", "submit"} <= CALLS.keys() | LAST_CALLS.keys()
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("late", [False, True])
 @pytest.mark.parametrize("name", CALLS)
 def test_a_call_that_is_cancelled_anywhere_leaves_nothing_behind(name, late):

@@ -296,6 +296,7 @@ async def test_other_data_is_not_taken_for_a_record(local_hosts, client, root):
     assert (await cell.get(root))[0] == b'["mine"]'
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("seed", range(4))
 def test_claims_keep_their_promise_with_all_faults(seed):
     """No tick is begun twice, no two runs at a time, tokens rise, and no run is left behind.

@@ -830,6 +830,7 @@ def test_a_block_whose_end_a_signal_handler_interrupts_gives_back_its_item_or_pl
 
 # If the interrupt came before the client had the coroutine. Python cannot even warn if it drops it in a method of a named
 # tuple, whose code has no built-ins.
+@pytest.mark.sampled(every=2)
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.filterwarnings("ignore:Exception ignored in. <coroutine:pytest.PytestUnraisableExceptionWarning")
 @pytest.mark.parametrize("call", [lambda cell: cell.exists("/"), synod.BlockingCell.close], ids=["a read", "close"])

@@ -44,6 +44,7 @@ def contents(wheel: Path) -> tuple[dict[str, bytes], set[str]]:
     return package, {line for line in about.decode().splitlines() if line.startswith(("Requires-", "synod ="))}
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("kind", ["sources", "git"])
 def test_sources_give_the_pure_wheel(kind: str, tmp_path: Path) -> None:
     """Pip builds the same package from the sources and from a git address, so one test can run it for all of them."""
@@ -65,7 +66,7 @@ def test_sources_give_the_pure_wheel(kind: str, tmp_path: Path) -> None:
 def install(python: Path, *arguments: object) -> None:
     """Install packages where another interpreter keeps its own."""
     pip = (sys.executable, "-m", "pip", "--python", python, "--disable-pip-version-check", "install", "--quiet")
-    subprocess.run([*pip, "--constraint", ROOT / "constraints.txt", *arguments], check=True)
+    subprocess.run([*pip, "--no-compile", "--constraint", ROOT / "constraints.txt", *arguments], check=True)
 
 
 @pytest.fixture(scope="module")
@@ -96,6 +97,7 @@ def runs_from(python: Path, *, compiled: bool) -> None:
     assert Path(place).is_relative_to(python.parents[1])
 
 
+@pytest.mark.thorough
 def test_the_pure_wheel_runs_in_a_new_environment(new_python: Path, tmp_path: Path) -> None:
     """The demo runs replicas, instances and a load client to the end of the audit, without the checkout."""
     install(new_python, "--no-deps", "--force-reinstall", source("pure", tmp_path))

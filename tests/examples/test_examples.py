@@ -62,6 +62,7 @@ def served(folder, environment, target):
     assert not re.search(r"Traceback|ERROR|synod\.fenced|no key is declared", log.read_text()), log.read_text()
 
 
+@pytest.mark.thorough
 @pytest.mark.requires("postgres")
 def test_the_order_service_passes_its_own_tests(tmp_path, database_url):
     """And alembic finds no difference between its models and a database with synod's tables."""

@@ -105,6 +105,7 @@ class Migration(migrations.Migration):
 """
 
 
+@pytest.mark.thorough
 def test_a_squashed_migration_is_recorded(tmp_path: Path, manage: Manage) -> None:
     """Else the release that deletes the old files would apply it again, to tables that exist."""
     assert manage("migrate_once").wait(PATIENCE_S) == 0

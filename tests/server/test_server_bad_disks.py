@@ -57,6 +57,7 @@ def test_a_leader_whose_disk_hangs_hands_over_and_comes_back(cell):
         assert there.exists(f"/{names[-1]}") is not None
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("role", ["leader", "follower"])
 @pytest.mark.parametrize(("call", "said"), [("pwrite64", "writing "), ("fdatasync", "syncing ")])
 def test_an_error_of_the_active_segment_stops_the_process_at_once(cell, call, said, role):

@@ -49,7 +49,7 @@ def test_a_site_reads_on_while_its_link_is_cut() -> None:
 SHELL = Path("/usr/share/zookeeper/bin/zkCli.sh")
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 @pytest.mark.requires("zookeeper")
 def test_zookeepers_shell_reads_at_a_replica_that_is_cut_off(tmp_path: Path) -> None:
     """Started with `-r`, it takes a server that only reads. It sees the last state, and its writes are refused."""

@@ -51,6 +51,7 @@ async def ephemerals(cell, path):
     return found
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("ending", ["close", "detach"])
 @pytest.mark.parametrize("name", CALLS)
 def test_a_client_that_ends_hands_out_nothing(name, ending):

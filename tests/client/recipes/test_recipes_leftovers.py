@@ -85,6 +85,7 @@ def with_two_clients(story):
     in_calm_world(main)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("question", QUESTIONS)
 @pytest.mark.parametrize("kind", KINDS)
 def test_it_passes_on_a_session_timeout_after_the_program_has_learned_of_the_loss(kind, question, caplog):
@@ -207,6 +208,7 @@ def test_a_release_beside_the_clients_own_sends_no_second_delete(kind, late_ms, 
     with_two_clients(story)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("kind", KINDS)
 def test_a_loss_that_the_program_was_told_of_is_final(kind):
     """The process was paused past its lease, and the answer to a ping waits in its socket: that renews nothing now."""

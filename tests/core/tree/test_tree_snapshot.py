@@ -68,6 +68,7 @@ def test_restore_gives_the_same_state_and_the_same_bytes_again(busy: World) -> N
     assert settled_digest(restored) == settled_digest(busy.tree)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("seed", range(8))
 def test_a_walk_in_tiny_steps_with_writes_in_between_restores_the_beginning(seed: int) -> None:
     """A snapshot has the state of one slot, even if clients write while it is taken."""

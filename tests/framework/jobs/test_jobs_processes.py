@@ -27,6 +27,7 @@ SERVERS = {
 }
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.slow
 @pytest.mark.parametrize("server", SERVERS)
 def test_workers_of_a_server_share_the_jobs(server, hosts, tmp_path):

@@ -137,6 +137,7 @@ async def test_unused_connections_are_closed(monkeypatch):
         await wait_until(lambda: not sender._pools, "the end of unused connections")
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("seed", range(4))
 async def test_no_request_gets_the_answer_to_another(seed):
     """Even if callers leave at any moment, and answers end before uploads."""

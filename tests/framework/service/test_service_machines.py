@@ -75,7 +75,7 @@ def test_an_instance_beside_a_replica_has_an_address_for_others(monkeypatch):
     assert _instance._own_address(parse_hosts("db1:2181,localhost:2181")) == "127.0.0.1"
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 @pytest.mark.requires("namespaces")
 def test_writes_reach_their_owner_on_another_machine(tmp_path, machines):
     """Each key has one machine, whichever gets the request, and the certificates come from the cell."""

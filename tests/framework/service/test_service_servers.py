@@ -42,10 +42,9 @@ SERVERS = {
 }
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "server", ["uvicorn", "gunicorn", "granian", pytest.param("hypercorn", marks=pytest.mark.thorough)]
-)
+@pytest.mark.parametrize("server", ["uvicorn", "gunicorn", "granian", "hypercorn"])
 def test_processes_of_a_server_share_the_keys(local_hosts, unique, tmp_path, server):
     """Each of them owns some, and whichever gets a request passes it on to the owner; the end is in order."""
     (tmp_path / "shop.py").write_text(FEW_SHARDS + SHOP.replace("NAME", unique))

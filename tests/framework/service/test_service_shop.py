@@ -7,13 +7,19 @@ from shop_world import PROTECTIONS, variant, world_of
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("protection", "seeds"), [("none", 4), ("blocks", 1), ("fenced", 2)])
-def test_no_update_is_lost_or_applied_twice(protection, seeds):
+@pytest.mark.parametrize(
+    ("protection", "seed"),
+    [
+        pytest.param(protection, seed, marks=[pytest.mark.thorough] if seed else [])
+        for protection, seeds in (("none", 4), ("blocks", 1), ("fenced", 2))
+        for seed in range(seeds)
+    ],
+)
+def test_no_update_is_lost_or_applied_twice(protection, seed):
     """Handlers use threads, streams and several steps, and callers retry."""
-    for seed in range(seeds):
-        outcome, seen = world_of(seed, protection)
-        assert outcome.violation is None, f"seed {seed}"
-        assert all(seen[what] for what in ("applied", "forwarded", "unknown"))
+    outcome, seen = world_of(seed, protection)
+    assert outcome.violation is None
+    assert all(seen[what] for what in ("applied", "forwarded", "unknown"))
 
 
 @pytest.mark.thorough

@@ -75,6 +75,7 @@ def own_system(local_hosts):
 # -- locks -------------------------------------------------------------------------------------------------
 
 
+@pytest.mark.thorough
 def test_a_signal_handler_may_use_the_system_that_it_interrupts(own_system, unique):
     """It may run between any two steps of a call, so the thread must hold no mutex that the handler's call needs."""
 

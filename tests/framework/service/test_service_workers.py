@@ -91,7 +91,7 @@ def test_workers_without_a_shared_cell_are_reported(tmp_path, server):
     assert "set SYNOD_CELL" in output
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 def test_a_reloader_is_not_reported(tmp_path):
     with running("uvicorn shop:app --reload --port PORT", tmp_path) as output_after:
         output_after(1)

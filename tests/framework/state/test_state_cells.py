@@ -81,6 +81,7 @@ async def test_an_ordinary_user_of_a_cell_with_tls_has_state_and_quotas(tmp_path
     assert "has no quota" not in caplog.text
 
 
+@pytest.mark.thorough
 @pytest.mark.requires("zookeeper")
 async def test_zookeeper_with_its_defaults_has_state_and_names_what_it_lacks(tmp_path, caplog):
     with shared("zookeeper", tmp_path) as hosts:
@@ -142,7 +143,7 @@ app = synod.Service("shop", api, key="/items/{sku}", state=True)
 """
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 async def test_the_private_cell_of_synod_run_is_reported_as_temporary_and_outlives_a_reload(tmp_path):
     (tmp_path / "app.py").write_text(RELOADED)
     (port,) = free_ports(1)

@@ -306,6 +306,7 @@ def test_a_database_can_be_filled_forgotten_and_emptied(run, url):
     assert sql(url, "SELECT name FROM synod_state UNION SELECT name FROM synod_state_names") == []
 
 
+@pytest.mark.thorough
 @with_postgres
 def test_postgresql_reads_an_export_into_jsonb(run, url):
     run("shop", "--import", "-", stdin=LINES)

@@ -60,6 +60,7 @@ def imported(*keys, name="shop", code=0):
     return command("state", name, "--import", "-", stdin=lines, code=code).stderr
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.parametrize("store", ["cell", pytest.param("url", marks=pytest.mark.requires("postgres"))])
 def test_a_release_that_renames_stored_keys_does_not_start(synod_cell, request, store):
     state = store == "cell" or request.getfixturevalue(store)

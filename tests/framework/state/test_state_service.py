@@ -179,6 +179,7 @@ print(stocks, client.get("/items/a").json())
 """
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.slow
 @pytest.mark.parametrize("is_named", [True, False])
 def test_a_test_client_without_a_lifespan_keeps_the_state(is_named, synod_cell):

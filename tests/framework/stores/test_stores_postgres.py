@@ -37,6 +37,7 @@ def ask(postgres: str) -> Iterator[Callable[[str], Any]]:
         yield ask
 
 
+@pytest.mark.sampled(every=3)
 @each(Kind("psycopg"), Kind("asyncpg"))
 @pytest.mark.parametrize("level", LEVELS)
 async def test_one_adds_while_the_other_does_and_nothing_is_lost(

@@ -268,6 +268,7 @@ pytest.register_assert_rewrite("synod")  # as pytest does with every installed p
 """
 
 
+@pytest.mark.thorough
 @pytest.mark.parametrize(
     "options",
     [

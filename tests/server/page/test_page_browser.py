@@ -74,6 +74,7 @@ def test_a_lock_is_broken_by_keyboard(cell, browser):
         assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), "nothing is wider than the screen"
 
 
+@pytest.mark.thorough
 def test_the_pictures_of_the_guide(cell, browser, tmp_path, monkeypatch):
     """SYNOD_PICTURES=docs/images updates the manual's screenshots of example data; otherwise they are discarded."""
     url = f"http://127.0.0.1:{cell.http_ports[cell.wait_settled()]}/"
@@ -158,6 +159,7 @@ def _add_example_service_and_jobs(stack: contextlib.ExitStack, cell: RealCell) -
         stack.callback(client.delete, path, recursive=True)
 
 
+@pytest.mark.thorough
 def test_a_question_says_what_happens_to_whom(cell, browser):
     """Of two readers one loses the lock, and the other one keeps it; a value is offered as it is stored."""
     url = f"http://127.0.0.1:{cell.http_ports[0]}/"
@@ -189,6 +191,7 @@ def test_a_question_says_what_happens_to_whom(cell, browser):
         client.delete("/settings", recursive=True)
 
 
+@pytest.mark.thorough
 def test_overwritten_settings_come_back_and_a_text_keeps_its_lines(cell, browser):
     """The history is the way back. A field of a form would drop the ends of lines, so such a text is edited as JSON."""
     with synod.BlockingCell(cell.hosts) as client:
@@ -208,6 +211,7 @@ def test_overwritten_settings_come_back_and_a_text_keeps_its_lines(cell, browser
         client.delete("/settings", recursive=True)
 
 
+@pytest.mark.thorough
 def test_only_one_replica_is_said_to_lead(cell, browser):
     """Also after it has handed over, which the page asks for with one question."""
     leader = cell.wait_leader()
@@ -219,6 +223,7 @@ def test_only_one_replica_is_said_to_lead(cell, browser):
     assert page.locator(".replica").get_by_text("leader").count() == 1
 
 
+@pytest.mark.thorough
 def test_a_long_value_can_be_read(cell, browser):
     """The page renews itself each second: what was scrolled or selected stays as it is."""
     where = "() => [document.querySelector('pre').scrollTop, getSelection().toString().length]"
@@ -240,6 +245,7 @@ def test_a_long_value_can_be_read(cell, browser):
         client.delete("/long", recursive=True)
 
 
+@pytest.mark.thorough
 def test_a_long_list_does_not_freeze_the_browser(cell, browser):
     """Each item is looked at a few times, not once for every other one."""
     page = browser(f"http://127.0.0.1:{cell.http_ports[0]}/")
@@ -278,6 +284,7 @@ def test_every_page_works_in_both_languages(cell, browser):
             page.locator("main h1").wait_for()
 
 
+@pytest.mark.thorough
 def test_a_replica_that_hangs_or_is_far_away_is_no_calm_one(cell, browser):
     """The page says that no answer comes, waits longer than a second for one, and tells a refusal from both."""
     url = f"http://127.0.0.1:{cell.http_ports[0]}/"

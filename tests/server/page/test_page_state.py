@@ -151,7 +151,7 @@ async def test_the_work_of_the_dashboard_does_not_grow_with_the_keys(tmp_path, m
         assert 0 < await lines_run() < few + 100
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 @pytest.mark.requires("chromium")
 def test_a_warning_leads_to_the_state_and_a_key_is_shown_as_text(tmp_path, browser):
     """What a caller has stored does not become markup, and the tab fits a phone."""

@@ -1178,6 +1178,7 @@ def notified(tmp_path: Path) -> Iterator[socket.socket]:
         yield sock
 
 
+@pytest.mark.thorough
 def test_three_machines_become_a_cell(
     tmp_path: Path, notified: socket.socket, capsys: pytest.CaptureFixture[str]
 ) -> None:

@@ -577,6 +577,7 @@ TALKATIVE = [
 ]
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("words", TALKATIVE)
 def test_a_closed_output_pipe_is_not_an_error(hosts, root, words):
     """With `synod ls | head -1`, a closed pipe ends the command without a message."""
@@ -969,6 +970,7 @@ def test_up_deletes_a_cell_that_it_could_not_complete(tmp_path):
     assert not (tmp_path / "cell").exists()
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     "python",
     [

@@ -77,6 +77,7 @@ def local_cell():
         yield cell.hosts
 
 
+@pytest.mark.sampled(every=2)
 @pytest.mark.slow
 @pytest.mark.parametrize(
     "proxy",

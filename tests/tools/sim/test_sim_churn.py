@@ -133,6 +133,7 @@ class Churn:
         return self.world.now - died
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(("way", "timeout_ms"), [(kill, 24_000), (hand_over, 24_000), (pause, 12_000), (cut, 12_000)])
 def test_a_dead_holders_lock_is_freed_in_time_however_often_leaders_change(way: Way, timeout_ms: int) -> None:
     """Reigns of an eighth and of a sixteenth of its timeout: three election timeouts. None sees its silence whole."""
@@ -185,6 +186,7 @@ def test_a_leader_that_got_the_last_batch_late_loses_only_that_time(way: Way) ->
     assert late >= 3
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     ("way", "reign"), [(kill, ELECTION), (hand_over, ELECTION), (pause, 3 * ELECTION), (cut, ELECTION // 4)]
 )

@@ -199,6 +199,7 @@ def test_a_leader_that_was_paused_expires_no_session(clock: str) -> None:
     at_last(world)
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("seed", range(3))
 def test_a_cell_of_one_that_was_paused_expires_no_session(seed: int) -> None:
     """It wakes as the leader, and reads what its clients have sent before it judges whether a session was silent."""

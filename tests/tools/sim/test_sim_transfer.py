@@ -230,6 +230,7 @@ def behind_a_large_state(world: World) -> Machine:
     return away
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize(
     ("kbit", "round_trip"), [(384, 20 * MILLISECOND), (64, 20 * MILLISECOND), (100_000, 3 * SECOND)]
 )
@@ -259,6 +260,7 @@ def test_a_snapshot_comes_once_over_a_narrow_or_long_link(monkeypatch, kbit: int
     assert sent < 1.1 * size
 
 
+@pytest.mark.sampled(every=5)
 @pytest.mark.parametrize("slow", ["lender", "borrower"])
 @pytest.mark.parametrize("pattern", [(1_200,), (0, 1_200), (0, 0, 0, 700, 700, 700, 700, 700, 700, 700, 700, 700)])
 def test_slow_disks_do_not_make_the_chunks_small(monkeypatch, slow: str, pattern: tuple[int, ...]) -> None:
@@ -372,6 +374,7 @@ def refuse_snapshots(machine: Machine) -> list[str]:
     return tries
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("left", [None, 0, 10, 5_000], ids=["deleted", "emptied", "half a header", "cut short"])
 def test_a_snapshot_whose_file_the_leader_has_lost_is_fetched_from_another_peer(monkeypatch, left: int | None) -> None:
     """The leader has no room for another snapshot, and names the lost one in each answer."""
@@ -419,6 +422,7 @@ def behind_the_leader_alone(monkeypatch: pytest.MonkeyPatch) -> tuple[World, Mac
     return world, source, stopped
 
 
+@pytest.mark.sampled(every=3)
 @pytest.mark.parametrize("at", [3, 300_000, -3, None], ids=["header", "chunk", "digest", "deleted"])
 def test_a_damaged_snapshot_that_no_other_replica_has_is_written_again(monkeypatch, at: int | None) -> None:
     """The damage of one disk is repaired. Both followers would fetch the same file, and refuse it, without end."""

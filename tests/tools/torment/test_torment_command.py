@@ -152,9 +152,9 @@ def test_a_users_own_cell_is_checked_and_left_unchanged(tmp_path) -> None:
             assert sorted(client.children("/")) == ["theirs", "zookeeper"]
 
 
-@pytest.mark.slow
+@pytest.mark.thorough
 @pytest.mark.timeout(RUN_S + 20)
-@pytest.mark.parametrize("number", [signal.SIGINT, pytest.param(signal.SIGTERM, marks=pytest.mark.thorough)])
+@pytest.mark.parametrize("number", [signal.SIGINT, signal.SIGTERM])
 def test_a_stopped_run_leaves_nothing_behind(tmp_path, number: int) -> None:
     """No process, mount, directory or traceback is left; the history can be checked as far as it goes."""
     kept = tmp_path / "h.jsonl"

@@ -386,7 +386,7 @@ def test_a_correct_history_has_no_findings(seed: int) -> None:
 
 
 @pytest.mark.parametrize("plant", PLANTED, ids=lambda plant: plant.__name__)
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in (1, 2))])
 def test_each_planted_error_is_found(plant, seed: int) -> None:
     """The checks of the broken promises find it, and no others do."""
     history = History(seed)
