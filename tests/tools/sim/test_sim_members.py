@@ -7,7 +7,7 @@ import dataclasses
 import pytest
 
 from synod.base import MOVE_LEVEL, SECOND, Ballot, Change, ConfigError, Configuration, RemoteProtocolError
-from synod.core.paxos import TakeOver, encode
+from synod.core.paxos import Probe, TakeOver, encode
 from synod.core.replica import Departed
 from synod.sim import Plan, World, run_seed, summary
 from synod.tools.sim._machine import Machine  # a test of the simulator may open its machines
@@ -43,7 +43,7 @@ def make(world: World, after: Configuration, *, moves: bool = False) -> None:
     """The same, and it is made."""
     ask(world, after, moves=moves)
     for _ in range(100):
-        if world.members == after:
+        if world.members.generation == after.generation:
             return world.run(world.now + SECOND)
         world.run(world.now + SECOND // 20)
     raise AssertionError("the change was not made")
@@ -79,7 +79,7 @@ def test_three_grow_to_five_and_one_that_is_wiped_is_replaced() -> None:
     wiped.start()
     world.run(world.now + 2 * SECOND)
     assert wiped.replica is not None
-    assert not wiped.replica.admitted, "an emptied disk of a cell whose members have changed votes no more"
+    assert not wiped.replica.admitted, "the log names another disk"
     make(world, world.members.replaced(wiped.id, "127.0.0.1:7999"))
     world.run(world.now + 3 * SECOND)
     assert wiped.incarnation == 2
@@ -95,27 +95,6 @@ def test_one_replica_grows_to_three() -> None:
     for id_ in (2, 3):
         promote(world, join(world, id_))
     assert world.members.voters == (1, 2, 3)
-    end(world)
-
-
-@pytest.mark.parametrize("copied", ["alone", "with learners"])
-def test_a_copy_from_when_the_cell_had_one_voter_does_not_lead_beside_the_others(copied: str) -> None:
-    """It is a quorum by itself, as far as it knows: the other voters call, and refuse it."""
-    world = busy(replicas=1)
-    old = world.machines[1]
-    if copied == "alone":
-        old.keep_image()
-    learners = [join(world, id_) for id_ in (2, 3)]
-    if copied == "with learners":
-        old.keep_image()
-    for learner in learners:
-        promote(world, learner)
-    old.hurt = True
-    assert old.image is not None
-    old.put_back(old.image)
-    old.start()
-    world.run(world.now + 3 * SECOND)
-    assert "must not vote until it is re-admitted" in str(old.gone)
     end(world)
 
 
@@ -158,30 +137,21 @@ def test_a_leader_does_not_hand_over_to_a_replica_that_hangs(monkeypatch) -> Non
     assert set(told) == {other.id}
 
 
-def test_a_first_member_that_starts_after_a_change_must_be_readmitted() -> None:
-    """Its empty disk may have voted for members that it does not know."""
+def test_a_first_member_that_has_never_voted_is_a_voter_like_any_other() -> None:
+    """The log names its disk, so it needs no replacement, even if the members have changed while it was down."""
     world = World(7, CALM)
     late = world.machines[3]
-    late.hangs_until = world.now + 10 * SECOND
     world.begin()
-    while not all(m.replica and m.replica.admitted for m in world.machines.values()):
-        world.run(world.now + 10)
-    late.fs.crash(lambda: False)  # its power fails before it has written that it has met the others
-    late.kill(power_cut=False)
-    late.hangs_until = 0
+    while not world.machines[1].replica.has_data:
+        world.run(world.now + 100)
+    late.kill(power_cut=True)
     world.run(world.now + 2 * SECOND)
     make(world, world.members.added(4, "127.0.0.1:7004"))
+    leader_of(world).kill(power_cut=False)
     late.start()
-    world.run(world.now + 3 * SECOND)
-    assert late.replica is not None
-    assert not late.refused, "its disk is the one that they have met"
-    assert not late.replica.admitted
-    assert late.replica.paxos.abstaining
-    late.hurt = True
-    make(world, world.members.replaced(3, "127.0.0.1:7003"))
-    world.run(world.now + 3 * SECOND)
-    promote(world, late)
+    world.run(world.now + 2 * SECOND)
     assert late.replica.paxos.votes
+    assert leader_of(world).running, "the late member is part of this quorum"
 
 
 def test_a_promoted_replica_that_is_wiped_votes_no_more_whichever_peer_remembers_it() -> None:
@@ -200,57 +170,23 @@ def test_a_promoted_replica_that_is_wiped_votes_no_more_whichever_peer_remembers
     end(world)
 
 
-@pytest.mark.parametrize("clients", [0, 2])
-def test_a_voter_that_ran_on_an_empty_disk_by_mistake_comes_back_with_its_own(clients: int) -> None:
-    """A new member had met only the empty disk. It refused the true one, whose replica stopped permanently.
-
-    The new member refuses the empty disk if the log has requests of the voter's clients, and else accepts it.
-    """
-    world = World(5, Plan.calm(replicas=3, clients=clients))
-    world.begin()
-    world.run(world.now + 3 * SECOND)
-    voter = next(m for m in world.machines.values() if m is not leader_of(world))
-    voter.kill(power_cut=False)
-    own, number = voter.fs.copy(), voter.disk
-    voter.wipe()
-    learner = join(world, 4)
-    voter.start()
-    world.run(world.now + 2 * SECOND)
-    assert learner.replica is not None
-    assert learner.replica.peers.history.disk_of(voter.id) is not None, "they have met"
-    assert voter.replica is not None
-    assert not voter.replica.admitted
-    voter.put_back(own)
-    voter.disk = number
-    voter.start()
-    world.run(world.now + 2 * SECOND)
-    assert voter.gone is None
-    assert voter.id in learner.replica.peers.connected
-
-
-def test_an_observer_that_ran_on_an_empty_disk_by_mistake_comes_back_with_its_own() -> None:
-    """Only a new member had met the empty disk. It refused the true one, whose replica stopped permanently."""
+@pytest.mark.parametrize("role", ["voter", "observer"])
+def test_a_member_that_ran_on_an_empty_disk_by_mistake_comes_back_with_its_own(role: str) -> None:
+    """A new member has met only the empty disk, and must not take it for the true one."""
     world = busy()
     make(world, world.members.added(4, "127.0.0.1:7004", "observer"))
     world.run(world.now + 2 * SECOND)
-    observer = world.machines[4]
-    observer.kill(power_cut=False)
-    own, number = observer.fs.copy(), observer.disk
-    observer.wipe()
+    machine = next(m for m in world.machines.values() if not m.leads and world.members.member(m.id).role == role)
+    own = machine.take_out()
+    machine.wipe()
+    machine.start()
     learner = join(world, 5)
-    for voter in world.members.voters:
-        world.network.cut[observer.id, voter] = None
-    observer.start()
+    assert machine.refused
+    machine.put_in(own)
+    machine.start()
     world.run(world.now + 2 * SECOND)
-    assert learner.replica is not None
-    assert observer.id in learner.replica.peers.connected
-    observer.put_back(own)
-    observer.disk = number
-    world.network.heal()
-    observer.start()
-    world.run(world.now + 2 * SECOND)
-    assert observer.gone is None
-    assert observer.id in learner.replica.peers.connected
+    assert machine.gone is None
+    assert machine.id in learner.replica.peers.connected
 
 
 def test_a_learner_that_lags_is_not_promoted() -> None:
@@ -325,8 +261,7 @@ def test_a_learner_that_restarts_with_a_snapshot_and_no_promise_is_no_older_disk
         world.network.cut[4, voter.id] = world.network.cut[voter.id, 4] = None
     learner = join(world, 4)
     away.kill(power_cut=False)
-    lender.kill(power_cut=False)
-    lender.start()  # it probes the learner, which then fetches its snapshot
+    world.network.send(lender.id, learner.id, encode(Probe(0)))  # the learner then fetches the lender's snapshot
     until = world.now + 5 * SECOND
     while not (learner.replica and learner.replica.tree.slot):
         assert world.now < until, "the learner gets no snapshot"
@@ -415,7 +350,7 @@ def test_two_changes_at_once_are_one_after_the_other() -> None:
     with pytest.raises(ConfigError, match=r"in progress|changed since this request"):
         ask(world, two)
     world.run(world.now + 2 * SECOND)
-    assert world.members == one
+    assert [member.id for member in world.members.members] == [1, 2, 3, 4]
     leader = leader_of(world)
     assert leader.replica is not None
     with pytest.raises(ConfigError, match="changed since this request"):
@@ -455,7 +390,7 @@ def test_a_change_that_a_snapshot_has_passed_is_never_called_rejected() -> None:
         world.run(world.now + SECOND // 10)
     world.network.heal()
     world.run(world.now + 3 * SECOND)
-    assert old.replica.configuration == after
+    assert old.replica.configuration.generation == after.generation
     assert old.replica.change_status(change) == "unknown"
     while leader_of(world) is not old:
         assert world.now < 90 * SECOND

@@ -282,7 +282,7 @@ class Machine:
         it too early, or goes on without knowing it, gets another digest.
         """
         replica, monitor = self.replica, self.world.monitor
-        if slot == monitor.first_slot > monitor.mark and is_change(batch):
+        if slot == monitor.first_slot and is_change(batch) and slot not in self.durability.accepted:
             # The creator applies the first slot while it writes it. The slot counts once it is durable.
             self.world.oracles.begins(self.id, slot)
             return

@@ -1,0 +1,51 @@
+"""Cells of the frozen releases are upgraded to named disks, under load and faults: see `upgrade_world.py`."""
+
+from __future__ import annotations
+
+import pytest
+
+from synod.base import SECOND
+from synod.sim import Plan, summary
+from tools.sim.upgrade_world import TODAY, UpgradeWorld, run_upgrade
+
+
+def run(seeds: range | tuple[int, ...]) -> dict[str, int]:
+    outcomes = [run_upgrade(seed) for seed in seeds]
+    assert [(outcome.seed, outcome.violation) for outcome in outcomes if outcome.violation] == []
+    return summary(outcomes)
+
+
+@pytest.mark.slow
+def test_cells_of_both_releases_are_upgraded_under_faults() -> None:
+    """The monitor and all other checkers find nothing, and the log names the disks in the end."""
+    assert {"0.1.0 to 0.2.0", "0.2.0 to today", "disks named", "lost disk replaced"} <= set(run(range(4)))
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("first", range(100, 220, 40))
+def test_many_upgrades(first: int) -> None:
+    """The seeds include rollbacks, and empty disks of either version while the versions are mixed."""
+    wanted = {"0.1.0 to today", "today to 0.2.0", "new disk of 0.2.0 among versions", "new disk of today among versions"}
+    assert wanted <= set(run(range(first, first + 40)))
+
+
+@pytest.mark.parametrize("formatted_by", ["0.1.0", TODAY])
+def test_an_older_leader_gets_no_vote_from_a_disk_that_is_no_veteran(formatted_by: str) -> None:
+    """An older leader counts votes by id. It has never met replica 3, so it cannot know whether that disk was wiped."""
+    world = UpgradeWorld(1, "0.1.0", Plan.calm(clients=1))
+    new = world.machines[3]
+    world.first_version = formatted_by
+    new.wipe()
+    new.gone = "not installed yet"
+    world.begin()
+    world.drop_events("upgrade")
+    world.run(world.now + 2 * SECOND)
+    new.install(TODAY)
+    new.gone = None
+    new.start()
+    world.run(world.now + SECOND)
+    next(m for m in world.machines.values() if m is not new and not m.leads).kill(power_cut=False)
+    chosen = world.monitor.mark
+    world.run(world.now + 2 * SECOND)
+    assert world.monitor.mark == chosen > 0
+    assert "synod member replace 3" in new.replica.origin.refusal
