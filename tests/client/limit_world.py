@@ -111,7 +111,7 @@ def plan_of(seed: int) -> tuple[Plan, dict]:
         )
         return faults, {"without_cell": "refuse" if rng.random() < 0.5 else "share"}
     # Batches of 300 bytes are too small for the requests of 20 copies.
-    plan = replace(Plan.draw(rng), members=False, emptied=False, stories=False, wipes=False, old_disks=False)
+    plan = replace(Plan.draw(rng), members=False, emptied=False, stories=False, wipes=False, replacements=False)
     return replace(plan, big_state=0, small=False), {"without_cell": "refuse"}
 
 

@@ -456,7 +456,7 @@ def run_story(name: str, seed: int, story: type[Story] | None = None) -> Outcome
     limits = Limits.draw(rng)
     plan = Plan.draw(rng)
     # The processes know only the first members, and the cell's own seeds test data loss.
-    plan = replace(plan, members=False, emptied=False, stories=False, wipes=False, old_disks=False, big_state=0)
+    plan = replace(plan, members=False, emptied=False, stories=False, wipes=False, replacements=False, big_state=0)
     with limits.of_replicas():
         return run(lambda world: story(world, limits) and None, seed=seed, plan=plan, seconds=6, patience=PATIENCE_S)
 

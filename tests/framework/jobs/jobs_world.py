@@ -165,7 +165,14 @@ def run_world(seed: int) -> Outcome:
     # The processes know only the first members, and the cell's own seeds test data loss. The clocks of replicas stay
     # near each other, since a process compares its own with the cell's.
     plan = replace(
-        plan, members=False, emptied=False, stories=False, wipes=False, old_disks=False, big_state=0, wall_jumps=False
+        plan,
+        members=False,
+        emptied=False,
+        stories=False,
+        wipes=False,
+        replacements=False,
+        big_state=0,
+        wall_jumps=False,
     )
     log = logging.getLogger("synod.jobs")  # which tells of each fault; other tests of this process read its lines
     level = log.level

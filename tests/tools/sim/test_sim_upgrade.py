@@ -25,7 +25,12 @@ def test_cells_of_both_releases_are_upgraded_under_faults() -> None:
 @pytest.mark.parametrize("first", range(100, 220, 40))
 def test_many_upgrades(first: int) -> None:
     """The seeds include rollbacks, and empty disks of either version while the versions are mixed."""
-    wanted = {"0.1.0 to today", "today to 0.2.0", "new disk of 0.2.0 among versions", "new disk of today among versions"}
+    wanted = {
+        "0.1.0 to today",
+        "today to 0.2.0",
+        "new disk of 0.2.0 among versions",
+        "new disk of today among versions",
+    }
     assert wanted <= set(run(range(first, first + 40)))
 
 

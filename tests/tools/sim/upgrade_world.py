@@ -36,12 +36,15 @@ def draw_plan(seed: int, first_version: str) -> Plan:
     rng = random.Random(f"{seed}/upgrade plan")
     kinds = ["crashes", "pauses", "partitions", "one_way", "resets", "slow_disks", "hand_overs", "blackouts", "small"]
     kinds += ["snapshots", "long_logs", "client_cuts", "rot"]
-    members = first_version != "0.1.0" and rng.random() < 0.25
+    replicas = rng.choice((1, 2, 3, 3, 3, 3, 3, 5, 5))
+    members = rng.random() < (0.7 if replicas < 3 else 0.25)
     return replace(
-        Plan.calm(replicas=rng.choice((3, 3, 3, 5)), clients=2),
+        Plan.calm(replicas=replicas, clients=2),
         **{kind: rng.random() < 0.4 for kind in kinds},
         members=members,
-        wipes=members,
+        wipes=members and first_version != "0.1.0",
+        fuses=rng.choice((0.0, 0.0, 0.1)),
+        replay=rng.choice((0.0, 0.0, 0.1)),
         replacements=not members,
         delay=rng.choice((500, 5_000)),
         fault_every=rng.choice((300_000, SECOND)),
