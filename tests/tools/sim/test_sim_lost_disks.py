@@ -7,7 +7,7 @@ from dataclasses import replace
 import pytest
 from test_sim_members import CALM, busy, end, leader_of, make, promote
 
-from synod.base import SECOND, RemoteProtocolError
+from synod.base import MILLISECOND, SECOND, RemoteProtocolError
 from synod.core.replica import BLANK
 from synod.sim import Plan, Violation, World, run_seed, summary
 
@@ -84,6 +84,26 @@ def test_a_creation_whose_creator_is_lost_waits_until_all_are_formatted_again() 
     assert "format all replicas again" in world.machines[2].replica.origin.why_waiting()
     world.lost_creation.on_format_all()
     end(world)
+
+
+@pytest.mark.parametrize("replicas", [1, 3])
+def test_a_power_cut_in_the_write_of_the_first_slot_does_not_prevent_the_cell(replicas: int) -> None:
+    """The torn write can leave its promise without the slot. The creator then writes the slot again."""
+    torn = 0
+    for seed in range(20):
+        world = World(seed, Plan.calm(replicas=replicas, clients=0))
+        creator = world.machines[1]
+        world.begin()
+        while creator.replica.origin.wait.left > 100 * MILLISECOND:
+            world.run(world.now + 50 * MILLISECOND)
+        while not creator.replica.has_data:
+            world.run(world.now + 50)
+        creator.kill(power_cut=True)
+        creator.start()
+        torn += creator.replica.has_data and not world.monitor.mark
+        world.run(world.now + 3 * SECOND)
+        assert world.monitor.has_begun, seed
+    assert torn
 
 
 def test_new_disks_in_all_first_seats_create_a_second_cell() -> None:

@@ -344,7 +344,7 @@ class Paxos:
         The ballot has round 0, which no election uses.
         """
         self._now = now
-        invariant(self._acceptor.promised == BALLOT_ZERO and not self._connected, "only a blank disk creates a cell")
+        invariant(not self._acceptor.entries and not self._connected, "only a blank disk creates a cell")
         entry = new_entry(self._learner.mark + 1, Ballot(0, self.me), value)
         self._acceptor.promise(entry.ballot)
         self._acceptor.accept(entry)

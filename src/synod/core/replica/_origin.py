@@ -58,6 +58,8 @@ class Origin:
         self.is_first_voter = first.holds(peers.me, peers.incarnation) and peers.me in first.voters
         self._others = tuple(voter for voter in first.voters if voter != peers.me)
         self._is_creator = self.is_first_voter and peers.me == first.voters[0]
+        if self._is_creator and paxos.chosen_somewhere <= first.begins_at and not paxos.unknown:
+            has_data = False  # a power cut in the write of the first slot can leave its promise: create the cell again
         self._had_data = has_data
         self.taken = peers.history.origin
         """The origin, which may not be durable yet."""
