@@ -214,11 +214,11 @@ def test_a_client_that_reaches_a_new_leader_within_an_election_timeout_keeps_its
     client = next(c for c in world.clients.values() if c.conn)
     client.paused_until = 1 << 60
     heard = world.now
-    while world.now < heard + 6 * SECOND:
+    while world.now < heard + 4 * SECOND:
         churn.change()
-    while churn.leader() is None:
-        world.run(world.now + SECOND // 100)
-    world.run(world.now + ELECTION // 2)
+    world.run(heard + 6 * SECOND - ELECTION // 3)  # this leader must not expire the session yet
+    hand_over(world, next(machine for machine in world.machines.values() if machine.leads))
+    world.run(world.now + ELECTION * 4 // 5)
     client.paused_until = 0
     world.run(world.now + 2 * SECOND)
     assert world.counts.get("session lost", 0) == 0

@@ -257,7 +257,8 @@ def test_the_name_of_a_removed_replica_leads_to_a_present_one() -> None:
                 await cell.create("/a")
                 leader = next(machine for machine in world.machines.values() if machine.leads)
                 gone = next(id_ for id_ in world.machines if id_ != leader.id)
-                assert world.operator.remove(leader, gone)
+                while not world.operator.remove(leader, gone):  # noqa: ASYNC110 - until the others have caught up
+                    await asyncio.sleep(0.1)
                 while world.members.member(gone) is not None:  # noqa: ASYNC110 - the world has no event for it
                     await asyncio.sleep(0.1)
             async with synod.connect(f"replica-{gone}:2181") as cell:

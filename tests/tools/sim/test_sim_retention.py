@@ -18,8 +18,9 @@ def test_log_and_snapshots_are_bounded_however_long_a_cell_runs() -> None:
     """Many times the bytes that trigger a snapshot are written; two snapshots and the log of their time are left."""
     world = World(4, PLAN)
     world.begin()
+    world.run(world.now + 12 * SECOND)  # the creator keeps its log for a while after peers have fetched the first slot
     taken, most = 0, 0
-    for _ in range(15):
+    for _ in range(8):
         world.run(world.now + 2 * SECOND)
         for machine in world.machines.values():
             names = machine.fs.list_dir(DIRECTORY)

@@ -454,9 +454,10 @@ def test_a_damaged_snapshot_of_the_last_slot_is_written_again(monkeypatch) -> No
     world = with_real_chunks(monkeypatch)
     away = behind_a_large_state(world)
     source = world.machines[leader(world)]
+    asker = next(machine for machine in world.machines.values() if machine not in (away, source))
     for _ in range(2):  # the first new snapshot is that of the last slot
         source.fs.rot(f"{DIRECTORY}/snapshot-{source.store.snapshot_slot:016x}.snap", 3)
-        source.replica.step(away.id, encode_message(SnapshotAsk(0, 0)), source.now())
+        source.replica.step(asker.id, encode_message(SnapshotAsk(0, 0)), source.now())
         world.run(world.now + REPLACE_PAUSE + SECOND)
         assert source.store.snapshot_slot == source.replica.tree.slot
         assert list(source.store.snapshot_chunks())
