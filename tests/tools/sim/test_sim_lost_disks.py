@@ -73,6 +73,22 @@ def test_a_cell_is_created_only_when_every_first_member_runs() -> None:
     end(world)
 
 
+@pytest.mark.parametrize("restores", [False, True])
+def test_a_first_member_may_be_formatted_again_before_the_creation(restores: bool) -> None:
+    """The creator has met the earlier disk, which held no vote. The slots of a backup are no votes either."""
+    world = World(5, replace(CALM, clients=0, restores=restores))
+    again, late = world.machines[2], world.machines[3]
+    late.gone = "not installed yet"
+    world.begin()
+    world.run(world.now + SECOND)
+    again.wipe()
+    late.gone = None
+    for machine in (again, late):
+        machine.start()
+    world.run(world.now + 2 * SECOND)
+    assert again.replica.paxos.votes
+
+
 def test_a_creation_whose_creator_is_lost_waits_until_all_are_formatted_again() -> None:
     """The others cannot know whether the lost disk has created the cell, so they create no second one."""
     world = World(5, CALM)

@@ -121,10 +121,12 @@ class PeerHistory:
 
     def observe(self, hello: Hello, promised: Ballot, slot: Slot) -> None:
         """Record that the disk in this hello holds a ballot and a slot, unless the mark is that of another disk by now."""
+        if promised == BALLOT_ZERO:
+            return  # the disk has no vote, even if it holds a backup: it may still be formatted again
         shown = self._seen.get(hello.id)
         if shown is None or shown.incarnation != hello.incarnation or (shown.disk and shown.disk != hello.disk):
             return
-        if slot > shown.slot or promised > shown.ballot or (shown.disk != hello.disk and promised > BALLOT_ZERO):
+        if slot > shown.slot or promised > shown.ballot or shown.disk != hello.disk:
             shown.ballot = max(shown.ballot, promised)
             shown.slot = max(shown.slot, slot)
             shown.disk = hello.disk
