@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Coroutine
 from functools import partial
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, Final
 
 from synod._platform import raise_open_files_limit
 from synod.base import Address, DataDirError, SynodError, UserError, refuse_without_checks
@@ -40,6 +40,9 @@ EXIT_DONE = 0
 EXIT_LEFT = 1
 EXIT_USER = 2
 EXIT_UNAVAILABLE = 3
+
+ACCEPT_TURNS: Final = 3
+"""Iterations of asyncio's event loop from accepting a connection until its protocol knows of it."""
 
 
 class Server:
@@ -81,6 +84,7 @@ class Server:
         self._tasks: list[asyncio.Task[None]] = []
         self._dials: dict[tuple[int, bool], tuple[bool, asyncio.Task[None]]] = {}
         self._listeners: list[asyncio.Server] = []
+        self._callers: set[PeerConnection] = set()  # the host knows a peer only after its hello
         self._sockets: list[socket.socket] = []
         self._stop_reason: asyncio.Future[str] | None = None
         self._host: Host | None = None
@@ -139,7 +143,7 @@ class Server:
         words = partial(respond, host)
         # Any: compiled classes have no base class of asyncio's, and need none.
         clients: Callable[[], Any] = lambda: ClientConnection(host, words)  # noqa: E731
-        peers: Callable[[], Any] = lambda: PeerConnection(host)  # noqa: E731
+        peers: Callable[[], Any] = self._new_caller
         if security is not None:
             clients = lambda: TlsDetector(host, security, ClientConnection(host, words))  # noqa: E731
             peers = lambda: TlsDetector(host, security, PeerConnection(host))  # noqa: E731
@@ -160,6 +164,12 @@ class Server:
 
             server, listening = admin_server(host, sockets[2], self._ends, self._edit)
             self._spawn(server.serve(listening))
+
+    def _new_caller(self) -> PeerConnection:
+        connection = PeerConnection(self.host)
+        self._callers.add(connection)
+        connection.closed.add_done_callback(lambda _: self._callers.discard(connection))
+        return connection
 
     def _dial_members(self) -> None:
         """Keep two connections to every other member, and to no other replica.
@@ -200,12 +210,13 @@ class Server:
         """Stop serving. With `hand_over`, a leader transfers its leadership first."""
         if self._host is None:
             return
-        for listener in self._listeners:
-            listener.close()
+        await self._stop_accepting()
         if hand_over:
             await self._host.stop()
         else:
             self._host.close()
+        for caller in tuple(self._callers):
+            caller.close()
         tasks = [*self._tasks, *(task for _, task in self._dials.values())]
         for task in tasks:
             task.cancel()
@@ -216,6 +227,18 @@ class Server:
             sock.close()
         self._ends.close()
         self._host = None
+
+    async def _stop_accepting(self) -> None:
+        """Close the listeners. asyncio leaks a connection that a listener accepted just before it closed, so pause first."""
+        loop = asyncio.get_running_loop()
+        if isinstance(loop, asyncio.SelectorEventLoop):
+            for listener in self._listeners:
+                for sock in listener.sockets:
+                    loop.remove_reader(sock.fileno())
+            for _ in range(ACCEPT_TURNS):
+                await asyncio.sleep(0)
+        for listener in self._listeners:
+            listener.close()
 
 
 def listening_socket(address: Address) -> socket.socket:

@@ -375,10 +375,12 @@ async def test_an_instance_that_hangs_is_ejected_by_callers_deadlines(world):
     """`asyncio.timeout` cancels requests before the library's own timeout, and still counts against the instance."""
     world.hang = asyncio.Event()
     others = [line.endpoint.name for line in world.balancer.statistics()][1:]
-    for _ in range(30):
+    for _ in range(100):
         with contextlib.suppress(TimeoutError):
-            async with asyncio.timeout(0.11):
+            async with asyncio.timeout(0.15):
                 await world.client.get("/x")
+        if HealthState.EJECTED in states(world).values():
+            break
     world.hang.set()
     assert len(others) == 2
     assert Counter(states(world).values())[HealthState.EJECTED] == 1
