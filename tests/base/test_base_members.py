@@ -185,7 +185,7 @@ def test_no_configuration_comes_twice() -> None:
 def test_a_change_of_a_newer_version_stops_the_replica() -> None:
     """A newer version wrote the change. If the replica skipped it, it would have other members than its peers."""
     with pytest.raises(ConfigError, match="that this version supports"):
-        FIRST.after(b"\xfe\x03" + bytes(40))
+        FIRST.after(b"\xfe\x04" + bytes(40))
 
 
 @given(st.binary(max_size=200))
@@ -196,3 +196,34 @@ def test_any_bytes_are_a_change_or_are_refused(data: bytes) -> None:
     except ConfigError:
         return
     raise AssertionError("random bytes are no change")
+
+
+def naming(before: Configuration, after: Configuration) -> bytes:
+    return Change(after, before.digest(), bytes(16), names=True).encode()
+
+
+def test_a_naming_gives_disks_to_members_and_keeps_the_generation() -> None:
+    """It has its own version, at which older versions stop. They would otherwise ignore it."""
+    named = FIRST.named({1: 11, 3: 33})
+    assert ([member.disk for member in named.members], named.generation) == ([11, 0, 33], 0)
+    assert naming(FIRST, named)[1] == 3
+    assert Change.decode(naming(FIRST, named)).names
+    assert FIRST.after(naming(FIRST, named)) == named
+    assert FIRST.after(value(FIRST, named)) is FIRST
+
+
+def test_a_naming_changes_nothing_else_and_renames_no_disk() -> None:
+    """Another disk in the same seat would vote without the votes of the first one."""
+    named = FIRST.named({1: 11})
+    with pytest.raises(ConfigError, match="named already"):
+        named.named({1: 12})
+    for after in (named, FIRST.named({1: 12, 2: 22}), named.named({2: 22}).removed(3), GROWN.named({1: 11, 2: 22})):
+        assert named.after(naming(named, after)) is named
+
+
+def test_a_voter_without_a_named_disk_votes_only_with_a_veteran() -> None:
+    assert FIRST.votes(1, 1, DISK, is_veteran=True)
+    assert not FIRST.votes(1, 1, DISK, is_veteran=False)
+    named = FIRST.named({1: DISK})
+    assert named.votes(1, 1, DISK, is_veteran=False)
+    assert not named.votes(1, 1, DISK + 1, is_veteran=True)

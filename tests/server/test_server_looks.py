@@ -1,4 +1,4 @@
-"""A replica also dials peers with higher ids when it needs them: docs/internals/decisions/peers-look-at-a-disk.md."""
+"""A replica also dials peers with higher ids when it needs them: docs/internals/decisions/a-vote-belongs-to-a-disk.md."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ async def test_a_started_replica_has_its_disk_checked(tmp_path: Path, monkeypatc
     monkeypatch.setattr(_dialer, "AWAY_CHECK_S", 1e9)  # these calls come too seldom for that
     async with beside(tmp_path) as (server, kinds):
         assert await kinds.get() == _peers.LOOK
-        while server.host.replica.voting.admission.waits_for:  # noqa: ASYNC110 -- there is no event to wait for
+        while server.host.replica.voting.awaited:  # noqa: ASYNC110 -- there is no event to wait for
             await asyncio.sleep(0.01)
 
 
@@ -100,7 +100,7 @@ async def test_messages_behind_the_hello_of_a_disk_check_are_ignored() -> None:
 
     class Host:
         inputs = Inputs()
-        disk_accepted = staticmethod(lambda peer, changes: welcomes.append(peer))
+        disk_accepted = staticmethod(welcomes.append)
         peer_refused = staticmethod(lambda connection, reason: refusals.append(reason))
 
     connection = _peers.PeerConnection(cast("Host", Host()), dialled=3, look=True)

@@ -238,7 +238,7 @@ async def test_a_disk_is_not_judged_by_a_hello_that_may_arrive_late(
         def peer_met(self, connection: _peers.PeerConnection) -> None:
             assert connection.bulk == (kind == _peers.BULK)
 
-        def disk_accepted(self, peer: int, changes: int) -> None:
+        def disk_accepted(self, peer: int) -> None:
             assert kind == _peers.LOOK
 
     own = {_peers.BULK: {"bulk": True}, _peers.LOOK: {"look": True}}.get(kind, {}) if dialled is not None else {}

@@ -7,6 +7,7 @@ one: the tests make it from the working tree, by raising the number of its highe
 from __future__ import annotations
 
 import contextlib
+import json
 import lzma
 import os
 import re
@@ -25,6 +26,8 @@ from _cells import PATIENCE_S, PAUSE_S, SETTINGS, RealCell, wait_for
 from releases import LEVELS, RELEASES, unpacked
 from synod.base import QuotaExceeded
 from synod.client import BlockingCell
+from synod.core.replica import VETERANS
+from synod.core.storage import RealFileSystem, load_identity
 from synod.core.tree import FEATURE_LEVEL
 from synod.wire import CREATE_CONTAINER, CREATE_TTL, Create
 
@@ -159,6 +162,18 @@ def set_quota(cell: RealCell) -> None:
         client.create(f"{QUOTA}/zookeeper_stats", b"count=0,bytes=0")
 
 
+def identities(directory: Path) -> list[Path]:
+    found = sorted(directory.rglob("identity.json"))
+    assert len(found) == 3
+    return found
+
+
+def named_disks(cell: RealCell) -> list[int]:
+    """The disks that the log names, by id."""
+    with BlockingCell(cell.hosts) as client:
+        return [member["disk"] for member in json.loads(client.get("/zookeeper/synod")[0]).get("members", ())]
+
+
 def check_quota(cell: RealCell) -> None:
     """Both have their effect from the new level on, and the members have ZooKeeper's form."""
     with BlockingCell(cell.hosts) as client:
@@ -178,6 +193,7 @@ def test_a_cell_of_the_previous_release_is_upgraded_one_by_one(version, tmp_path
     """A rolling upgrade from the previous release loses no session, lock or write, and never stops the cell."""
     with cell_of(unpacked(version), tmp_path, monkeypatch) as cell:
         set_quota(cell)
+        disks = [load_identity(RealFileSystem(), str(path.parent)).disk for path in identities(tmp_path)]
         writers = [Writer(cell, name) for name in ("one", "two")]
         progressed(writers, 10)
         old = cell.wait_leader()
@@ -185,10 +201,29 @@ def test_a_cell_of_the_previous_release_is_upgraded_one_by_one(version, tmp_path
             restart(cell, number, None)
             progressed(writers, 10)
         wait_for(lambda: {level for level, _ in levels(cell)} == {FEATURE_LEVEL}, "the level of this version")
+        wait_for(lambda: named_disks(cell) == disks, "the names of the disks")
+        progressed(writers, 10)
         check_quota(cell)
         for writer in writers:
             writer.finish()
         cell.wait_digests()
+        assert {(cell.status(n)["origin"], cell.status(n)["generation"]) for n in range(3)} == {(f"{VETERANS:x}", 0)}
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("version", RELEASES)
+def test_the_data_of_a_stopped_cell_opens_and_its_disks_are_named(version, tmp_path, monkeypatch) -> None:
+    """No replica of the older version is left to tell the others that the cell exists."""
+    with cell_of(unpacked(version), tmp_path, monkeypatch) as cell:
+        set_quota(cell)
+        cell.wait_digests()
+        disks = [load_identity(RealFileSystem(), str(path.parent)).disk for path in identities(tmp_path)]
+        for number in range(3):
+            stop(cell, number)
+            choose(cell, number, None)
+        cell.wait_settled()
+        wait_for(lambda: named_disks(cell) == disks, "the names of the disks")
+        check_quota(cell)
 
 
 @pytest.mark.parametrize("version", [pytest.param("0.1.0", marks=pytest.mark.thorough), "0.2.0"])
@@ -196,6 +231,7 @@ def test_rolled_back_until_the_level_is_raised_and_refused_afterwards(version, n
     """An upgrade can be rolled back until all replicas run the new version. Then the previous one refuses to start."""
     previous, before, after = unpacked(version), LEVELS[version], FEATURE_LEVEL + 1
     with cell_of(previous, tmp_path, monkeypatch) as cell:
+        wait_for(lambda: [level for level, _ in levels(cell)] == [before] * 3, "the level of the release")
         writer = Writer(cell, "one")
         restart(cell, 0, next_one)
         restart(cell, 1, next_one)

@@ -103,6 +103,15 @@ class Truth:
         if self.proposed.setdefault((slot, ballot), value) != value:
             raise Wrong(f"two values are proposed in slot {slot} at ballot {ballot}")
 
+    def creates(self, value: bytes) -> None:
+        """Note the first slot, which the creator of the cell writes as chosen."""
+        if self.values[:1] not in ([], [value]):
+            raise Wrong("two cells are created")
+        if not self.values:
+            self.values.append(value)
+            self.ballots.append(Ballot(0, self.members[0].voters[0]))
+            self.members.append(self.members[0].after(value))
+
     def accepts(self, who: tuple[int, int, int], slot: int, ballot: Ballot) -> None:
         """Note an acceptance that is durable and reported. `who` is a replica, its incarnation and its disk."""
         if (slot, ballot) not in self.proposed:
@@ -355,7 +364,10 @@ class Cell:
         node.peers = job.peers
         for slot, ballot, value in job.entries:
             node.written[slot] = (ballot, value)
-            self.truth.proposes(slot, ballot, value)
+            if ballot.round == 0:
+                self.truth.creates(value)
+            else:
+                self.truth.proposes(slot, ballot, value)
         # A leader does not report its acceptance of its own proposal: it counts once the leader knows that it is
         # durable.
         node.own[job.id] = [(entry.slot, entry.ballot) for entry in job.entries if entry.ballot.replica == node.id]
@@ -667,7 +679,7 @@ class Cell:
         """Let a leader propose a value that no other leader has proposed."""
         node = self.nodes[i]
         node.replica.tick(self.now, self.wall_ms(node))
-        node.replica.step(i, encode_message(DigestAsk()), self.now)
+        node.replica._step_own(i, DigestAsk(), self.now)
 
     def step_change(self, i: int, what: str, other: int) -> None:
         """Let a leader propose a change: one member is `added`, `removed`, `promoted` or `replaced`."""

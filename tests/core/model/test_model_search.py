@@ -10,10 +10,11 @@ from dataclasses import replace
 import pytest
 from model_scopes import SCOPES, WALKS
 from model_search import Search, shorten, walk, words
-from synod.core.replica._admission import Admission
 
 import synod.core.tree._state as state_module
+from synod.base import Configuration
 from synod.core.paxos import Paxos
+from synod.core.replica._peer_history import PeerHistory
 from synod.core.replica._peers import Peers
 from synod.core.replica._snapshot_sender import SnapshotSender
 from synod.core.storage import Store
@@ -67,16 +68,10 @@ def test_random_walks_are_safe(name: str, seeds: range) -> None:
 # -- a search finds the error when its fix is removed ------------------------------------------------------------------
 
 
-def one_peer_is_enough_for_an_empty_disk(monkeypatch: pytest.MonkeyPatch) -> None:
-    ended = Admission.ended
-
-    def ended_early(self: Admission) -> bool:
-        if len(self.waits_for) == 1:
-            self.disk_accepted(*self.waits_for)
-            self.all_have_met = True
-        return ended(self)
-
-    monkeypatch.setattr(Admission, "ended", ended_early)
+def any_disk_votes(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(Configuration, "votes", lambda self, id_, *_, **__: id_ in self.voters)
+    monkeypatch.setattr(Peers, "_has_wrong_disk", lambda *_, **__: False)
+    monkeypatch.setattr(PeerHistory, "refusal", lambda *_, **__: None)
 
 
 def votes_count_before_peers_have_looked(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -116,7 +111,7 @@ def members_are_let_go_before_that_is_durable(monkeypatch: pytest.MonkeyPatch) -
     [
         pytest.param(*found, marks=marks(found[1], QUICK_ERRORS))
         for found in (
-            (one_peer_is_enough_for_an_empty_disk, "two disks are emptied", "do not know what was chosen"),
+            (any_disk_votes, "two disks are emptied", "do not know what was chosen|two values"),
             (
                 votes_count_before_peers_have_looked,
                 "an older disk is put back while a leader is cut off",

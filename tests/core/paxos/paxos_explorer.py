@@ -225,8 +225,8 @@ class Explorer:
                 emptied = local.emptied or event == ("empty",)
                 local = self.birth(paxos.me, Disk() if event == ("empty",) else local.disk, local.life + 1)
                 local.emptied = emptied
-                if emptied:  # as in `Replica`, until all others have checked the disk
-                    local.paxos.abstain(True, 0, remembers=False)
+                if emptied:  # the configuration does not name the new disk
+                    local.paxos._votes = False
         return self.drain(local)
 
     def drain(self, local: Local) -> Step:

@@ -7,14 +7,13 @@ read waits for, when a leader is replaced. Each test takes one sentence of the p
 from __future__ import annotations
 
 import random
-from dataclasses import replace
 from itertools import permutations
 
 import pytest
 from paxos_cell import Cell, Disk, configuration_of, durable, entries
 
 from _cases import in_one_test
-from synod.base import MILLISECOND, SECOND, Ballot, Configuration
+from synod.base import MILLISECOND, SECOND, Ballot
 from synod.core.paxos import (
     Accept,
     Accepted,
@@ -429,35 +428,6 @@ def test_a_quorum_without_the_leaders_own_disk_chooses_too() -> None:
     paxos, ballot, _ = leader()
     take(paxos, 2, Accepted(ballot, 1, 0, 0))
     assert [entry.value for entry in take(paxos, 3, Accepted(ballot, 1, 0, 0)).chosen] == [b"open"]
-
-
-@pytest.mark.parametrize("changes", [1, 2])
-def test_what_a_promoted_replica_accepts_counts_once_it_knows_of_its_promotion(changes: int) -> None:
-    """Its disk may be an older one, of a time when it was a learner, that has forgotten what it has promised.
-
-    One that has told of its promotion counts at once. It may be behind the snapshot of the leader, which no longer knows
-    the slot of the change.
-    """
-    first, second = configuration_of((1, 2)).members
-    paxos = Paxos(
-        me=1,
-        configuration=Configuration("5e" * 16, (first, replace(second, disk=77)), generation=2),
-        options=PaxosOptions(),
-        durable=Durable(Ballot(1, 2), (), 5, 5),
-        applied=5,
-        rng=random.Random(1),
-        now=NOW,
-    )
-    paxos.note_peer_generation(2, changes)
-    paxos.connected(2, NOW)
-    sync(paxos, take(paxos, 2, TakeOver(paxos.ballot)))
-    take(paxos, 2, Promise(paxos.ballot, 6, 0, 0, (), ()))
-    paxos.propose_opening(b"open", NOW)
-    sync(paxos, paxos.ready())
-    take(paxos, 2, Accepted(paxos.ballot, 6, 4, 0))
-    assert paxos.chosen_mark == 4 + changes
-    take(paxos, 2, Accepted(paxos.ballot, 6, 5, 0))
-    assert paxos.chosen_mark == 6
 
 
 @pytest.mark.parametrize("voters", [THREE, FIVE, (1, 2, 3, 4)])

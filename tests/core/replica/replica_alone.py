@@ -15,14 +15,19 @@ SEGMENT_BYTES = 1 << 20
 def new_replica(
     configuration: Configuration, now: Micros, options: ReplicaOptions | None = None
 ) -> tuple[Store, Replica]:
-    """Replica 1 of a new cell, and the store that it began from."""
+    """Replica 1 of a new cell, and the store that it began from. Beside other voters, it is a veteran: see `Driven`."""
     fs = MemoryFileSystem()
     format_directory(fs, "/data", Identity(1, 1, configuration))
-    return started(fs, configuration, now, options)
+    return started(fs, configuration, now, options, is_veteran=len(configuration.voters) > 1)
 
 
 def started(
-    fs: MemoryFileSystem, configuration: Configuration, now: Micros, options: ReplicaOptions | None = None
+    fs: MemoryFileSystem,
+    configuration: Configuration,
+    now: Micros,
+    options: ReplicaOptions | None = None,
+    *,
+    is_veteran: bool = False,
 ) -> tuple[Store, Replica]:
     """Replica 1, started from this disk."""
     small = StoreOptions(segment_bytes=SEGMENT_BYTES)  # to make a large one takes longer than the test
@@ -38,5 +43,6 @@ def started(
         draw_secret=bytes,
         now=now,
         wall_ms=0,
+        is_veteran=is_veteran,
     )
     return store, replica

@@ -34,7 +34,7 @@ CELL = Configuration("c" * 32, tuple(Member(i, f"127.0.0.1:{i}") for i in (1, 2,
 
 
 def hello(peer: ReplicaId, promised: Ballot = FIRST, last_slot: Slot = 0, **more: int) -> Hello:
-    """The first message of a peer whose disk holds this much."""
+    """The first message of a peer whose disk holds this much. By default it is a veteran that runs version 0.1.0."""
     shown = Hello(1, 1, bytes.fromhex(CELL.cell_id), CELL.digest(), peer, 1, 1, 1, 1, promised, last_slot)
     return replace(shown, **more)
 
@@ -59,6 +59,10 @@ class Driven:
     """The members, which a subclass may replace."""
     wall_ms = 0
     """The wall clock, which stands still."""
+    is_veteran = True
+    """Whether the disk votes without being named, so that a story need not begin with the creation of the cell."""
+    segment_bytes = 1 << 20
+    """To make a large segment takes longer than the test."""
 
     def __init__(
         self, *log: Entry, id_: ReplicaId = 1, disk: int = 0, mark: Slot = 0, options: ReplicaOptions | None = None
@@ -95,8 +99,14 @@ class Driven:
         self._begin()
 
     def _opened(self) -> Store:
-        small = StoreOptions(segment_bytes=1 << 20)  # to make a large one takes longer than the test
+        small = StoreOptions(segment_bytes=self.segment_bytes)
         return Store.open(self._fs, "/data", cell_id=CELL.cell_id, replica_id=self.id, options=small)
+
+    def lose_power(self) -> None:
+        """Restart the process from what its disk has synced."""
+        self._writing.clear()
+        self._fs.crash(lambda: False, lambda _: 0)
+        self._begin()
 
     def start(self, lost_upto: Slot = 0) -> None:
         """Restart the process from its disk, whose snapshot up to this slot may be damaged."""
@@ -109,6 +119,7 @@ class Driven:
             id=self.id,
             configuration=self.cell,
             disk=self.disk,
+            is_veteran=self.is_veteran,
             options=self.options,
             recovered=replace(self.store.recovered, lost_upto=lost_upto),
             tree=Tree(configuration=self.cell.encode()),

@@ -34,7 +34,7 @@ def test_a_late_message_of_a_learners_former_disk_does_not_count_against_its_new
     """The learner was formatted again, and promoted with the new disk. This replica has missed the promotion."""
     added = step(CELL, GROWN, 1)
     driven = Driven(Entry(1, OLD, added.encode()), mark=1)
-    driven.meet(hello(4, disk=41, changes=1))
+    driven.meet(hello(4, BALLOT_ZERO, disk=41, changes=1))
     promoted = encode_message(hello(4, disk=42, changes=2))
     driven.replica.check_hello(promoted)
     driven.take(4, Accepted(HIGH, 7, 0, 1))

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 from replica_driven import FIRST, Driven, batch, entries, hello
 
-from synod.base import BALLOT_ZERO, SECOND
+from synod.base import SECOND
 from synod.core.paxos import Accept, Accepted, Heartbeat, Probe, Slots
 from synod.server._peers import PeerConnection
 
@@ -130,12 +130,7 @@ def copy_from_before_the_first_vote() -> tuple[Driven, Driven]:
     """
     older, judge = Driven(), Driven(*entries(1), id_=3)
     judge.meet(hello(1, last_slot=1))
-    older.meet(hello(2, BALLOT_ZERO), hello(3, BALLOT_ZERO))
-    for peer in (2, 3):
-        older.take(peer, Probe(0))
-    older.wait(2 * SECOND)
     older.start()
-    assert older.replica.is_founder
     older.meet(hello(2, last_slot=20))
     return older, judge
 

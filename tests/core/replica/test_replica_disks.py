@@ -1,17 +1,16 @@
-"""How replicas notice each other's wiped or rolled-back disks: docs/internals/decisions/peers-look-at-a-disk.md."""
+"""How replicas notice each other's wiped or rolled-back disks: docs/internals/decisions/a-vote-belongs-to-a-disk.md."""
 
 from __future__ import annotations
 
 import struct
+from dataclasses import replace
 
 import pytest
 from replica_driven import CELL, FIRST, Driven, batch, entries, hello
-from synod.core.replica._founding import MET_ALL
 
 from synod.base import SECOND, Ballot, Change, Entry, RemoteProtocolError
-from synod.core.paxos import Accepted, Heartbeat, Prepare, Probe, Slots
-from synod.core.replica import CallAgain, Hello, Overtaken, RolledBackDisk, decode_message, encode_message
-from synod.core.replica._messages import Met
+from synod.core.paxos import Accepted, Heartbeat, Prepare, Slots
+from synod.core.replica import Hello, Overtaken, RolledBackDisk, decode_message, encode_message
 from synod.core.replica._peer_history import PeerHistory
 from synod.core.replica._peers import LATE_HELLOS_MAX
 from synod.core.tree import encode_create_session, encode_group
@@ -33,83 +32,24 @@ def refuses(driven: Driven, less: Hello) -> bool:
 # -- one incarnation has one disk ------------------------------------------------------------------------
 
 
-def test_another_disk_is_refused_whatever_it_shows() -> None:
-    """Leaders promise and accept without telling their peers, so an emptied leader may show as much as before."""
+def test_another_disk_than_the_one_that_has_voted_is_refused_until_the_log_names_it() -> None:
+    """The refusal is not final: this replica may have yet to learn the slot that names the disk."""
     seen = PeerHistory()
     assert seen.refusal(hello(2, disk=5)) is None
-    for remembers in (seen, PeerHistory(seen.encode())):
-        with pytest.raises(RolledBackDisk, match="another disk"):
-            remembers.refusal(hello(2, HIGH, 90, disk=6))
-        assert remembers.refusal(hello(2, disk=5)) is None
+    for remembers in (PeerHistory(seen.encode()), seen):
+        assert "another disk" in str(remembers.refusal(hello(2, HIGH, 90, disk=6)))
+        assert remembers.refusal(hello(2, HIGH, 90, disk=5)) is None
+        assert remembers.refusal(hello(2, disk=6), is_named=True) is None
 
 
-def test_a_disk_that_is_formatted_again_before_the_cell_begins_is_welcome() -> None:
-    """It has no votes to lose, and to refuse it would keep a new cell from beginning."""
-    driven = Driven()
-    driven.meet(hello(2, Ballot(0, 0), disk=5))
-    driven.disk_hangs = True
-    for hangs in (True, False):  # after a restart it would refuse a disk that it has accepted and not written down
-        with pytest.raises(CallAgain):
-            driven.meet(hello(2, Ballot(0, 0), disk=6))
-        driven.disk_hangs = hangs
-        driven.drain()
-    driven.meet(hello(2, Ballot(0, 0), disk=6))
-    driven.lead()
-    assert refuses(driven, hello(2, HIGH, disk=7)), "now it has begun"
-
-
-def test_the_disk_of_a_peer_is_written_down_when_it_is_met() -> None:
-    """The replica that met it may be restarted before the next write, and be the only one that knows that disk."""
-    driven = Driven(*entries(1))
-    driven.meet(hello(2, disk=5))
-    driven.start()
-    assert refuses(driven, hello(2, HIGH, 90, disk=6))
-
-
-def test_the_number_of_a_refused_disk_is_not_remembered() -> None:
-    """The log showed a ballot of the peer, and not its disk. After an emptied disk, the true one was refused as well."""
-    driven = Driven(*entries(1))
-    assert refuses(driven, hello(2, Ballot(0, 0), disk=6))
-    assert not refuses(driven, hello(2, last_slot=1, disk=5))
-    assert refuses(driven, hello(2, HIGH, 90, disk=6))
-
-
-@pytest.mark.parametrize("restarts", [False, True])
-def test_a_voter_that_has_met_only_an_emptied_disk_accepts_the_true_one(restarts: bool) -> None:
-    """A follower of the first release knew nothing of the other follower, which started on an empty disk by mistake.
-
-    The true disk was refused when it came back, and its replica stopped permanently.
-    """
-    driven = Driven(*entries(1))
-    driven.meet(hello(3, Ballot(0, 0), disk=6))
-    if restarts:
-        driven.start()
-    assert refuses(driven, hello(3, Ballot(0, 0), disk=7)), "the first empty disk may have voted since"
-    assert not refuses(driven, hello(3, last_slot=1, disk=5))
-    driven.start()
-    assert refuses(driven, hello(3, HIGH, 90, disk=6))
-
-
-def test_a_founder_refuses_another_disk_that_shows_a_promise() -> None:
-    """It has met the true disk, also if that has shown no promise here."""
-    driven = Driven(*entries(1))
-    driven.meet(hello(2, disk=4), hello(3, Ballot(0, 0), disk=5, founding=MET_ALL))
-    for peer in (2, 3):
-        driven.take(peer, Heartbeat(Ballot(1, peer), 0, 1, quorum_connected=True, read_only=False))
-    assert driven.replica.is_founder
-    assert refuses(driven, hello(3, HIGH, 90, disk=6))
-
-
-def test_an_emptied_disk_that_runs_the_first_release_makes_no_founder() -> None:
-    """An upgraded follower took it for one that all had accepted, and admitted it later. An acknowledged write was lost."""
-    driven = Driven(*entries(1))
-    driven.meet(hello(2, disk=4, founding=MET_ALL), hello(3, Ballot(0, 0), disk=6))
-    for peer in (2, 3):
-        driven.take(peer, Probe(0))
-    assert not driven.replica.is_founder
-    assert not refuses(driven, hello(3, last_slot=1, disk=5, founding=0))
-    driven.take(3, Met(MET_ALL))
-    assert driven.replica.is_founder, "it has met the true disk"
+def test_a_disk_that_has_shown_no_vote_does_not_keep_the_true_one_out() -> None:
+    """The replica was started on an empty disk by mistake. Version 0.2.0 wrote the number of such a disk down."""
+    row = struct.Struct(">BIQBQ")
+    of_0_2_0 = PeerHistory(row.pack(2, 1, 0, 0, 0) + row.pack(0, 2, 6, 0, 0))
+    current = PeerHistory()
+    assert current.refusal(hello(2, Ballot(0, 0), disk=6)) is None
+    for seen in (of_0_2_0, current):
+        assert seen.refusal(hello(2, HIGH, 90, disk=5)) is None
 
 
 # -- what a disk has shown -------------------------------------------------------------------------------
@@ -181,7 +121,7 @@ def test_hellos_show_the_same_until_the_peer_has_accepted_one() -> None:
     driven.take(2, Heartbeat(Ballot(1, 2), 5, 1, quorum_connected=True, read_only=False))
     driven.take(2, Slots(3, 5, False, entries(3, 4, 5)))
     assert decode_message(driven.replica.hello(3)).last_slot == decode_message(early).last_slot == 2
-    driven.replica.disk_accepted(3, 0, driven.now)
+    driven.replica.disk_accepted(3, driven.now)
     assert decode_message(driven.replica.hello(3)).last_slot == 5
 
 
@@ -212,26 +152,14 @@ def test_an_older_copy_is_refused_at_once_though_the_connection_of_its_last_proc
         judge.replica.check_hello(shown)
 
 
-def test_a_learner_may_have_been_promoted_with_another_disk_than_it_had() -> None:
-    """A replica that was away would refuse it permanently. The change that it will learn names the disk."""
-    driven = Driven(
-        Entry(1, FIRST, batch()), Entry(2, FIRST, Change(LEARNER, CELL.digest(), bytes(16)).encode()), mark=2
-    )
-    driven.meet(hello(4, disk=44, changes=1))
-    with pytest.raises(RolledBackDisk):
-        driven.replica.check_hello(encode_message(hello(4, disk=45, changes=1)))
-    driven.meet(hello(4, disk=45, changes=2))
-    with pytest.raises(RolledBackDisk):
-        driven.replica.check_hello(encode_message(hello(4, disk=44, changes=1)))
-
-
 def test_a_joining_replica_accepts_the_true_disk_of_a_replaced_voter() -> None:
     """It still took the earlier incarnation for the voter, and had met an emptied disk. The true one stopped permanently."""
     driven = Driven(*entries(1), id_=4)
     emptied = hello(2, Ballot(0, 0), incarnation=2, disk=6)
     driven.meet(emptied)
     assert not refuses(driven, hello(2, HIGH, 90, incarnation=2, disk=5, changes=2))
-    assert refuses(driven, emptied)
+    with pytest.raises(RemoteProtocolError, match="another disk"):
+        driven.meet(emptied)
 
 
 def test_the_disk_that_was_promoted_takes_the_place_of_one_that_was_formatted_again() -> None:
@@ -248,19 +176,6 @@ def test_the_disk_that_was_promoted_takes_the_place_of_one_that_was_formatted_ag
     driven.meet(hello(4, disk=45, changes=2))
     with pytest.raises(RemoteProtocolError):
         driven.replica.check_hello(encode_message(hello(4, HIGH, 90, disk=44, changes=1)))
-
-
-def test_a_founder_that_has_run_the_first_release_is_none() -> None:
-    """That release drops the records of the disks, so that any new disk would be accepted."""
-    seen = PeerHistory()
-    for peer in (2, 3):
-        seen.refusal(hello(peer, disk=peer))
-    seen.founds()
-    assert PeerHistory(seen.encode()).is_founder
-    size = struct.calcsize(">BIQBQ")
-    records = [seen.encode()[at : at + size] for at in range(0, len(seen.encode()), size)]
-    kept = b"".join(sorted({record[0]: record for record in records}.values()))
-    assert not PeerHistory(kept).is_founder
 
 
 def test_a_replica_that_has_never_been_restarted_shows_a_new_peer_a_promise() -> None:
@@ -291,7 +206,8 @@ def test_a_hello_for_another_member_opens_no_connection(main: bool) -> None:
 
 def test_a_hello_of_a_version_that_names_no_receiver_is_accepted() -> None:
     """It ends before that byte."""
-    older = Driven(id_=2).replica.hello(1)[:-1]
+    shown = replace(decode_message(Driven(id_=2).replica.hello(1)), knows_origins=False)
+    older = encode_message(shown)[:-1]
     assert Driven().replica.check_hello(older).to == 0
 
 

@@ -41,6 +41,7 @@ class Host:
             configuration=FIRST,
             incarnation=incarnation,
             disk=disk,
+            is_veteran=True,
             options=ReplicaOptions(),
             recovered=self.store.recovered,
             tree=Tree(configuration=FIRST.encode()),
@@ -123,7 +124,7 @@ def test_a_removed_replica_is_told_so() -> None:
 def test_another_disk_than_the_promoted_one_is_refused() -> None:
     """Every replica that knows the members refuses it, whether or not it ever met the first disk."""
     host = Host(GROWN, PROMOTED)
-    assert "back with `synod member replace 4`" in host.refuses(hello(4, disk=45, changes=2))
+    assert "has another disk than it had" in host.refuses(hello(4, disk=45, changes=2))
     host.meet(hello(4, disk=44))
 
 
@@ -182,7 +183,7 @@ def test_the_peers_that_count_are_recomputed_when_a_disk_or_the_members_change()
             host.replica.paxos._learner.configuration = chance.choice(members)  # as when a change is chosen
             host.drain()
         elif chance.random() < 0.2:
-            host.replica.peer_connected(hello(peer, incarnation), SECOND)
+            host.replica.peer_connected(hello(peer, incarnation, disk=44), SECOND)
             met.add(peer)
         elif peer in met:
             counts = host.replica.peers.counts(peer)

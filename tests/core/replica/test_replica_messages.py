@@ -10,11 +10,14 @@ from hypothesis import strategies as st
 
 from synod.base import Ballot, RemoteProtocolError
 from synod.core.replica import (
+    VETERANS,
     ChangeAsk,
     DigestAsk,
     DigestReport,
     Forward,
     Hello,
+    Invite,
+    Joined,
     SessionHeartbeat,
     SessionHeartbeatAck,
     SnapshotAsk,
@@ -91,7 +94,7 @@ def hello(oldest, newest):
 
 def test_a_hello_of_a_version_that_still_speaks_ours_is_read():
     """A later version speaks this protocol, too, and has more fields at the end of its hello."""
-    later = replace(hello(1, 2), founding=1)
+    later = replace(hello(1, 2), founding=0, knows_origins=True, origin=77, is_veteran=False)
     assert decode_message(encode_message(later) + b"more") == later
 
 
@@ -106,3 +109,22 @@ def test_a_hello_without_a_common_version_says_so():
     """Two versions without a common protocol cannot talk to each other."""
     with pytest.raises(RemoteProtocolError, match=r"supports versions 2 to 3 .* but this replica supports 1 to 1"):
         decode_message(encode_message(hello(2, 3)) + b"more")
+
+
+def test_a_hello_without_an_origin_is_that_of_a_veteran():
+    """Version 0.2.0 ends its hello before the origin, and ignores the bytes after its own fields."""
+    older = replace(hello(1, 1), founding=3, to=2)
+    read = decode_message(encode_message(older))
+    assert (read.knows_origins, read.origin, read.is_veteran) == (False, VETERANS, True)
+    newer = encode_message(replace(older, knows_origins=True, origin=77, is_veteran=False))
+    assert newer == encode_message(older) + (77).to_bytes(8) + b"\0"
+    with pytest.raises(RemoteProtocolError):
+        decode_message(newer[:-1])
+
+
+@pytest.mark.parametrize("message", [Invite(), Joined(77), Joined(VETERANS)])
+def test_the_messages_of_a_creation_have_one_length(message):
+    data = encode_message(message)
+    assert decode_message(data) == message
+    with pytest.raises(RemoteProtocolError):
+        decode_message(data + b"\0")

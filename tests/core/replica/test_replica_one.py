@@ -6,11 +6,11 @@ import struct
 from dataclasses import replace
 
 import pytest
-from replica_alone import new_replica, started
+from replica_alone import started
 
 from synod.base import MILLISECOND, SECOND, Ballot, Configuration, Member, Micros
-from synod.core.paxos import PaxosOptions, Probe, encode
-from synod.core.replica import DiskWrite, Hello, Replica, ReplicaOptions, encode_message
+from synod.core.paxos import PaxosOptions
+from synod.core.replica import VETERANS, DiskWrite, Hello, Replica, ReplicaOptions, encode_message
 from synod.core.storage import Identity, MemoryFileSystem, Store, format_directory
 from synod.core.storage._boot import Boot, write_boot
 from synod.server._status import why_not_ready
@@ -129,99 +129,37 @@ def test_a_cell_of_one_falls_back_to_its_older_snapshot_after_a_start_of_the_fir
 
 
 def test_an_empty_disk_that_was_alone_first_waits_for_a_call() -> None:
-    """So does one that has begun: the cell may have grown since this copy of its disk was made."""
+    """The cell may exist and have grown. A disk that has created the cell does not wait again."""
     one = One(formatted(), first_wait=2 * SECOND)
     one.run(SECOND)
     assert not one.replica.paxos.serving
     assert "a member of an existing cell connects" in why_not_ready(one.replica)
     one.run(2 * SECOND)
     assert one.replica.paxos.serving
-    again = One(one.fs.copy(), first_wait=2 * SECOND)
-    again.run(SECOND)
-    assert not again.replica.paxos.serving
+    again = One(one.fs.copy(), first_wait=60 * SECOND)
     again.run(2 * SECOND)
     assert again.replica.paxos.serving
 
 
-def test_an_emptied_disk_begins_no_cell_beside_the_one_that_has_grown_from_it() -> None:
-    """Its config does not have the later members, but they call."""
+@pytest.mark.parametrize(("origin", "cure"), [(77, "start its other replicas"), (VETERANS, "synod member replace 1")])
+def test_an_emptied_disk_begins_no_cell_beside_the_one_that_has_grown_from_it(origin: int, cure: str) -> None:
+    """Its config does not have the later members, but they call. After a power cut, it may be back before them."""
     one = One(formatted(), first_wait=2 * SECOND)
     one.run(SECOND)
-    other = Hello(1, 1, bytes.fromhex(ONE.cell_id), ONE.digest(), 2, 1, 1, 1, 1, Ballot(7, 2), 100)
-    one.replica.peer_connected(one.replica.check_hello(encode_message(replace(other, changes=2))), one.now)
-    one.run(60 * SECOND)
-    assert not one.replica.paxos.serving
-    assert one.replica.paxos.ballot == Ballot(0, 0)
-    assert "must be replaced" in why_not_ready(one.replica)
-    assert one.replica.next_deadline() > one.now, "it waits, and does not spin"
-
-
-@pytest.mark.parametrize("told", ["the members have changed", "it has lost votes"])
-def test_an_emptied_disk_begins_no_cell_after_a_restart_either(told: str) -> None:
-    """After a power cut it may be back first, and the peers that refused it are still down."""
-    one = One(formatted(), first_wait=2 * SECOND)
-    one.run(SECOND)
-    if told == "it has lost votes":
-        one.replica.disk_rolled_back(2, "replica 1 has another disk than it had", one.now)
-    else:
-        later = Hello(1, 1, bytes.fromhex(ONE.cell_id), ONE.digest(), 2, 1, 1, 1, 1, Ballot(7, 2), 100, changes=2)
-        one.replica.check_hello(encode_message(later))
-    one.run(SECOND)
+    later = Hello(1, 1, bytes.fromhex(ONE.cell_id), ONE.digest(), 2, 1, 1, 1, 1, Ballot(7, 2), 100, changes=2)
+    one.replica.check_hello(encode_message(replace(later, founding=0, knows_origins=True, origin=origin)))
     for _ in range(2):
+        one.run(4 * SECOND)
+        assert not one.replica.has_data
+        assert cure in why_not_ready(one.replica)
+        assert one.replica.next_deadline() > one.now, "it waits, and does not spin"
         one.fs.crash(lambda: False, lambda _: 0)
         one = One(one.fs, first_wait=2 * SECOND)
-        one.run(60 * SECOND)
-        assert not one.replica.paxos.serving
-        assert "must be replaced" in why_not_ready(one.replica)
 
 
-def test_an_only_voter_waits_as_long_beside_a_learner() -> None:
-    """The learner, and others after it, may have been promoted since this copy of the disk was made."""
-    learner = Configuration(ONE.cell_id, (*ONE.members, Member(2, "127.0.0.1:2", role="learner")))
-    begun = One(formatted(learner), configuration=learner)
-    begun.run(2 * SECOND)
-    again = One(begun.fs.copy(), first_wait=2 * SECOND, configuration=learner)
-    again.run(SECOND)
-    assert not again.replica.paxos.serving
-    again.run(2 * SECOND)
-    assert again.replica.paxos.serving
-
-
-def test_an_only_voter_leaves_later_members_a_whole_election_timeout() -> None:
-    """An older copy is safe if the voters reach it within an election timeout, however long that is set."""
-    begun = One(formatted())
-    begun.run(2 * SECOND)
-    again = One(begun.fs.copy(), first_wait=2 * SECOND, paxos=PaxosOptions(election_timeout=8 * SECOND))
-    again.run(7 * SECOND)
-    assert not again.replica.paxos.serving
-    again.run(2 * SECOND)
-    assert again.replica.paxos.serving
-
-
-def test_an_older_copy_that_a_later_member_has_called_once_does_not_lead_at_once() -> None:
-    """That member will connect again, and then refuses the disk or names the others."""
-    begun = One(formatted())
-    begun.run(2 * SECOND)
-    one = One(begun.fs.copy(), first_wait=2 * SECOND)
-    later = Hello(1, 1, bytes.fromhex(ONE.cell_id), ONE.digest(), 2, 1, 1, 1, 1, Ballot(7, 2), 100, changes=2)
-    one.run(3 * SECOND // 2)
-    one.replica.check_hello(encode_message(later))
-    one.run(3 * SECOND // 2)
-    assert not one.replica.paxos.serving
-    one.run(2 * SECOND)
-    assert one.replica.paxos.serving, "the change that the caller knew was never chosen"
-
-
-def test_two_emptied_disks_that_meet_wait_for_later_members_as_well() -> None:
-    """They are all first voters, and the third member has the state that they have lost."""
-    two = Configuration("c" * 32, (Member(1, "127.0.0.1:1"), Member(2, "127.0.0.1:2")))
-    _, replica = new_replica(two, SECOND, ReplicaOptions(first_wait=SECOND))
-    other = Hello(1, 1, bytes.fromhex(two.cell_id), two.digest(), 2, 1, 1, 1, 1, Ballot(0, 0), 0)
-    replica.peer_connected(replica.check_hello(encode_message(other)), SECOND)
-    replica.step(2, encode(Probe(0)), SECOND)
-    now = SECOND
-    while not replica.admitted:
-        assert now <= 2 * SECOND
-        now = replica.next_deadline()
-        replica.tick(now, 0)
-    assert now == 2 * SECOND
+def test_an_emptied_disk_that_is_rejected_begins_no_cell() -> None:
+    one = One(formatted(), first_wait=2 * SECOND)
+    one.replica.disk_rolled_back(2, "replica 1 has another disk than it had", one.now)
+    one.run(4 * SECOND)
+    assert (one.replica.has_data, one.replica.stopped) == (False, None)
+    assert "synod member replace 1" in why_not_ready(one.replica)

@@ -62,7 +62,9 @@ def test_a_digest_that_the_next_one_completes_is_reported():
 def test_a_disk_that_shows_less_than_it_has_shown_is_refused():
     """A wiped or rolled-back disk may have lost a promise, and must not vote again."""
     seen = PeerHistory()
-    seen.observe(2, Ballot(5, 1), 40)
+    assert seen.refusal(hello(Ballot(0, 0), 0)) is None
+    seen.encode()
+    seen.observe(hello(Ballot(0, 0), 0), Ballot(5, 1), 40)
     assert seen.changed
     assert seen.refusal(hello(Ballot(5, 1), 40)) is None
     assert seen.refusal(hello(Ballot(6, 3), 90)) is None

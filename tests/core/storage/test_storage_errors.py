@@ -15,6 +15,7 @@ import tempfile
 import threading
 import zlib
 from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
@@ -39,9 +40,18 @@ from storage_world import (
     write_snapshot,
 )
 
-from synod.base import Ballot, Corruption, DataDirError, NoSpace, StorageError
-from synod.core.storage import Identity, MemoryFileSystem, RealFileSystem, Store, format_directory
+from synod.base import Ballot, Configuration, Corruption, DataDirError, Member, NoSpace, StorageError
+from synod.core.storage import (
+    Identity,
+    MemoryFileSystem,
+    RealFileSystem,
+    Store,
+    StoreOptions,
+    format_directory,
+    load_identity,
+)
 from synod.core.storage._files import UNLINK_BYTES, UNLINK_GAP_S
+from synod.core.storage._identity import write_identity
 from synod.core.storage._log import PREPARE_STEP_BYTES, PREPARED_NAME
 
 OTHER_CELL = "f" * 32
@@ -129,10 +139,36 @@ def test_an_identity_of_a_newer_version_is_refused() -> None:
     """An older synod refuses an identity that a newer one has written."""
     fs = memory()
     path = f"{DIRECTORY}/identity.json"
-    text = content(fs, path).partition(b"\n")[0].replace(b'"format": 1', b'"format": 2')
+    text = content(fs, path).partition(b"\n")[0].replace(b'"format": 2', b'"format": 3')
     _rewrite(fs, path, text + f"\n{zlib.crc32(text):08x}\n".encode())
-    with pytest.raises(DataDirError, match=r"written by a newer synod \(format 2; this version supports 1\)"):
+    with pytest.raises(DataDirError, match=r"written by a newer synod \(format 3; this version supports 2\)"):
         open_store(fs)
+
+
+@pytest.mark.parametrize(
+    ("replica_id", "incarnation", "has_promised", "is_veteran"),
+    [(1, 1, True, True), (1, 1, False, False), (1, 2, False, True), (2, 1, False, True)],
+)
+def test_an_old_directory_of_an_initial_member_is_a_veteran_only_if_it_has_promised(
+    replica_id: int, incarnation: int, *, has_promised: bool, is_veteran: bool
+) -> None:
+    """A blank one may be a wiped one. It gets format 2, so that neither version lets it vote in that seat."""
+    fs = MemoryFileSystem()
+    first = Configuration("c" * 32, (Member(1, "127.0.0.1:1"),))
+    format_directory(fs, DIRECTORY, Identity(replica_id, incarnation, first, 77, is_veteran=not has_promised))
+    options = {"cell_id": first.cell_id, "replica_id": replica_id, "options": StoreOptions(segment_bytes=1 << 16)}
+    if has_promised:
+        store = Store.open(fs, DIRECTORY, **options)
+        store.append(promised=Ballot(1, 1), chosen_mark=0, entries=())
+        store.sync()
+        store.close()
+        write_identity(fs, DIRECTORY, replace(store.identity, is_veteran=True))
+    assert b'"format": 1' in content(fs, f"{DIRECTORY}/identity.json")
+    identity = Store.open(fs, DIRECTORY, **options).identity
+    fs.crash(lambda: False, lambda _: 0)
+    assert (identity.is_veteran, identity.disk) == (is_veteran, 77)
+    assert load_identity(fs, DIRECTORY) == identity
+    assert (b'"format": 1' if is_veteran else b'"format": 2') in content(fs, f"{DIRECTORY}/identity.json")
 
 
 def test_a_log_of_a_newer_version_is_refused() -> None:

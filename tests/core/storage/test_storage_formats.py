@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from synod.base import Ballot, Entry
-from synod.core.storage import _backup, _segment, _snapshots
+from synod.core.storage import _backup, _identity, _segment, _snapshots
 
 TEXT = (Path(__file__).parents[3] / "docs" / "internals" / "formats.md").read_text()
 
@@ -42,7 +42,8 @@ def test_the_versions_and_sizes_in_the_text_are_those_of_the_code() -> None:
     """The versions and sizes in the text are those of the code."""
     assert (_segment.FORMAT_VERSION, _snapshots.FORMAT_VERSION, _backup.FORMAT_VERSION) == (1, 1, 1)
     text = " ".join(TEXT.split())
-    assert text.count("version, 1") == 4
+    assert text.count("version, 1") == 3
+    assert f"`format` (version, {_identity.FORMAT_VERSION})" in text
     assert f"{_segment.BLOCK:,}" in text
     assert f"begins with {_segment.HEAD_BYTES_MIN} bytes" in text
     assert f"Only the {_segment.HEAD_ROOM} bytes" in text

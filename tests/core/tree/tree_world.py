@@ -279,7 +279,7 @@ class World:
         self.cell_time_ms += 1
         self.wall_ms += 1
         return encode_batch(
-            feature_level=FEATURE_LEVEL,
+            feature_level=min(FEATURE_LEVEL, self.tree.supported_level),
             cell_time_ms=self.cell_time_ms,
             wall_ms=self.wall_ms,
             commands=commands,
