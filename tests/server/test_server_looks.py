@@ -6,6 +6,7 @@ import asyncio
 import struct
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
+from dataclasses import replace
 from pathlib import Path
 from typing import cast
 
@@ -16,12 +17,25 @@ from _cells import PATIENCE_S, config_document, write_config
 from synod.base import Ballot
 from synod.core.paxos import Heartbeat, Paxos, encode
 from synod.core.replica import Hello, decode_message, encode_message
-from synod.server import _dialer, _peers, load_config
+from synod.core.storage import RealFileSystem, Store, StoreOptions
+from synod.core.storage._identity import write_identity
+from synod.server import Config, _dialer, _peers, load_config
 from synod.server._run import Server
 
 pytestmark = pytest.mark.requires("pure")  # constants of compiled modules cannot be changed
 
 Kinds = asyncio.Queue[bytes]
+
+
+def make_veteran(config: Config) -> None:
+    """Give a new directory a promise and the format of an older version, so that it votes without a creation."""
+    fs = RealFileSystem()
+    small = StoreOptions(segment_bytes=1 << 16)
+    store = Store.open(fs, config.data_dir, cell_id=config.cell_id, replica_id=config.id, options=small)
+    store.append(promised=Ballot(1, 1), chosen_mark=0, entries=())
+    store.sync()
+    store.close()
+    write_identity(fs, config.data_dir, replace(store.identity, is_veteran=True))
 
 
 @asynccontextmanager
@@ -52,6 +66,7 @@ async def beside(directory: Path) -> AsyncIterator[tuple[Server, Kinds]]:
         second = {"id": 2, "address": f"127.0.0.1:{other.sockets[0].getsockname()[1]}"}
         path = write_config(directory / "1.toml", {**document, "peers": [*document["peers"], second]})
         format_replica(path)
+        make_veteran(load_config(path))
         server = Server(load_config(path))
         await server.start()
         try:

@@ -7,7 +7,6 @@ one: the tests make it from the working tree, by raising the number of its highe
 from __future__ import annotations
 
 import contextlib
-import json
 import lzma
 import os
 import re
@@ -22,13 +21,14 @@ import pytest
 from kazoo.client import KazooClient
 from kazoo.exceptions import NodeExistsError
 
-from _cells import PATIENCE_S, PAUSE_S, SETTINGS, RealCell, wait_for
+from _cells import PATIENCE_S, PAUSE_S, SETTINGS, RealCell, synod, wait_for
 from releases import LEVELS, RELEASES, unpacked
-from synod.base import QuotaExceeded
+from synod.base import Configuration, QuotaExceeded
 from synod.client import BlockingCell
 from synod.core.replica import VETERANS
 from synod.core.storage import RealFileSystem, load_identity
 from synod.core.tree import FEATURE_LEVEL
+from synod.tools.cli._backup_file import open_backup
 from synod.wire import CREATE_CONTAINER, CREATE_TTL, Create
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("pure"), pytest.mark.timeout(400)]
@@ -168,10 +168,13 @@ def identities(directory: Path) -> list[Path]:
     return found
 
 
-def named_disks(cell: RealCell) -> list[int]:
-    """The disks that the log names, by id."""
-    with BlockingCell(cell.hosts) as client:
-        return [member["disk"] for member in json.loads(client.get("/zookeeper/synod")[0]).get("members", ())]
+def named_disks(cell: RealCell, directory: Path) -> list[int]:
+    """The disks that the log names, by id, as a backup shows them."""
+    path = directory / "named.synod"
+    if synod("backup", str(path), "--force", cell=cell.hosts).returncode:
+        return []
+    with open_backup(str(path)) as (_, summary):
+        return [member.disk for member in Configuration.decode(summary.head.configuration).members]
 
 
 def check_quota(cell: RealCell) -> None:
@@ -201,7 +204,7 @@ def test_a_cell_of_the_previous_release_is_upgraded_one_by_one(version, tmp_path
             restart(cell, number, None)
             progressed(writers, 10)
         wait_for(lambda: {level for level, _ in levels(cell)} == {FEATURE_LEVEL}, "the level of this version")
-        wait_for(lambda: named_disks(cell) == disks, "the names of the disks")
+        wait_for(lambda: named_disks(cell, tmp_path) == disks, "the names of the disks")
         progressed(writers, 10)
         check_quota(cell)
         for writer in writers:
@@ -222,7 +225,7 @@ def test_the_data_of_a_stopped_cell_opens_and_its_disks_are_named(version, tmp_p
             stop(cell, number)
             choose(cell, number, None)
         cell.wait_settled()
-        wait_for(lambda: named_disks(cell) == disks, "the names of the disks")
+        wait_for(lambda: named_disks(cell, tmp_path) == disks, "the names of the disks")
         check_quota(cell)
 
 

@@ -366,8 +366,7 @@ class Cell:
             node.written[slot] = (ballot, value)
             if ballot.round == 0:
                 self.truth.creates(value)
-            else:
-                self.truth.proposes(slot, ballot, value)
+            self.truth.proposes(slot, ballot, value)
         # A leader does not report its acceptance of its own proposal: it counts once the leader knows that it is
         # durable.
         node.own[job.id] = [(entry.slot, entry.ballot) for entry in job.entries if entry.ballot.replica == node.id]

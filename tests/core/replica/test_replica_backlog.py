@@ -178,7 +178,7 @@ def test_a_replica_without_peers_asks_no_other_one_to_lead() -> None:
     store.sync()
     store.close()
     now, notes = SECOND, []
-    store, replica = started(fs, cell, now, OPTIONS)
+    store, replica = started(fs, cell, now, OPTIONS, is_veteran=True)
     while replica.tree.slot < 60:
         now += 200 * MILLISECOND
         replica.tick(now, 0)

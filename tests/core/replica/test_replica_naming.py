@@ -139,7 +139,7 @@ def go_on(driven: Driven) -> None:
     """Let the leader work for a moment, with followers that keep up."""
     paxos = driven.replica.paxos
     for _ in range(4):
-        for peer in driven.replica.peers.connected:
+        for peer in driven.replica.peers.connected.keys() - {2}:  # replica 2 responds by itself
             driven.take(peer, HeartbeatAck(paxos.ballot, 0, paxos.chosen_mark, accepts=True))
         driven.wait(driven.options.paxos.heartbeat)
 

@@ -111,7 +111,8 @@ class Creation:
             if self.voting == [1, 2, 3]:
                 return
             for node in self.nodes.values():
-                node.wait(SECOND // 4)
+                node.now += SECOND // 5
+                node.replica.tick(node.now, 0)
 
     def fail(self, id_: int, *, is_formatted: bool) -> None:
         self.links = {link for link in self.links if id_ not in link}
@@ -165,7 +166,7 @@ def test_a_creation_survives_a_power_cut_between_any_two_steps(id_: int) -> None
         cell = after(steps)
         origin = cell.nodes[id_].origin
         cell.fail(id_, is_formatted=False)
-        assert cell.nodes[id_].origin == origin
+        assert origin in (BLANK, cell.nodes[id_].origin)
         cell.run()
         assert cell.voting == [1, 2, 3], steps
         assert {node.origin for node in cell.nodes.values()} == {10}
@@ -180,8 +181,7 @@ def test_a_disk_that_is_formatted_again_between_any_two_steps_makes_no_second_ce
         cell.fail(id_, is_formatted=True)
         cell.run()
         nodes = cell.nodes.values()
-        assert len({node.origin for node in nodes} - {BLANK}) == 1, steps
-        assert len({node.replica.configuration for node in nodes if node.replica.has_data}) <= 1, steps
+        assert len({node.origin for node in nodes if node.replica.has_data}) <= 1, steps
         outcomes.add(tuple(cell.voting))
         if id_ not in cell.voting:
             cure = "format all replicas again" if id_ == 1 else f"synod member replace {id_}"

@@ -78,7 +78,7 @@ def test_a_hello_that_comes_late_is_no_sign_of_a_forgetful_disk():
     seen = PeerHistory()
     early = hello(Ballot(5, 1), 40)
     assert seen.refusal(early) is None
-    seen.observe(2, Ballot(6, 3), 90)
+    seen.observe(hello(Ballot(5, 1), 40), Ballot(6, 3), 90)
     assert seen.refusal(early, main=False) is None
     # The same if the peer was restarted in between, and knows the history only from its disk.
     again = PeerHistory(seen.encode())
@@ -92,7 +92,7 @@ def test_a_machine_that_is_put_back_with_its_memory_is_noticed():
     """A virtual machine was restored with its memory: the same process calls again, whose first hello was accepted."""
     seen = PeerHistory()
     assert seen.refusal(hello(Ballot(5, 1), 40)) is None
-    seen.observe(2, Ballot(6, 3), 90)
+    seen.observe(hello(Ballot(5, 1), 40), Ballot(6, 3), 90)
     with pytest.raises(RolledBackDisk):
         seen.refusal(hello(Ballot(5, 1), 50))
 
@@ -100,7 +100,7 @@ def test_a_machine_that_is_put_back_with_its_memory_is_noticed():
 def test_the_memory_of_a_peer_survives_the_log():
     """The history is written with the sync groups, and read back at the next start."""
     seen = PeerHistory()
-    seen.observe(2, Ballot(5, 1), 40)
+    assert seen.refusal(hello(Ballot(5, 1), 40)) is None
     again = PeerHistory(seen.encode())
     with pytest.raises(RolledBackDisk):
         again.refusal(hello(Ballot(0, 0), 0))
@@ -109,7 +109,7 @@ def test_the_memory_of_a_peer_survives_the_log():
 def test_a_higher_incarnation_starts_over_and_a_lower_one_is_refused():
     """A replica is re-admitted with a new incarnation."""
     seen = PeerHistory()
-    seen.observe(2, Ballot(5, 1), 40)
+    assert seen.refusal(hello(Ballot(5, 1), 40)) is None
     assert seen.refusal(hello(Ballot(0, 0), 0, incarnation=2)) is None
     assert "incarnation" in (seen.refusal(hello(Ballot(9, 1), 99, incarnation=1)) or "")
 

@@ -375,7 +375,11 @@ def test_a_socket_is_read_again_when_a_cut_fails_the_requests_that_filled_its_li
 
 def test_a_replica_that_was_never_up_to_date_serves_no_client() -> None:
     """A wiped disk, or one whose cell has not voted yet, has nothing to show."""
-    made = Site()
+
+    class Blank(Site):
+        is_veteran = False
+
+    made = Blank()
     made.begin(READER, READ_ONLY_ALWAYS)
     made.wait(SECOND)
     assert made.hung_up == [READER]

@@ -29,10 +29,7 @@ RUN_S = 280
 REGISTERS = "each register is linearizable"
 DISKS = "an emptied or older disk never votes beside those that have seen more"
 SEES_NOTHING = """def refusal(self, *hello: object, **more: object) -> None:
-        try:
-            self.judged(*hello, **more)
-        except RolledBackDisk:
-            return
+        return
 
     def judged("""
 
@@ -139,17 +136,15 @@ async def attempt(history: History, number: int, cell: Cell, op: str) -> None:
 def test_votes_after_a_loss_of_data_are_caught(tmp_path: Path) -> None:
     """An emptied replica forms a quorum with one that was down.
 
-    Four rules are broken, since each of them prevents that: an empty disk does not vote, peers refuse a disk that has
+    Five rules are broken, since each of them prevents that: a disk that is not named does not vote, peers reject such a
+    disk and one that has
     forgotten what they have seen, a replica stops when the log has requests that another disk of its own has sent, and a
     candidate does not lead while a chosen slot is missing.
     """
     environment = broken(
         tmp_path,
-        (
-            "core/replica/_voting.py",
-            "fresh = is_empty and not peers.history.is_founder and is_first_voter",
-            "fresh = False",
-        ),
+        ("base/_configuration.py", "(member.disk == disk if member.disk else is_veteran)", "True"),
+        ("core/replica/_peers.py", "return member.disk != hello.disk", "return False"),
         ("core/replica/_peer_history.py", "def refusal(", SEES_NOTHING),
         ("core/replica/_frontend.py", "if not self.outbox.holds(seq, batch):", "if False:"),
         (

@@ -291,9 +291,9 @@ class Replica:
         self.transfer = StateTransfer(self.paxos, now)
         self.digests = DigestSchedule(tree.digest_slot, now)
         self._ticked_at = now
+        self._follow_origins(now)
         if not self.admitted:
             self._out.note("members", self.origin.why_waiting())
-        self.origin.create(now, self._out)
 
     # -- the cycle ---------------------------------------------------------------------------------------
 
