@@ -111,9 +111,9 @@ def _identity(config: Path, **changes: object) -> None:
 
 def test_a_directory_of_a_newer_version_is_refused(formatted):
     """An older version cannot know what a newer one wrote."""
-    _identity(formatted, format=2)
+    _identity(formatted, format=3)
     said = refused(formatted)
-    assert "was written by a newer synod (format 2; this version supports 1). Start the newer version" in said
+    assert "was written by a newer synod (format 3; this version supports 2). Start the newer version" in said
 
 
 def test_a_damaged_identity_is_refused(formatted):

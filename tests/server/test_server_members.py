@@ -298,7 +298,7 @@ def test_a_replica_that_was_removed_while_it_was_away_ends_for_good(cell: Cell) 
 @pytest.mark.thorough
 def test_replicas_move_while_they_run_and_while_they_are_down(cell: Cell) -> None:
     """A moved replica keeps its disk and its vote: at the end the two that have moved form the quorum."""
-    wait_for(lambda: cell.status(0)["feature_level"] == 2, "a feature level that knows this change")
+    wait_for(lambda: cell.status(0)["feature_level"] >= 2, "a feature level that knows this change")
     load = Load(cell)
     for id_, runs in ((1, True), (3, False)):
         config = cell.directory / f"replica-{id_}.toml"

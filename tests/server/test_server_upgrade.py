@@ -106,7 +106,7 @@ class Writer:
         self._session = self._client.client_id[0]
         self.written: list[str] = []
         self._failure: BaseException | None = None
-        self._thread = threading.Thread(target=self._run)
+        self._thread = threading.Thread(target=self._run, daemon=True)
         self._thread.start()
 
     def _run(self) -> None:
@@ -255,8 +255,8 @@ def test_rolled_back_until_the_level_is_raised_and_refused_afterwards(version, n
         assert process is not None
         assert process.wait(timeout=PATIENCE_S) == 3
         last = cell.whole_output(0).splitlines()[-1]
-        assert f"the cell runs at feature level {after}," in last  # the rest is in the previous version's words
-        assert f"levels 1 to {before}" in last
+        # It meets the level or the change that names the disks, and says so in its own words.
+        assert re.search(rf"at feature level \d+,.* levels 1 to {before}|cannot read slot \d+ of the log", last), last
         progressed([writer], 10)
         cell.processes.running[0] = None
         choose(cell, 0, next_one)
