@@ -129,6 +129,7 @@ class Machines:
         """Start a machine with systemd and synod in /opt/synod, and wait until it has booted."""
         self.start(name, "synod", "--privileged", "--systemd=always", "--user=0", "--entrypoint=/sbin/init")
         wait_for(lambda: self.on(name, "systemctl", "is-system-running", check=False).stdout == "running\n", "systemd")
+        self.on(name, "mount", "--make-rshared", "/")  # as systemd does outside containers; credentials need it
 
     def on(
         self, name: str, *command: object, check: bool = True, environment: Mapping[str, str] | None = None

@@ -1,30 +1,35 @@
-"""Run the deployment files: the image as pods of the manifest, and three machines with systemd and a client."""
+"""Run the deployment files and the procedures of the manual: in containers as a manifest describes them, and under systemd."""
 
 from __future__ import annotations
 
+import json
 import os
 import re
 import sys
 import textwrap
 import time
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
 import pytest
 import yaml
+from bench._join_machines import APP
 from deploy_machines import ROOT, Machines
 
 from _cells import SYNOD, wait_for
 from _docs import page
 from synod.certs import Bundle, Pair, Request, issue, replica_uri
 
-pytestmark = [pytest.mark.slow, pytest.mark.requires("machines")]
+pytestmark = [pytest.mark.slow, pytest.mark.requires("machines"), pytest.mark.timeout(900)]
 
 PODS = [f"synod-{number}.synod" for number in range(3)]
 HOSTS = [f"db{number}.example.com" for number in range(1, 5)]
 ALONE = "db5.example.com"
 SPARE = "db9.example.com"
+SHOP_PODS = [f"shop-{number}.shop" for number in range(3)]
+SHOP_CONTAINERS = ["shop1", "shop2", "shop3"]
+SHOP_HOSTS = ["web1", "web2", "web3"]
 START_S = 90.0
 """Longest wait until three replicas have started and elected a leader, on a busy machine."""
 
@@ -42,7 +47,7 @@ except OSError as failure:
 
 @pytest.fixture(scope="module")
 def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
-    names = [*PODS, *HOSTS, ALONE, SPARE, "app1.example.com"]
+    names = [*PODS, *HOSTS, ALONE, SPARE, "app1.example.com", *SHOP_PODS, *SHOP_CONTAINERS, *SHOP_HOSTS, "app1"]
     with Machines(tmp_path_factory.mktemp("machines"), names) as machines:
         machines.build()
         yield machines
@@ -64,6 +69,15 @@ def projected(directory: Path, files: Mapping[str, str | bytes], mode: int) -> P
         os.chown(path, 0, 10001)
         (directory / name).symlink_to(f"..data/{name}")
     return directory
+
+
+def claimed(volume: Path) -> Path:
+    """Prepare a volume as a kubelet does before each mount: a file system in which the pod's group may use every file."""
+    (volume / "lost+found").mkdir(mode=0o700, parents=True, exist_ok=True)
+    for path in (volume, *volume.rglob("*")):
+        os.chown(path, -1, 10001)
+        path.chmod(path.stat().st_mode | (0o2770 if path.is_dir() else 0o660))
+    return volume
 
 
 def options_of(pod: Mapping[str, object], volumes: Mapping[str, Path]) -> list[str]:
@@ -100,12 +114,7 @@ def test_the_pods_of_the_manifest_form_a_cell(machines: Machines, tmp_path: Path
         "tls": projected(tmp_path / "tls", secret, 0o440),
     }
     for name in PODS:
-        volume = tmp_path / name
-        volume.mkdir()
-        (volume / "lost+found").mkdir(mode=0o700)
-        os.chown(volume, 0, 10001)
-        volume.chmod(0o2775)
-        machines.start(name, "synod", *options_of(pod, {**shared, "data": volume}))
+        machines.start(name, "synod", *options_of(pod, {**shared, "data": claimed(tmp_path / name)}))
 
     def answers(probe: str, name: str) -> str:
         get = container[probe]["httpGet"]
@@ -148,8 +157,9 @@ class Guide:
     db3` also runs there, and a last line `...` stands for the rest of the output.
     """
 
-    def __init__(self, machines: Machines, laptop: Path) -> None:
+    def __init__(self, machines: Machines, laptop: Path, domain: str = ".example.com") -> None:
         self._machines = machines
+        self._domain = domain
         self._laptop = laptop
         programs = laptop / "bin"
         programs.mkdir()
@@ -168,7 +178,7 @@ class Guide:
             if command.startswith("export "):
                 self._exports.setdefault(where, []).append(command)
                 continue
-            for machine in (where, *re.findall(r"db\d", command.partition("# likewise on ")[2])):
+            for machine in (where, *re.findall(r"\w+\d", command.partition("# likewise on ")[2])):
                 self._do(machine, command, expected)
 
     def _do(self, where: str, command: str, expected: str) -> None:
@@ -179,7 +189,7 @@ class Guide:
             if where == "laptop":
                 done = self._machines.here("bash", "-c", script, cwd=self._laptop, check=False)
             else:
-                done = self._machines.on(f"{where}.example.com", "bash", "-c", f"cd /var/tmp\n{script}", check=False)
+                done = self._machines.on(where + self._domain, "bash", "-c", f"cd /var/tmp\n{script}", check=False)
             printed, shown = done.stdout, expected.removesuffix("...\n")
             if shown != expected:
                 printed = "\n".join(printed.splitlines()[: shown.count("\n")])
@@ -197,6 +207,7 @@ def essence(printed: str) -> list[str]:
     return sorted(" ".join(re.sub(r"[\da-f]{32}|\d[\d,]*\d|\d", "N", line).split()) for line in text.splitlines())
 
 
+@pytest.mark.thorough
 def test_the_guide_leads_to_a_cell_that_systemd_runs(machines: Machines, tmp_path: Path) -> None:
     """It leads from `synod init` to a lock held by a fourth machine, renewals, restores, and membership changes.
 
@@ -256,6 +267,7 @@ def test_the_guide_leads_to_a_cell_that_systemd_runs(machines: Machines, tmp_pat
     assert unit(SPARE, "Result") == ["inactive", "success"]
 
 
+@pytest.mark.thorough
 def test_a_service_recovers_by_itself_or_with_the_printed_commands(machines: Machines, tmp_path: Path) -> None:
     """The cases are another machine's file, a replica that root has run, a certificate from the future, and a lost
     disk.
@@ -320,3 +332,149 @@ def test_a_service_recovers_by_itself_or_with_the_printed_commands(machines: Mac
     machines.here(*SYNOD, "restore", "monday.synod", "--bundle", "solo", cwd=tmp_path)
     assert "replica 1 runs" in install(bundle / f"{ALONE}.tar")
     assert machines.here(*SYNOD, "get", "/a", environment=login).stdout == "1\n"
+
+
+# -- with --join ---------------------------------------------------------------------------------------------
+
+
+REQUEST = """
+import sys, urllib.request as r
+request = r.Request(sys.argv[2], method=sys.argv[1], headers={"Idempotency-Key": sys.argv[3]})
+print(r.build_opener(r.ProxyHandler({})).open(request, timeout=10).read().decode())
+"""
+
+CURL = """#!/usr/bin/python3
+import sys, urllib.request as r
+try:
+    r.build_opener(r.ProxyHandler({})).open(sys.argv[-1])
+except OSError:
+    sys.exit(22)
+"""
+"""The machines have no curl."""
+
+
+def ask(machines: Machines, name: str, method: str, path: str, idempotency_key: str = "none") -> str:
+    """Repeat a request to the service on a machine until it succeeds, and return the body."""
+    command = (sys.executable, "-c", REQUEST, method, f"http://{machines.addresses[name]}:8000{path}", idempotency_key)
+    return wait_for(lambda: machines.here(*command, check=False).stdout, f"{path} at {name}", START_S).strip()
+
+
+def check_containers(
+    machines: Machines,
+    names: Sequence[str],
+    volumes: Path,
+    start: Callable[[str, Path], None],
+    wait_ready: Callable[[str], object],
+) -> None:
+    """Three containers form a cell. One is replaced and keeps its volume, then one loses it, and no write is lost."""
+    try:
+        for name in names:
+            start(name, volumes / name)
+        for name in names:
+            wait_ready(name)
+        assert ask(machines, names[0], "POST", "/items/a", "first") == "1"
+        for name, volume in ((names[0], names[0]), (names[1], "empty")):
+            machines.here("podman", "stop", "--time=120", name)
+            assert machines.here("podman", "inspect", "--format={{.State.ExitCode}}", name).stdout == "0\n"
+            machines.here("podman", "rm", name)
+            start(name, volumes / volume)
+            wait_ready(name)
+        assert ask(machines, names[1], "POST", "/items/a", "second") == "2"
+        listed = wait_for(
+            lambda: machines.on(names[2], "synod", "member", "list", "--json", check=False).stdout, "a list"
+        )
+        members = [(member["role"], member["incarnation"]) for member in json.loads(listed)["members"]]
+        assert members == [("voter", 1), ("voter", 2), ("voter", 1)]
+    finally:
+        for name in names:
+            print(name, machines.here("podman", "logs", name, check=False).stderr)
+        machines.here("podman", "rm", "--force", "--ignore", "--time=0", *names)
+
+
+def with_application(directory: Path, command: Sequence[str], variables: Mapping[str, str]) -> list[str]:
+    """Return the options of podman that turn the image `synod` into the image `shop`, and run a command in it."""
+    (directory / "app").mkdir(exist_ok=True)
+    (directory / "app" / "shop.py").write_text(APP)
+    options = [f"--volume={directory / 'app'}:/app:ro", "--workdir=/app", f"--entrypoint={json.dumps(command)}"]
+    return [*options, *(f"--env={name}={value}" for name, value in variables.items())]
+
+
+@pytest.mark.thorough
+def test_the_pods_of_a_service_are_its_cell(machines: Machines, tmp_path: Path) -> None:
+    """They have the command, variables, user, volumes, Secret and probe of deploy/join/kubernetes.yaml."""
+    *_, stateful_set = yaml.safe_load_all((ROOT / "deploy" / "join" / "kubernetes.yaml").read_text())
+    pod = stateful_set["spec"]["template"]["spec"]
+    (container,), (volume,) = pod["containers"], pod["volumes"]
+    files = {"synod-secret": machines.here(*SYNOD, "secret").stdout}
+    secret = projected(tmp_path / "secret", files, volume["secret"]["defaultMode"])
+    options = with_application(tmp_path, container["command"], {v["name"]: v["value"] for v in container["env"]})
+
+    def start(name: str, data: Path) -> None:
+        machines.start(name, "synod", *options, *options_of(pod, {"secret": secret, "data": claimed(data)}))
+
+    probe = container["readinessProbe"]["httpGet"]["path"]
+    check_containers(machines, SHOP_PODS, tmp_path, start, lambda name: ask(machines, name, "GET", probe))
+
+
+@pytest.mark.thorough
+def test_the_containers_of_the_compose_file_are_a_cell(machines: Machines, tmp_path: Path) -> None:
+    """They have the command, variables, user, volumes, secret and health check of deploy/join/compose.yaml."""
+    services = yaml.safe_load((ROOT / "deploy" / "join" / "compose.yaml").read_text())["services"]
+    [create] = re.findall(
+        r"^#   (.*synod secret.*)", (ROOT / "deploy/join/compose.yaml").read_text(), flags=re.MULTILINE
+    )
+    path = {"PATH": f"{Path(sys.executable).parent}:{os.environ['PATH']}"}
+    machines.here("sh", "-c", create.replace("sudo ", ""), cwd=tmp_path, environment=path)
+
+    def start(name: str, data: Path) -> None:
+        service = services[name]
+        (secret,), (volume,) = service["secrets"], service["volumes"]
+        assert service["read_only"]
+        machines.start(
+            *(name, "synod", "--read-only", "--read-only-tmpfs=false", f"--user={service['user']}"),
+            *with_application(tmp_path, service["entrypoint"], service["environment"]),
+            *(f"--cap-drop={capability}" for capability in service["cap_drop"]),
+            f"--volume={tmp_path / secret}:/run/secrets/{secret}:ro",
+            f"--volume={data.name}:{volume.partition(':')[2]}",  # a named volume, which gets the image's owner
+        )
+
+    def wait_healthy(name: str) -> None:
+        _, *check = services[name]["healthcheck"]["test"]
+        wait_for(lambda: machines.on(name, *check, check=False).returncode == 0, f"the health of {name}", START_S)
+
+    check_containers(machines, SHOP_CONTAINERS, tmp_path, start, wait_healthy)
+
+
+@pytest.mark.thorough
+def test_the_guide_leads_to_a_service_that_is_its_own_cell(machines: Machines, tmp_path: Path) -> None:
+    """The steps of docs/operations/deploy.md work with deploy/join/shop.service, and so do a reload and a crash."""
+
+    def log(name: str) -> str:
+        return machines.on(name, "journalctl", "--unit=shop", "--output=cat").stdout
+
+    guide, first = Guide(machines, tmp_path, domain=""), SHOP_HOSTS[0]
+    (tmp_path / "deploy").symlink_to(ROOT / "deploy")
+    (tmp_path / "shop").mkdir()
+    (tmp_path / "shop" / "shop.py").write_text(APP)
+    (tmp_path / "curl").write_text(CURL)
+    (tmp_path / "curl").chmod(0o755)
+    for name in SHOP_HOSTS:
+        machines.start_machine(name)
+        machines.copy(tmp_path / "shop", name, "/srv/shop")
+        machines.copy(tmp_path / "curl", name, "/usr/local/bin/curl")
+    machines.start("app1", "synod", "--user=0", "--entrypoint=sleep", command=["infinity"])
+    try:
+        guide.follow("deploy", "Start the machines")
+        assert ask(machines, first, "POST", "/items/a", "first") == "1"
+        for section in ("Run operator commands", "Connect another application", "Deploy a new release"):
+            guide.follow("deploy", section)
+        assert "shop.service: Deactivated successfully" in log(first)
+
+        machines.on(first, "systemctl", "reload", "shop")
+        wait_for(lambda: "all instances were restarted" in log(first), "the end of the reload", START_S)
+        machines.on(first, "systemctl", "kill", "--signal=KILL", "shop")
+        assert ask(machines, first, "POST", "/items/a", "second") == "2"
+        assert (tmp_path / "synod-secret").read_text().strip() not in log(first)
+    finally:
+        print(log(first))
+        machines.here("podman", "rm", "--force", "--time=0", *SHOP_HOSTS, "app1")

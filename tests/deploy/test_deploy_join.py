@@ -1,0 +1,74 @@
+"""Machines that run `synod run --join` keep every acknowledged write through deploys, faults and changes of the list.
+
+The machines are network namespaces. `deploy_join.py` has the scenarios.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import os
+import signal
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+from bench._join_load import Callers
+
+from _cells import clean_environment
+
+SCRIPT = Path(__file__).with_name("deploy_join.py")
+TESTS = SCRIPT.parents[1]
+
+
+def output_of(*arguments: object) -> str:
+    """Run Python, which must succeed, and leave none of its processes behind."""
+    with subprocess.Popen(
+        [sys.executable, *map(str, arguments)],
+        env=clean_environment(PYTHONPATH=os.pathsep.join(map(str, (TESTS.parent, TESTS)))),
+        stdout=subprocess.PIPE,
+        stderr=subprocess.STDOUT,
+        text=True,
+        start_new_session=True,
+    ) as script:
+        try:
+            output, _ = script.communicate()
+        finally:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(script.pid, signal.SIGKILL)
+    assert script.returncode == 0, output
+    return output
+
+
+@pytest.mark.slow
+@pytest.mark.requires("namespaces")
+@pytest.mark.timeout(600)
+@pytest.mark.parametrize(
+    "scenario", ["everyday", *(pytest.param(name, marks=pytest.mark.thorough) for name in ("changes", "disaster"))]
+)
+def test_every_acknowledged_write_is_applied_exactly_once(scenario: str, tmp_path: Path) -> None:
+    """Callers write to a service with state during each step, and retry with their `Idempotency-Key`."""
+    assert "writes were applied exactly once" in output_of(SCRIPT, scenario, tmp_path)
+
+
+@pytest.mark.thorough
+@pytest.mark.requires("namespaces")
+def test_the_benchmark_runs(tmp_path: Path) -> None:
+    """Here each command starts in an interpreter of its own."""
+    assert output_of("-m", "bench.join", "--turns", 1, "--keys", 100, "--data", tmp_path).count("\n| ") >= 6
+
+
+@pytest.mark.parametrize(
+    ("responses", "stored"), [([1, 2, 3], 2), ([1, 2, 3], 4), ([1, 2, 2], 2), ([1, 3], 3), ([1, 1, 3], 3)]
+)
+async def test_the_audit_finds_lost_and_repeated_writes(responses: list[int], stored: int) -> None:
+    """It also finds a lost write that a repeated one makes up for."""
+
+    class Stored:
+        async def send(self, method: str, key: str) -> int:
+            return stored
+
+    callers = Callers(Stored(), ["key"], 0)
+    callers.counts["key"] = responses
+    with pytest.raises(AssertionError, match=f"key has the count {stored}"):
+        await callers.audit()

@@ -1,0 +1,127 @@
+"""The files in deploy/join are valid, and have the settings that a cell of `synod run --join` depends on.
+
+`test_deploy_machines.py` runs them.
+"""
+
+from __future__ import annotations
+
+import re
+import shlex
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+import yaml
+from test_deploy_kubernetes import POD as POD_WITH_CA
+from test_deploy_kubernetes import validate
+
+from _docs import page
+from synod.tools.cli._instance_process import DRAIN_S
+from synod.tools.cli._run import run_service
+from synod.tools.cli._supervisor import KILL_AFTER_S
+
+FILES = Path(__file__).parents[2] / "deploy" / "join"
+UNIT = (FILES / "shop.service").read_text()
+COMPOSE = yaml.safe_load((FILES / "compose.yaml").read_text())
+DOCUMENTS = list(yaml.safe_load_all((FILES / "kubernetes.yaml").read_text()))
+HEADLESS, PUBLIC, BUDGET, STATEFUL_SET = DOCUMENTS
+SET = STATEFUL_SET["spec"]
+POD = SET["template"]["spec"]
+(CONTAINER,) = POD["containers"]
+VARIABLES = {variable["name"]: variable["value"] for variable in CONTAINER["env"]}
+
+REPLICA_STOP_S = 30
+"""The replica's wait until the cell can spare it, and its own shutdown."""
+
+
+def setting(name: str) -> str:
+    [value] = re.findall(rf"^{name}=(.*)$", UNIT, flags=re.MULTILINE)
+    return value
+
+
+@pytest.mark.parametrize(
+    ("command", "grace_s"),
+    [
+        (shlex.split(setting("ExecStart")), int(setting("TimeoutStopSec"))),
+        (COMPOSE["x-shop"]["entrypoint"], int(COMPOSE["x-shop"]["stop_grace_period"].removesuffix("s"))),
+        (CONTAINER["command"], POD["terminationGracePeriodSeconds"]),
+    ],
+    ids=["systemd", "compose", "kubernetes"],
+)
+def test_the_command_is_valid_and_has_time_to_stop(command: list[str], grace_s: int) -> None:
+    """The platform does not kill the replica while an instance may still be draining."""
+    assert (Path(command[0]).name, command[1]) == ("synod", "run")
+    options = run_service.make_context("run", command[2:]).params
+    assert (options["host"], options["port"]) == ("0.0.0.0", 8000)
+    assert grace_s >= options["linger"] + 2 * DRAIN_S + KILL_AFTER_S + REPLICA_STOP_S
+
+
+@pytest.mark.parametrize("path", sorted(FILES.iterdir()), ids=lambda path: path.name)
+def test_the_variables_exist_and_the_secret_is_in_a_file(path: Path) -> None:
+    """A misspelled `SYNOD_JOIN` would give each machine a private cell. Anyone can read a unit's `Environment`."""
+    names = set(re.findall(r"SYNOD_\w+", path.read_text()))
+    assert names == {"SYNOD_JOIN", "SYNOD_SECRET_FILE", "SYNOD_DATA_DIR"}
+    assert all(f"`{name}`" in page("reference/environment") for name in names)
+
+
+@pytest.mark.requires("systemd-analyze")
+def test_systemd_accepts_the_unit(tmp_path: Path) -> None:
+    """It also leaves the order of the shutdown to `synod run`, and keeps the data in the directory that it may write to."""
+    unit = tmp_path / "shop.service"
+    unit.write_text(UNIT.replace("/opt/synod/bin/synod", sys.executable))
+    done = subprocess.run(["systemd-analyze", "verify", unit], capture_output=True, text=True, check=False)
+    assert (done.returncode, [line for line in done.stderr.splitlines() if "shop" in line]) == (0, [])
+    assert setting("KillMode") == "mixed"
+    assert setting("Environment=SYNOD_DATA_DIR").startswith(f"/var/lib/{setting('StateDirectory')}/")
+
+
+def test_each_listed_container_has_its_name_and_its_own_volume() -> None:
+    """None waits for another one, because none becomes healthy alone."""
+    services = COMPOSE["services"]
+    assert list(COMPOSE["volumes"]) == list(services)
+    for name, service in services.items():
+        assert service["environment"]["SYNOD_JOIN"].split(",") == list(services)
+        assert service["hostname"] == name
+        assert service["volumes"] == [f"{name}:{Path(service['environment']['SYNOD_DATA_DIR']).parent}"]
+        assert "depends_on" not in service
+
+
+def test_the_manifest_is_valid_and_restricted() -> None:
+    """Each field exists, and the pods have the restrictions of the other manifest."""
+    for document in DOCUMENTS:
+        validate(document)
+    assert POD["securityContext"] == POD_WITH_CA["securityContext"]
+    assert CONTAINER["securityContext"] == POD_WITH_CA["containers"][0]["securityContext"]
+
+
+def test_the_listed_pods_start_together_and_find_each_other_before_they_are_ready() -> None:
+    name, service = STATEFUL_SET["metadata"]["name"], HEADLESS["metadata"]["name"]
+    assert (SET["podManagementPolicy"], SET["serviceName"]) == ("Parallel", service)
+    assert (HEADLESS["spec"]["clusterIP"], HEADLESS["spec"]["publishNotReadyAddresses"]) == ("None", True)
+    assert VARIABLES["SYNOD_JOIN"].split(",") == [f"{name}-{pod}.{service}" for pod in range(SET["replicas"])]
+
+
+def test_only_one_voter_is_stopped_at_a_time() -> None:
+    """Updates and evictions wait for the readiness that includes the vote, and no two pods share a node."""
+    labels = SET["template"]["metadata"]["labels"]
+    (apart,) = POD["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
+    for selector in (SET["selector"], BUDGET["spec"]["selector"], apart["labelSelector"]):
+        assert selector["matchLabels"] == labels
+    assert HEADLESS["spec"]["selector"] == PUBLIC["spec"]["selector"] == labels
+    assert BUDGET["spec"]["maxUnavailable"] == 1
+    assert CONTAINER["readinessProbe"]["httpGet"] == {"path": "/.synod/ready", "port": "http"}
+    assert not {"livenessProbe", "startupProbe"} & set(CONTAINER)
+
+
+def test_the_pods_find_their_volume_and_their_secret() -> None:
+    """The Secret has the name and the key of the command in the manual."""
+    (claim,), (secret,) = SET["volumeClaimTemplates"], POD["volumes"]
+    mounts = {mount["name"]: Path(mount["mountPath"]) for mount in CONTAINER["volumeMounts"]}
+    secret_file = Path(VARIABLES["SYNOD_SECRET_FILE"])
+    assert mounts == {
+        claim["metadata"]["name"]: Path(VARIABLES["SYNOD_DATA_DIR"]).parent,
+        secret["name"]: secret_file.parent,
+    }
+    created = f"kubectl create secret generic {secret['secret']['secretName']} --from-file={secret_file.name}\n"
+    assert created in page("operations/containers")
