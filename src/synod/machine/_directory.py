@@ -118,7 +118,7 @@ class Directory:
             cell=CellKey(identity.cell_id, first, seat["origin"]),
             has_data=seat["has_data"] or is_rolled_back,
             is_outdated=seat["purpose"] != self._purpose,
-            is_rolled_back=is_rolled_back,
+            is_refused=seat["is_refused"] or is_rolled_back,
         )
         if identity.has_log and not self.disk.has_data:  # the replica may have written since its last report
             origin, has_data = _read_log(data, identity)
@@ -126,15 +126,17 @@ class Directory:
 
     def note(self, report: Report) -> None:
         """Remember what the running replica says about its disk."""
-        self._note(report.cell.origin, has_data=report.has_data)
+        self._note(report.cell.origin, has_data=report.has_data, is_refused=report.is_refused)
 
-    def _note(self, origin: str | None, *, has_data: bool) -> None:
-        disk = self.disk
-        assert disk is not None
-        origin, has_data = disk.cell.origin or origin, disk.has_data or has_data
-        if (origin, has_data) != (disk.cell.origin, disk.has_data):
-            self.disk = replace(disk, cell=disk.cell._replace(origin=origin), has_data=has_data)
-            self._seat |= {"origin": origin, "has_data": has_data}
+    def _note(self, origin: str | None, *, has_data: bool, is_refused: bool = False) -> None:
+        """None of these facts is ever taken back."""
+        before = self.disk
+        assert before is not None
+        origin = before.cell.origin or origin
+        has_data, is_refused = before.has_data or has_data, before.is_refused or is_refused
+        self.disk = replace(before, cell=before.cell._replace(origin=origin), has_data=has_data, is_refused=is_refused)
+        if self.disk != before:
+            self._seat |= {"origin": origin, "has_data": has_data, "is_refused": is_refused}
             write_file(self._replica / "seat.json", json.dumps(self._seat))
 
     def format(
@@ -163,6 +165,7 @@ class Directory:
             "purpose": self._purpose,
             "origin": origin,
             "has_data": False,
+            "is_refused": False,
         }
         write_file(new / "seat.json", json.dumps(seat))
         words = ["format"] if backup is None else ["restore", backup]

@@ -52,7 +52,7 @@ class Disk:
         number: the random number by which the log names it.
         generation: of the members when it got its seat.
         is_outdated: it was formatted for another list, secret or backup than the machine has now.
-        is_rolled_back: a peer has shown that it is an older copy.
+        is_refused: a peer has shown that it is not the disk that the log names, or an older copy of that disk.
     """
 
     entry: Entry
@@ -63,7 +63,7 @@ class Disk:
     cell: CellKey
     has_data: bool
     is_outdated: bool = False
-    is_rolled_back: bool = False
+    is_refused: bool = False
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
@@ -72,6 +72,7 @@ class Report:
 
     cell: CellKey
     has_data: bool
+    is_refused: bool
     votes: bool
     members: int
 
@@ -81,6 +82,7 @@ class Report:
         return cls(
             cell=CellKey(status["cell_id"], tuple(status["first_members"]), status["origin"]),
             has_data=status["has_data"],
+            is_refused=status["refused"] is not None,
             votes=status["votes"] and status["readable"] and not status["abstaining"],
             members=len(status["peers"]) + 1,
         )
@@ -203,7 +205,7 @@ def choose_step(view: View) -> Step:
 def _is_spent(view: View, disk: Disk) -> bool:
     """Whether a disk can never vote for this machine. Data of another cell is left alone, so it does not count as spent."""
     members = view.members
-    if disk.is_rolled_back or view.me not in (None, disk.entry):
+    if disk.is_refused or view.me not in (None, disk.entry):
         return True
     if members is None:
         # A disk with an origin may have a part in the creation of a cell, so it must not help to create another one.

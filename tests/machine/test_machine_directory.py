@@ -1,0 +1,178 @@
+"""What the supervisor does to its data directory. The cell is a stand-in, and no replica runs."""
+
+from __future__ import annotations
+
+import contextlib
+import subprocess
+import time
+from collections.abc import Iterator
+from dataclasses import replace
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from _cells import contents, synod
+from synod.base import Ballot, DataDirError, format_toml
+from synod.certs import Keyring, Secret
+from synod.core.replica import PeerHistory
+from synod.core.storage import RealFileSystem, Store, StoreOptions, mark_rolled_back
+from synod.machine import DirectoryInUse, Machine, _directory, _machine
+from synod.machine._steps import Members, Seat
+from synod.machine._survey import Findings
+
+KEYRING = Keyring((Secret.new(time.time()),))
+LIST = "127.0.0.1:4000,127.0.0.1:5000,127.0.0.1:6000"
+ORIGIN = f"{7:016x}"
+
+
+class Cell:
+    """Takes the place of the `Surveyor`."""
+
+    def __init__(self) -> None:
+        self.members: Members | None = None
+        self.answer: dict | str = "there is no quorum"
+        self.requests: list[dict] = []
+
+    def survey(self, _addresses) -> Findings:
+        return Findings(members=self.members)
+
+    def change(self, _leader: str, _action: str, request: dict) -> dict | str:
+        self.requests.append(request)
+        return self.answer
+
+
+@pytest.fixture
+def cell(monkeypatch) -> Cell:
+    cell = Cell()
+    monkeypatch.setenv("SYNOD_HOST", "127.0.0.1:5000")
+    monkeypatch.setattr(_machine, "Surveyor", lambda _: cell)
+    monkeypatch.setattr(_machine, "port_obstacle", lambda _: "")
+    monkeypatch.setattr(Machine, "_start_replica", lambda _: None)
+    run = lambda command, **_: synod(*command[3:])  # noqa: E731 -- in this process, which is much cheaper
+    monkeypatch.setattr(
+        _directory, "subprocess", SimpleNamespace(run=run, CompletedProcess=subprocess.CompletedProcess)
+    )
+    return cell
+
+
+def one_round(path: Path, listed: str = LIST, keyring: Keyring = KEYRING) -> Machine:
+    machine = Machine(listed, keyring, data_dir=path)
+    machine._round()
+    return machine
+
+
+@contextlib.contextmanager
+def log_of(path: Path) -> Iterator[Store]:
+    data, small = str(path / "replica" / "data"), StoreOptions(segment_bytes=1 << 16)
+    with contextlib.closing(
+        Store.open(RealFileSystem(), data, cell_id=KEYRING.signer.cell_id, replica_id=2, options=small)
+    ) as store:
+        yield store
+        store.sync()
+
+
+def take_origin(path: Path, promised: Ballot) -> None:
+    history = PeerHistory()
+    history.set_origin(7)
+    with log_of(path) as store:
+        store.append(promised=promised, chosen_mark=0, entries=(), peers=history.encode())
+
+
+def refuse(cell: Cell, path: Path) -> None:
+    """Give the machine an older copy of its disk, in a cell that has a leader."""
+    disk = one_round(path)._directory.disk
+    take_origin(path, Ballot(1, 1))
+    one_round(path)
+    mark_rolled_back(RealFileSystem(), str(path / "replica" / "data"), "it is older")
+    seats = [
+        Seat(id=id_, address=address, incarnation=1, role="voter", disk=id_, away_s=None)
+        for id_, address in enumerate(disk.cell.first, 1)
+    ]
+    seats[1] = replace(seats[1], away_s=0.0)
+    cell.members = Members(cell=disk.cell._replace(origin=ORIGIN), generation=4, all=tuple(seats))
+
+
+def test_a_refused_directory_is_renamed_only_after_the_change_is_chosen(cell: Cell, tmp_path: Path) -> None:
+    """Until then the cell may need it. Afterwards it is kept."""
+    refuse(cell, tmp_path)
+    before = contents(tmp_path / "replica")
+    assert "there is no quorum" in one_round(tmp_path).waits_for
+    assert contents(tmp_path / "replica") == before
+    peers = [{"id": seat.id, "address": seat.address} for seat in cell.members.all]
+    config = {"id": 2, "incarnation": 2, "cell_id": KEYRING.signer.cell_id, "peers": peers}
+    cell.answer = {"generation": 5, "config": format_toml(config)}
+    disk = one_round(tmp_path)._directory.disk
+    assert (disk.incarnation, disk.generation, disk.has_data) == (2, 5, False)
+    assert contents(tmp_path / f"refused-{ORIGIN}") == before
+
+
+def test_a_request_names_the_generation_that_it_was_decided_on(cell: Cell, tmp_path: Path) -> None:
+    """So the leader refuses it if another machine's change came first."""
+    refuse(cell, tmp_path)
+    one_round(tmp_path)
+    assert [(request["id"], request.get("generation")) for request in cell.requests] == [(2, 4)]
+
+
+@pytest.mark.usefixtures("cell")
+def test_a_corrected_list_formats_a_blank_disk_but_not_one_with_an_origin(tmp_path: Path) -> None:
+    """The origin is read from the log, because the replica may have taken it after its last report."""
+    wrong = one_round(tmp_path, LIST.replace("6000", "7000"))._directory.disk
+    right = one_round(tmp_path)._directory.disk
+    assert right.number != wrong.number
+    assert one_round(tmp_path)._directory.disk == right
+    take_origin(tmp_path, Ballot(0, 0))
+    assert one_round(tmp_path, LIST.replace("6000", "7000"))._directory.disk.number == right.number
+
+
+@pytest.mark.usefixtures("cell")
+@pytest.mark.parametrize(
+    ("secrets", "said"),
+    [
+        ((Secret.new(1e9),), "could begin a cell only until 2001-09-16"),
+        ((Secret.new(1e11),), "clock is too far behind"),
+        ((*KEYRING.secrets, Secret.new(time.time())), "is being rotated"),
+    ],
+)
+def test_a_secret_that_may_not_create_a_cell_formats_nothing(tmp_path: Path, secrets: tuple, said: str) -> None:
+    """The message says why."""
+    assert said in one_round(tmp_path, keyring=Keyring(secrets)).waits_for
+    assert contents(tmp_path) == {}
+
+
+@pytest.mark.usefixtures("cell")
+@pytest.mark.parametrize("name", ["seat.json", "data/identity.json"])
+def test_a_damaged_directory_is_left_to_the_operator(tmp_path: Path, name: str) -> None:
+    """It is not taken for an empty one."""
+    one_round(tmp_path)
+    (tmp_path / "replica" / name).write_text("?")
+    before = contents(tmp_path)
+    with pytest.raises(DataDirError, match="corrupted"):
+        one_round(tmp_path)
+    assert contents(tmp_path) == before
+
+
+@pytest.mark.usefixtures("cell")
+def test_a_name_that_does_not_resolve_may_be_this_machine(monkeypatch, tmp_path: Path) -> None:
+    """The machine waits, and carries on when it has found itself."""
+    machine = Machine(LIST, KEYRING, data_dir=tmp_path)
+    with monkeypatch.context() as patch:
+        patch.setattr(_machine, "find_self", lambda listed: (None, [listed[1]]))
+        patch.setattr(_machine, "RESOLVE_S", 1e9)
+        assert "does not resolve yet" in machine._round().text
+    assert machine._round().action == "format"
+
+
+@pytest.mark.usefixtures("cell")
+def test_one_supervisor_uses_a_directory(tmp_path: Path) -> None:
+    """The lock ends with the supervisor."""
+    late = Keyring((Secret.new(1e9),))
+    first, second = (Machine(LIST, late, data_dir=tmp_path) for _ in range(2))
+    first.start()
+    try:
+        with pytest.raises(DirectoryInUse, match="another process already uses"):
+            second.start()
+    finally:
+        first.stop()
+    second.start()
+    second.stop()

@@ -1,0 +1,277 @@
+"""`synod up --join` and `synod run --join` as real processes, which take the place of machines on loopback."""
+
+from __future__ import annotations
+
+import random
+import shutil
+import signal
+import subprocess
+import sys
+import time
+from collections.abc import Iterator
+from pathlib import Path
+
+import pytest
+
+from _cells import FEW_SHARDS, clean_environment, contents, http, sentence, synod, wait_for
+from synod.certs import Keyring, Secret
+from synod.machine import Entry
+from synod.machine._steps import Members
+from synod.machine._survey import Surveyor
+from synod.server import free_ports
+
+PATIENCE_S = 200.0
+
+APP = f"""{FEW_SHARDS}
+import os
+
+async def app(scope, receive, send):
+    if scope["type"] == "http":
+        await send({{"type": "http.response.start", "status": 200}})
+        await send({{"type": "http.response.body", "body": f"{{os.getpid()}} {{dict(os.environ)}}".encode()}})
+"""
+
+
+def new_secret() -> Secret:
+    return Secret.new(time.time())
+
+
+class Machines:
+    """Machines with the numbers 0 to 5."""
+
+    def __init__(self, path: Path) -> None:
+        self.path = path
+        self.secret = new_secret()
+        *ports, self.public_port = free_ports(19)
+        self.entries = [Entry("127.0.0.1", port) for port in ports[::3]]
+        self.running: dict[int, subprocess.Popen] = {}
+
+    def list(self, numbers: str = "012") -> str:
+        return ",".join(str(self.entries[int(number)]) for number in numbers)
+
+    def start(self, number: int, *words: str, listed: str = "012", secrets: tuple[Secret, ...] = ()) -> None:
+        """Start an interpreter of its own: the supervisor has threads, so its children must not be mere forks."""
+        variables = {
+            "SYNOD_SECRET": ",".join(secret.reveal() for secret in secrets or (self.secret,)),
+            "SYNOD_HOST": str(self.entries[number]),
+            "SYNOD_DATA_DIR": f"data-{number}",
+        }
+        command = [sys.executable, "-m", "synod", *(words or ["up"]), "--join", self.list(listed)]
+        with (self.path / f"{number}.log").open("wb") as log:
+            self.running[number] = subprocess.Popen(
+                command, env=clean_environment(**variables), cwd=self.path, stdout=log, stderr=log
+            )
+
+    def says(self, number: int, text: str) -> None:
+        log = self.path / f"{number}.log"
+
+        def is_said() -> bool:
+            has_ended, said = self.running[number].poll() is not None, log.read_text()
+            assert text in said or not has_ended, said
+            return text in said
+
+        wait_for(is_said, f"{text!r} in {log}", PATIENCE_S)
+
+    def ready(self, *numbers: int) -> None:
+        for number in numbers:
+            self.says(number, "the cell is ready")
+
+    def stop(self, *numbers: int, wipe: bool = False) -> None:
+        for number in numbers:
+            self.running[number].terminate()
+        for number in numbers:
+            assert self.running[number].wait(PATIENCE_S) == 0
+            del self.running[number]
+            if wipe:
+                shutil.rmtree(self.path / f"data-{number}")
+
+    def members(self, count: int = 3) -> Members:
+        """Wait until the cell has this many members, and all of them vote."""
+        surveyor = Surveyor(Keyring((self.secret,)))
+        addresses = {self.entries[number]: self.entries[number].address("http") for number in self.running}
+
+        def settled() -> Members | None:
+            found = surveyor.survey(addresses).members
+            return found if found and len(found.voters) == len(found.all) == count else None
+
+        return wait_for(settled, f"{count} voters", PATIENCE_S)
+
+    def command(self, *words: str, done_if: str = "\0") -> str:
+        """Run an operator's command until it succeeds. `done_if` is its error if an earlier attempt has taken effect."""
+        login = {"SYNOD_SECRET": self.secret.reveal()}
+
+        def run() -> subprocess.CompletedProcess | None:
+            done = synod(*words, cell=self.list("".join(map(str, self.running))), environment=login)
+            return done if done.returncode == 0 or done_if in done.stderr else None
+
+        return wait_for(run, " ".join(words), PATIENCE_S).stdout
+
+    def begin(self) -> None:
+        for number in range(3):
+            self.start(number)
+        self.ready(0, 1, 2)
+        self.command("create", "/kept", "value", done_if="exists")
+
+
+@pytest.fixture
+def machines(tmp_path: Path) -> Iterator[Machines]:
+    machines = Machines(tmp_path)
+    yield machines
+    for process in machines.running.values():
+        process.kill()  # the kernel then ends its children
+        process.wait()
+
+
+@pytest.mark.slow
+def test_three_machines_form_a_cell_and_heal_a_wiped_one(machines: Machines) -> None:
+    """A wrong secret changes nothing, the write survives, and the leader refuses a request for an old generation."""
+    machines.begin()
+    machines.stop(1, wipe=True)
+    machines.start(1, secrets=(new_secret(),))
+    machines.says(1, f"has another SYNOD_SECRET (its fingerprint is {machines.secret.fingerprint}")
+    machines.stop(1)
+    assert contents(machines.path / "data-1") == {"lock": b""}
+    machines.start(1)
+    machines.ready(1)
+    members = machines.members()
+    assert members.member(2).incarnation > 1
+    assert "value" in machines.command("get", "/kept")
+
+    surveyor, stale = Surveyor(Keyring((machines.secret,))), {"id": 3, "generation": 0}
+    answers = lambda: [surveyor.change(entry.address("http"), "remove", stale) for entry in machines.entries[:3]]  # noqa: E731
+    wait_for(lambda: "is for generation 0" in str(answers()), "the leader's refusal")
+    assert machines.members().generation == members.generation
+    secret = machines.secret.reveal().encode()
+    small = [path for path in machines.path.rglob("*") if path.is_file() and path.suffix not in (".seg", ".tmp")]
+    assert [path for path in small if secret in path.read_bytes()] == []
+
+
+@pytest.mark.slow
+def test_a_service_runs_beside_its_replica(machines: Machines) -> None:
+    """No child gets the secret, SIGHUP restarts only the instances, and SIGTERM ends everything."""
+    (machines.path / "shop.py").write_text(APP)
+    port = machines.public_port
+    internal = f"{machines.entries[1].port}-{machines.entries[5].port}"
+    options = ["--name=shop", "--key=/items/{sku}", f"--port={port}", f"--internal-ports={internal}", "--linger=0"]
+    machines.start(0, "run", "shop:app", *options, listed="0")
+    machines.says(0, "1 instance at")
+    answer = wait_for(lambda: (got := http(port, "/"))[0] == 200 and got[1], "a response")
+    assert "SYNOD_CONFIG" in answer
+    assert "SYNOD_SECRET" not in answer
+    machines.running[0].send_signal(signal.SIGHUP)
+    machines.says(0, "all instances were restarted")
+    assert (machines.path / "0.log").read_text().count("serves clients at") == 1
+    machines.stop(0)
+    assert Surveyor(Keyring((machines.secret,))).is_stoppable(machines.entries[0].address("http")) is None
+
+
+@pytest.mark.parametrize(
+    ("words", "variables", "said"),
+    [
+        (["up", "--join", "127.0.0.1"], {"SYNOD_SECRET": ""}, "synod secret"),
+        (["up", "--join", "127.0.0.1"], {"SYNOD_SECRET": new_secret().reveal()[:-1]}, "Copy the whole secret"),
+        (["up", "--join", "127.0.0.1,127.0.0.2"], {}, "1, 3, 5 or 7"),
+        (["up", "--join", "127.0.0.1", "--replicas", "5"], {}, "--replicas cannot be combined"),
+        (["up", "--join", "127.0.0.1", "--set", "limits.nothing=1"], {}, "unknown key limits.nothing"),
+        (["up", "--join", "127.0.0.1", "--set", "id=2"], {}, "which sets it"),
+        (["up", "--restore", "monday.synod"], {}, "needs --join"),
+        (["up"], {"SYNOD_JOIN": ""}, "SYNOD_JOIN is set, but empty"),
+    ],
+)
+def test_a_wrong_command_changes_nothing(tmp_path: Path, words: list[str], variables: dict, said: str) -> None:
+    """It exits with one sentence."""
+    done = synod(*words, environment={"SYNOD_SECRET": new_secret().reveal(), **variables}, cwd=tmp_path)
+    assert done.returncode == 2
+    assert said in sentence(done.stderr)
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.thorough
+def test_a_lost_cell_waits_and_is_restored(machines: Machines) -> None:
+    """Restoring takes a new secret and empty directories, and `--restore` is harmless once the cell has begun."""
+    machines.begin()
+    backup = str(machines.path / "monday.synod")
+    machines.command("backup", backup)
+    machines.stop(0, 1, wipe=True)
+    machines.start(0, "up", "--restore", backup)
+    machines.says(0, f"the cell has data at {machines.entries[2]} only")
+    machines.stop(0, 2, wipe=True)
+    machines.start(0, "up", "--restore", backup)
+    machines.says(0, "use a new secret")
+    assert machines.running.pop(0).wait(PATIENCE_S) == 2
+    machines.secret = new_secret()
+    for number in range(3):
+        machines.start(number, "up", "--restore", backup)
+    machines.ready(0, 1, 2)
+    assert "value" in machines.command("get", "/kept")
+    machines.command("set", "/kept", "later")
+    machines.stop(0, wipe=True)
+    machines.start(0, "up", "--restore", backup)
+    machines.ready(0)
+    assert "later" in machines.command("get", "/kept")
+
+
+@pytest.mark.thorough
+def test_the_secret_is_rotated_in_three_deploys(machines: Machines) -> None:
+    """The cell keeps its id, and heals a machine that has only ever had the new secret."""
+    machines.begin()
+    old, new = machines.secret, new_secret()
+    for secrets in ((old, new), (new, old), (new,)):
+        for number in range(3):
+            machines.stop(number, wipe=secrets == (new,) and number == 2)
+            machines.start(number, secrets=secrets)
+            machines.ready(number)
+    machines.secret = new
+    assert machines.members().cell.id == old.cell_id
+    assert "value" in machines.command("get", "/kept")
+
+
+@pytest.mark.thorough
+def test_a_cell_grows_shrinks_and_replaces_a_machine(machines: Machines) -> None:
+    """The list names the machines that vote, and the data outlives each change."""
+    machines.begin()
+    for number in (3, 4):
+        machines.start(number, listed="01234")
+    machines.ready(3, 4)
+    added = [member.id for member in machines.members(5).all[3:]]
+    for number in (3, 4):
+        machines.stop(number)
+        machines.start(number)
+        machines.says(number, "keeps its vote until")
+    for id_ in added:
+        machines.command("member", "remove", str(id_), done_if="there is no replica")
+    for number in (3, 4):
+        machines.says(number, "is not listed, so it runs no replica")
+    machines.stop(3, 4)
+    machines.start(5, listed="015")
+    machines.says(5, "which this list lacks, still answers")
+    machines.stop(2)
+    machines.says(5, "this machine votes as replica 3")
+    assert machines.members().member(3).address == machines.entries[5].address("peer")
+    assert "value" in machines.command("get", "/kept")
+
+
+@pytest.mark.thorough
+def test_a_wrong_list_is_named_and_can_be_corrected(machines: Machines) -> None:
+    """No cell begins until the lists are equal, and no directory has to be emptied."""
+    machines.start(0)
+    machines.start(1, listed="013")
+    machines.start(2)
+    machines.says(1, "Give all machines the same list")
+    machines.stop(1)
+    machines.start(1)
+    machines.ready(0, 1, 2)
+    assert machines.members().generation == 0
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", range(100))
+def test_machines_that_start_in_random_order_form_one_cell(machines: Machines, seed: int) -> None:
+    """Every machine votes in the same cell, and none has had to replace its disk."""
+    rng = random.Random(seed)
+    for number in rng.sample(range(3), 3):
+        machines.start(number)
+        time.sleep(rng.random() / 2)  # the order and spacing of the starts are the input
+    machines.ready(0, 1, 2)
+    members = machines.members()
+    assert (members.generation, [member.incarnation for member in members.all]) == (0, [1, 1, 1])
