@@ -176,3 +176,9 @@ def test_one_supervisor_uses_a_directory(tmp_path: Path) -> None:
         first.stop()
     second.start()
     second.stop()
+
+
+@pytest.mark.usefixtures("cell")
+def test_the_first_members_are_the_whole_list(tmp_path: Path) -> None:
+    """Machines that do not answer are first members too, so the cell cannot begin without them."""
+    assert one_round(tmp_path)._directory.disk.cell.first == ("127.0.0.1:4001", "127.0.0.1:5001", "127.0.0.1:6001")

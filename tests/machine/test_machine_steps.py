@@ -6,9 +6,12 @@ from dataclasses import replace
 
 import pytest
 
+from synod.base import Configuration, Member
 from synod.machine import Entry, parse_list
 from synod.machine._steps import AWAY_S, CellKey, Disk, Members, Report, Seat, Step, View, choose_step
 from synod.machine._survey import Absences
+from synod.server._operator import _require_generation
+from synod.server._page_actions import Refused
 
 A, B, C, D, F = map(Entry, "abcdf")
 CELL = CellKey("5e" * 16, ("a:7101", "b:7101", "c:7101"), "01")
@@ -193,3 +196,12 @@ def test_a_voter_that_is_dropped_from_the_list_votes_until_it_is_removed() -> No
     assert "synod member remove 4" in step(me=None, disk=disk, own=VOTES, is_running=True).text
     chosen = step(me=None, disk=disk, members=members())
     assert (chosen.action, chosen.is_ready) == ("wait", True)
+
+
+def test_the_leader_refuses_a_request_for_another_generation() -> None:
+    """A request without a generation is an operator's, and applies to the present members."""
+    present = Configuration(CELL.id, (Member(1, "a:7101"),), generation=5)
+    _require_generation({}, present)
+    _require_generation({"generation": 5}, present)
+    with pytest.raises(Refused, match="generation 4"):
+        _require_generation({"generation": 4}, present)
