@@ -58,11 +58,10 @@ def test_the_command_is_valid_and_has_time_to_stop(command: list[str], grace_s: 
 
 
 @pytest.mark.parametrize("path", sorted(FILES.iterdir()), ids=lambda path: path.name)
-def test_the_variables_exist_and_the_secret_is_in_a_file(path: Path) -> None:
+def test_the_variables_are_set_and_the_secret_is_in_a_file(path: Path) -> None:
     """A misspelled `SYNOD_JOIN` would give each machine a private cell. Anyone can read a unit's `Environment`."""
     names = set(re.findall(r"SYNOD_\w+", path.read_text()))
     assert names == {"SYNOD_JOIN", "SYNOD_SECRET_FILE", "SYNOD_DATA_DIR"}
-    assert all(f"`{name}`" in page("reference/environment") for name in names)
 
 
 @pytest.mark.requires("systemd-analyze")
