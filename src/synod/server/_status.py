@@ -197,7 +197,7 @@ def why_not_ready(replica: Replica) -> str:
         return f"this replica stops: {replica.stopped}"
     if replica.outdated is not None:
         return replica.outdated
-    if not replica.admitted:
+    if not replica.admitted or replica.origin.refusal is not None:
         return replica.origin.why_waiting()
     if not replica.voting.has_space:
         return "this replica is out of disk space"

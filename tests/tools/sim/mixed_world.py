@@ -65,10 +65,10 @@ def main() -> None:
     from pure.core.replica import Replica as PureReplica  # type: ignore[import-not-found]
     from pure.tools.sim._machine import Machine as PureMachine  # type: ignore[import-not-found]
 
-    from synod.core.replica import CallAgain, Departed, Overtaken, RolledBackDisk
+    from synod.core.replica import Departed, Overtaken, RolledBackDisk, WrongDisk
 
     assert hasattr(PureReplica.step, "__code__"), "this one is compiled too"
-    for error in (CallAgain, Departed, RolledBackDisk, Overtaken):  # the errors between machines that are not of `base`
+    for error in (Departed, RolledBackDisk, Overtaken, WrongDisk):  # the errors between machines that are not of `base`
         for module in (peer_history, peers, replica):
             setattr(module, error.__name__, error)
     made = {"compiled": 0, "pure": 0}

@@ -96,7 +96,10 @@ class Core:
             sys.meta_path.remove(finder)
         self._replica.Tree.compute_digest = self._replica.Tree.digest_anew
         self._replica.Ready.disk_rolled_back = self._replica.Ready.forgetful
-        self._store_class, self._replica_class = self._storage.Store, _with_todays_names(self._replica.Replica)
+        self._store_class, self._replica_class = (
+            self._storage.Store,
+            _with_todays_names(self._replica.Replica, self._base),
+        )
         if version == "0.1.0":
             self._replica.Ready.transfer_read = None
             self._store_class, self._replica_class = _first_release(self._store_class, self._replica_class)
@@ -123,7 +126,11 @@ class Core:
         return replica
 
 
-def _with_todays_names(released: type) -> type:
+def _with_todays_names(released: type, released_base: ModuleType) -> type:
+    @functools.cache  # a replica recognizes a change by its identity
+    def own(change: base.Change) -> Any:
+        return released_base.Change.decode(change.encode())
+
     class Replica(released):
         origin = SimpleNamespace(durable=today.BLANK)  # a release knows no origins
         frontend = SimpleNamespace(read_only_sessions=SimpleNamespace(local=()))
@@ -135,6 +142,12 @@ def _with_todays_names(released: type) -> type:
                 # The simulator recognizes these refusals by today's words.
                 text = str(refusal).replace("is no member", "is not a member").replace("comes as", "connected as")
                 raise type(refusal)(text) from refusal
+
+        def change_members(self, change: base.Change, now: int) -> None:
+            super().change_members(own(change), now)
+
+        def change_status(self, change: base.Change) -> str:
+            return super().change_status(own(change))
 
         def disk_rolled_back(self, peer: int, reason: str, now: int) -> bool:
             return self.forgotten(peer, reason, now) is not False

@@ -149,3 +149,19 @@ def test_a_disk_is_lost_during_the_creation(replicas: int) -> None:
     outcomes = [run_seed(seed, plan) for seed in range(12)]
     assert [(outcome.seed, outcome.violation) for outcome in outcomes if outcome.violation] == []
     assert summary(outcomes)["formatted again"] > 0
+
+
+def test_a_creator_whose_backup_is_corrupted_waits_until_it_is_restored_again() -> None:
+    """It would write the first slot before the slots of the backup."""
+    world = World(5, replace(CALM, clients=0, restores=True))
+    creator = world.machines[1]
+    creator.hurt = True
+    creator.rot_snapshot()
+    world.begin()
+    world.run(world.now + 3 * SECOND)
+    assert not world.monitor.has_begun
+    assert "restore the backup again" in creator.replica.origin.why_waiting()
+    creator.wipe()
+    creator.start()
+    world.run(world.now + 3 * SECOND)
+    assert world.monitor.has_begun

@@ -289,3 +289,21 @@ def test_a_reconfig_refuses_a_host_that_no_config_may_list() -> None:
             wanted(Reconfig(joining=f"4={host}:1:2:observer"), cell, lambda _: None)
     for host in ("10.0.0.4", "db4.test", "[fd00::4]"):
         assert wanted(Reconfig(joining=f"4={host}:1:2:observer"), cell, lambda _: None).holds(4, 1)
+
+
+def test_a_reconfig_is_not_refused_because_a_disk_was_named_meanwhile() -> None:
+    """Clients cannot see that change, so it must not count as one that came first."""
+    world = busy()
+    leader = leader_of(world)
+    operator = Operator(world, leader.id)
+    make(world, world.members.added(4, "127.0.0.1:7004"))
+    while not leader.replica.peers.unnamed:
+        world.run(world.now + 1_000)
+    for other in {1, 2, 3} - {leader.id}:
+        world.network.slow_ways[leader.id, other] = 100
+    while leader.replica.paxos.is_idle or leader.replica.paxos.can_propose:
+        world.run(world.now + 100)
+    assert not leader.replica.configuration.member(4).disk
+    assert operator.ask(Reconfig(joining="9=127.0.0.1:7009:8009:observer"))[0] == 0
+    assert world.members.member(4).disk
+    assert world.members.member(9) is not None

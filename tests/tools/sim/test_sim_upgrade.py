@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import pytest
+from test_sim_members import join, promote
 
 from synod.base import SECOND
 from synod.sim import Plan, summary
@@ -54,3 +55,27 @@ def test_an_older_leader_gets_no_vote_from_a_disk_that_is_no_veteran(formatted_b
     world.run(world.now + 2 * SECOND)
     assert world.monitor.mark == chosen > 0
     assert "synod member replace 3" in new.replica.origin.refusal
+
+
+def test_a_wiped_disk_that_the_last_release_refused_creates_no_cell_after_the_upgrade() -> None:
+    """It is the only first voter of a cell that has grown, and it starts while the later members are down."""
+    world = UpgradeWorld(1, "0.2.0", Plan.calm(replicas=1, clients=0))
+    world.version_for_new_disk = lambda: "0.2.0"
+    world.begin()
+    world.drop_events("upgrade")
+    world.run(world.now + 3 * SECOND)
+    for id_ in (2, 3):
+        promote(world, join(world, id_))
+    wiped = world.machines[1]
+    wiped.hurt = True
+    wiped.wipe()
+    wiped.start()
+    world.run(world.now + 3 * SECOND)
+    for machine in world.machines.values():
+        machine.kill(power_cut=False)
+    world.drop_events("restart")
+    wiped.install(TODAY)
+    wiped.start()
+    world.run(world.now + 4 * SECOND)
+    assert not wiped.replica.has_data
+    assert "synod member replace 1" in wiped.replica.origin.why_waiting()

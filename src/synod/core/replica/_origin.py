@@ -75,6 +75,7 @@ class Origin:
         self.wait = Countdown(first_wait if self._is_creator and self.taken == BLANK else 0)
         self.refusal: str | None = None
         """Why the cell has rejected this disk for good."""
+        self._refuse_beside_veterans()
 
     # -- rule 2: one origin ------------------------------------------------------------------------------
 
@@ -102,10 +103,20 @@ class Origin:
         if self.taken == self.durable or not 0 < self._write_id <= write_id:
             return False
         self.durable = self.taken
+        self._refuse_beside_veterans()
         for peer, hello in self._waiting.items():
             if hello.knows_origins:
                 out.send(peer, Joined(self.durable))
         return True
+
+    def _refuse_beside_veterans(self) -> None:
+        """Keep a new disk out of a veteran's seat. An older leader counts votes by id, so this disk must not talk to it."""
+        if self.durable == VETERANS and self.is_first_voter and not self._peers.is_veteran:
+            me = self._peers.me
+            self.refusal = (
+                f"the cell exists, and this disk was wiped, or had never voted before the upgrade to this version. Add "
+                f"it back with `synod member replace {me}`"
+            )
 
     # -- connections that wait ---------------------------------------------------------------------------
 
@@ -128,11 +139,7 @@ class Origin:
 
     def matched(self, out: Ready) -> list[Hello]:
         """Return the waiting peers that have this disk's origin, and disconnect those that have another one."""
-        if self.durable == BLANK:
-            return []
-        if self.durable == VETERANS and self.is_first_voter and not self._peers.is_veteran:
-            # An older leader counts votes by id, so it must not get any from this disk.
-            self.refusal = f"the cell exists, and this is not the disk of replica {self._peers.me}. {self._cure}"
+        if self.durable == BLANK or self.refusal is not None:
             return []
         known = [hello for hello in self._waiting.values() if hello.origin != BLANK]
         for hello in known:
@@ -156,6 +163,8 @@ class Origin:
         if not self._is_creator or not self._is_unused or self.wait.left > 0 or self._missing():
             return
         peers = self._peers
+        if self._paxos.repairing or any(hello.chosen > peers.first.begins_at for hello in self._waiting.values()):
+            return  # this disk has lost its backup, or the first slot
         blank = [peer for peer in self._others if self._waiting[peer].origin != peers.disk]
         for peer in blank:
             if peer not in self._invited:
@@ -173,10 +182,6 @@ class Origin:
 
     # -- for people --------------------------------------------------------------------------------------
 
-    @property
-    def _cure(self) -> str:
-        return f"Add it back with `synod member replace {self._peers.me}`"
-
     def why_waiting(self) -> str:
         """What an initial voter without data waits for."""
         creator = self._peers.first.voters[0]
@@ -186,8 +191,11 @@ class Origin:
         elif self.taken != BLANK:
             why = (
                 f"waiting for the cell's first slot. If replica {creator} was formatted again while it created the "
-                "cell, format all replicas again. If the cell exists, start its other replicas"
+                "cell, stop all replicas, format all replicas again, and only then start them. If the cell exists, start "
+                "its other replicas"
             )
+        elif self._is_creator and self._paxos.repairing:
+            why = "the backup on it is corrupted. Stop this replica, empty its directory, and restore the backup again"
         elif older:
             why = f"a new cell needs this version of synod on all replicas. Upgrade {listed(older)}"
         elif self._missing():

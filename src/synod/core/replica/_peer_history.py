@@ -20,7 +20,7 @@ from typing import Final
 
 from synod.base import BALLOT_ZERO, Ballot, RemoteProtocolError, ReplicaId, Slot
 
-from ._messages import BLANK, Hello
+from ._messages import BLANK, VETERANS, Hello
 
 _ROW: Final = struct.Struct(">BIQBQ")
 """A peer's id, its incarnation, the round and replica of its ballot, and its slot. A row with the id `_OTHER` holds
@@ -28,6 +28,8 @@ something else: a peer, a number, one of the kinds below, and a slot. Rows of ot
 _OTHER: Final = 0
 _DISK: Final = 0
 """The number of the peer's disk. Version 0.2.0 relies on these rows after a rollback."""
+_REFUSED: Final = 1
+"""Version 0.2.0 found that this empty disk stands in the place of another one. So the cell exists, and is one of veterans."""
 _CURRENT: Final = 2
 """The state at the slot holds all writes before a moment of the wall clock, in milliseconds."""
 _ORIGIN: Final = 3
@@ -87,6 +89,8 @@ class PeerHistory:
                 self.current = number, slot
             elif kind == _ORIGIN:
                 self.origin = number
+            elif kind == _REFUSED:
+                self.origin = VETERANS
             elif kind == _DISK and peer in self._seen:  # the row of the peer itself comes first
                 self._seen[peer].disk = number
 

@@ -166,7 +166,7 @@ class Reconfigs:
                 frontend.requeue_reconfig(c, frame)  # the requests before it are answered first
         under_way, self.under_way = self.under_way, []
         for asked in under_way:
-            if frontend.is_next(asked.c, asked.frame) and not self._is_decided(asked, tree, now, propose):
+            if frontend.is_next(asked.c, asked.frame) and not self._is_decided(asked, tree, now, leader, propose):
                 self.under_way.append(asked)
 
     def _begin(self, c: Connection, frame: bytes, tree: Tree, now: Micros, leader: ReplicaId | None) -> None:
@@ -200,7 +200,7 @@ class Reconfigs:
         change = Change(after, before.digest(), frontend.draw_secret(16))
         self.under_way.append(_Asked(c, frame, tree.configuration, change, now))
 
-    def _is_decided(self, asked: _Asked, tree: Tree, now: Micros, propose: Propose) -> bool:
+    def _is_decided(self, asked: _Asked, tree: Tree, now: Micros, leader: ReplicaId | None, propose: Propose) -> bool:
         """Answer a request if its change is applied, refused or too late. Else ask the leader again when it is time.
 
         A change that may have been proposed is refused only when another one was made in its place. Success waits
@@ -213,7 +213,10 @@ class Reconfigs:
         elif not is_made and tree.configuration != asked.before:
             if tree.is_applying:
                 return False  # it may be this very change
-            answer(asked.c, ERR_BAD_VERSION)  # another change came first
+            if Configuration.decode(tree.configuration).generation < asked.change.configuration.generation:
+                self._begin(asked.c, asked.frame, tree, now, leader)  # only disks were named, which clients do not see
+            else:
+                answer(asked.c, ERR_BAD_VERSION)  # another change came first
         elif now >= asked.until:
             self._note("a client's reconfig timed out. Check `synod member list` for a replica that is behind or down")
             answer(asked.c, ERR_OPERATION_TIMEOUT if asked.may_be_proposed else ERR_NEW_CONFIG_NO_QUORUM)
