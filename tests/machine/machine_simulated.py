@@ -432,7 +432,9 @@ class World:
         """Whether the latest members, and those who had to choose them, have a majority of their disks."""
         disks = {node.volume.number for node in self.nodes.values() if node.volume and not node.volume.is_refused}
         latest = [self.generations[generation] for generation in sorted(self.generations)[-2:]]
-        return bool(latest) and all(
+        # If the creator's disk is lost before another disk has the first slot, an operator must empty them all.
+        has_first_slot = any(node.volume and node.volume.log for node in self.nodes.values())
+        return has_first_slot and all(
             2 * sum(members.member(id_).disk in disks for id_ in members.voters) > len(members.voters)
             for members in latest
         )

@@ -22,6 +22,7 @@ def check(seeds: range) -> None:
     )
 
 
+@pytest.mark.slow
 def test_machines_form_one_cell_and_keep_its_writes() -> None:
     """A few seeds reach every step, and both a repair and a lost majority."""
     check(range(20))

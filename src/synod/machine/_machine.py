@@ -299,7 +299,8 @@ class Machine:
 
     def _start_replica(self) -> None:
         if self._replica is None and time.monotonic() >= self._start_at and not self._stopping.is_set():
-            command = [*SYNOD, "serve", self._directory.write_config(), *(f"--set={each}" for each in self._settings)]
+            config = str(self._directory.write_config())
+            command = [*SYNOD, "serve", config, *(f"--set={each}" for each in self._settings)]
             self._replica = ChildProcess(command, None, environment=child_environment())
 
     def _stop_replica(self) -> None:
