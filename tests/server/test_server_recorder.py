@@ -193,7 +193,7 @@ def test_an_unusable_recording_is_refused_in_one_sentence(copy: Path, what: str,
 def test_refused_calls_are_refused_again(tmp_path: Path) -> None:
     """Calls that the replica refused with an exception are in the recording, and do not end the replay."""
     first = Configuration("c" * 32, (Member(1, "127.0.0.1:7001"),))
-    grown = first.added(2, "127.0.0.1:7002")
+    grown = first.named({1: 1}).added(2, "127.0.0.1:7002")
     recorder, told, replica = recorded_alone(tmp_path, first)
 
     def drain(now: int) -> None:

@@ -40,7 +40,7 @@ from synod.base import (
     is_change,
 )
 from synod.core.disk_jobs import JobRunner
-from synod.core.paxos import Accept, Accepted, Fetch, PaxosOptions, Slots, TakeOver, decode, encode
+from synod.core.paxos import Accept, Accepted, Fetch, PaxosOptions, Prepare, Slots, TakeOver, decode, encode
 from synod.core.replica import (
     KIND_FIRST,
     Departed,
@@ -613,6 +613,12 @@ class Cell:
 
     def step_start(self, i: int) -> None:
         self.start(self.nodes[i])
+
+    def step_created(self) -> None:
+        """Let the others fetch the first slot from the creator, without any time passing."""
+        for i in self.peers_of(1):
+            prepare = encode(Prepare(self.nodes[1].replica.paxos.ballot, len(self.truth.values) + 1))
+            self.nodes[i].replica.step(1, prepare, self.now)
 
     def step_stop(self, i: int) -> None:
         self.stop(self.nodes[i])

@@ -7,8 +7,8 @@ from model_search import Scope, Way
 
 
 def started(*ids: int) -> Way:
-    """Start these replicas; 1 leads, and one write is chosen."""
-    return (*(("start", i) for i in ids), ("lead", 1), ("write", 1))
+    """Start these replicas, which create the cell; 1 leads, and one write is chosen."""
+    return (*(("start", i) for i in ids), ("created",), ("lead", 1), ("write", 1))
 
 
 CUT_OFF: tuple[Step, ...] = (("part", 1), ("write", 1))

@@ -117,12 +117,12 @@ def members_are_let_go_before_that_is_durable(monkeypatch: pytest.MonkeyPatch) -
                 "an older disk is put back while a leader is cut off",
                 "do not know what was chosen|two values are chosen",
             ),
-            (log_has_no_floor, "a snapshot of a peer covers votes", "teaches a value of slot 6 that was not chosen"),
-            (log_has_no_floor, "a snapshot of a peer is damaged", "applies a value of slot 4 that was not chosen"),
+            (log_has_no_floor, "a snapshot of a peer covers votes", "teaches a value of slot 7 that was not chosen"),
+            (log_has_no_floor, "a snapshot of a peer is damaged", "applies a value of slot 5 that was not chosen"),
             (
                 log_is_read_by_the_mark_of_the_answer,
                 "a disk answers late",
-                "teaches a value of slot 4 that was not chosen",
+                "teaches a value of slot 5 that was not chosen",
             ),
             (snapshots_are_not_kept_for_peers, "clients write while a snapshot is fetched", "while a peer fetches it"),
             (

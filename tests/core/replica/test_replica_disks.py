@@ -10,7 +10,7 @@ from replica_driven import CELL, FIRST, Driven, batch, entries, hello
 
 from synod.base import SECOND, Ballot, Change, Entry, RemoteProtocolError
 from synod.core.paxos import Accepted, Heartbeat, Prepare, Slots
-from synod.core.replica import Hello, Overtaken, RolledBackDisk, decode_message, encode_message
+from synod.core.replica import Forward, Hello, Overtaken, RolledBackDisk, decode_message, encode_message
 from synod.core.replica._peer_history import PeerHistory
 from synod.core.replica._peers import LATE_HELLOS_MAX
 from synod.core.tree import encode_create_session, encode_group
@@ -212,6 +212,18 @@ def test_a_hello_of_a_version_that_names_no_receiver_is_accepted() -> None:
 
 
 # -- an earlier life in the log --------------------------------------------------------------------------
+
+
+def test_a_new_replica_forwards_no_request_before_its_first_promise_is_durable() -> None:
+    """Peers take a process that has sent requests and promised nothing for one with a wiped disk."""
+    driven = Driven(id_=4)
+    driven.meet(hello(2))
+    driven.disk_hangs = True
+    driven.connect(1)
+    sent = driven.take(2, Heartbeat(FIRST, 0, 1, quorum_connected=True, read_only=False)) + driven.wait(SECOND // 20)
+    assert not any(isinstance(message, Forward) for _, message in sent)
+    driven.disk_hangs = False
+    assert any(isinstance(message, Forward) for _, message in driven.wait(SECOND // 20))
 
 
 def test_a_replica_does_not_take_the_requests_of_its_earlier_life_for_its_own() -> None:

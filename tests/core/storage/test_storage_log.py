@@ -7,6 +7,7 @@ import os
 import random
 import struct
 import zlib
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -501,8 +502,12 @@ GOLDEN_HEAD = bytes.fromhex(
 
 def test_golden_bytes_of_the_identity() -> None:
     """The first file that every directory has; a change of these bytes is a new format version."""
+    old = MemoryFileSystem()
+    format_directory(old, DIRECTORY, replace(IDENTITY, disk=0, is_veteran=True))
+    assert content(old, f"{DIRECTORY}/identity.json") == GOLDEN_IDENTITY + b"398cdf4c\n"
     fs = memory()
-    assert content(fs, f"{DIRECTORY}/identity.json") == GOLDEN_IDENTITY + b"398cdf4c\n"
+    current = GOLDEN_IDENTITY.replace(b'"disk": 0, "format": 1', b'"disk": 1, "format": 2')
+    assert content(fs, f"{DIRECTORY}/identity.json") == current + b"e7dcf9dd\n"
     open_store(fs)
     assert content(fs, f"{DIRECTORY}/boot.json") == b'{"boot": 1, "floor": 0}\n8dbfd407\n'
     assert load_identity(fs, DIRECTORY) == IDENTITY
