@@ -203,6 +203,7 @@ def test_a_naming_does_not_displace_an_operators_change() -> None:
     )
     driven.replica.change_members(wanted, driven.now)
     driven.replica.peer_connected(newcomer(4), driven.now)
+    driven.now += driven.options.paxos.heartbeat
     driven.replica.tick(driven.now, 0)
     go_on(driven)
     assert driven.replica.configuration == wanted.configuration.named({4: 40})
@@ -217,10 +218,11 @@ def test_an_operator_cannot_name_a_disk() -> None:
 
 def test_the_requests_of_a_new_member_are_ignored_until_its_disk_is_named() -> None:
     """Two disks of one member number their requests alike, so their clients could receive each other's responses."""
-    driven = while_naming()
+    driven = leader()
+    change(driven, NAMED.added(4, "127.0.0.1:4"))
+    driven.meet(newcomer(4))
     request = Forward((encode_group(4, 1, 1, [encode_create_session(1, 30_000, bytes(16))]),))
     driven.take(4, request)
-    driven.peer_goes_on()
     go_on(driven)
     assert not driven.replica.tree.sessions
     driven.take(4, request)
