@@ -615,10 +615,12 @@ class Cell:
         self.start(self.nodes[i])
 
     def step_created(self) -> None:
-        """Let the others fetch the first slot from the creator, without any time passing."""
+        """Let the others fetch the first slot from the creator, without an election."""
         for i in self.peers_of(1):
             prepare = encode(Prepare(self.nodes[1].replica.paxos.ballot, len(self.truth.values) + 1))
             self.nodes[i].replica.step(1, prepare, self.now)
+        self.settle()
+        self.now += 3_600 * SECOND  # otherwise the creator keeps its whole log for the peers that have just fetched
 
     def step_stop(self, i: int) -> None:
         self.stop(self.nodes[i])
