@@ -296,13 +296,14 @@ def test_a_reconfig_is_not_refused_because_a_disk_was_named_meanwhile() -> None:
     world = busy()
     leader = leader_of(world)
     operator = Operator(world, leader.id)
-    make(world, world.members.added(4, "127.0.0.1:7004"))
+    ask(world, world.members.added(4, "127.0.0.1:7004"))
+    until = world.now + 3 * SECOND
     while not leader.replica.peers.unnamed:
-        world.run(world.now + 1_000)
-    for other in {1, 2, 3} - {leader.id}:
-        world.network.slow_ways[leader.id, other] = 100
-    while leader.replica.paxos.is_idle or leader.replica.paxos.can_propose:
-        world.run(world.now + 100)
+        assert world.now < until
+        world.run(world.now + 500)
+    for machine in world.machines.values():
+        machine.hangs_until = 0 if machine is leader else world.now + 3 * SECOND // 10
+    world.run(world.now + SECOND // 5)
     assert not leader.replica.configuration.member(4).disk
     assert operator.ask(Reconfig(joining="9=127.0.0.1:7009:8009:observer"))[0] == 0
     assert world.members.member(4).disk
