@@ -36,7 +36,7 @@ SCOPES = {
     "two disks are emptied": (
         Scope(
             begin=started(1, 2, 3),
-            often={"wipe": 2, "stop": 1, "start": 1, "lead": 1},
+            often={"wipe": 2, "stop": 2, "start": 1, "lead": 1},
             hurt_max=2,
             steps=5,
         ),
