@@ -135,8 +135,8 @@ def test_each_side_says_what_the_other_did_wrong(tmp_path: Path) -> None:
     """The log of either machine leads to the mistake."""
     ours, theirs = load(replica_files(tmp_path / "1")), load(replica_files(tmp_path / "2", signer="new", trusted="new"))
     assert meet(ours.client, theirs.peers) == (
-        "replica 2 has a certificate that ca.pem did not sign. Copy the cell's ca.pem to both machines, or give "
-        "both the same SYNOD_SECRET if the cell uses --join"
+        "replica 2 has a certificate that ca.pem did not sign. If the cell uses --join, give both sides the same "
+        "SYNOD_SECRET. Otherwise, copy the cell's ca.pem to both"
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import logging
 import subprocess
 import time
 from collections.abc import Iterator
@@ -13,12 +14,12 @@ from types import SimpleNamespace
 import pytest
 
 from _cells import contents, synod
-from synod.base import Ballot, DataDirError, format_toml
+from synod.base import Ballot, ConfigError, DataDirError, format_toml
 from synod.certs import Keyring, Secret
 from synod.core.replica import PeerHistory
 from synod.core.storage import RealFileSystem, Store, StoreOptions, mark_rolled_back
-from synod.machine import DirectoryInUse, Machine, _directory, _machine
-from synod.machine._steps import Members, Seat
+from synod.machine import DirectoryInUse, Entry, Machine, _directory, _machine
+from synod.machine._steps import CellKey, Members, Report, Seat
 from synod.machine._survey import Findings
 
 KEYRING = Keyring((Secret.new(time.time()),))
@@ -33,9 +34,11 @@ class Cell:
         self.members: Members | None = None
         self.answer: dict | str = "there is no quorum"
         self.requests: list[dict] = []
+        self.reports: dict[Entry, Report] = {}
+        self.strangers: dict[Entry, str] = {}
 
     def survey(self, _addresses) -> Findings:
-        return Findings(members=self.members)
+        return Findings(members=self.members, reports=dict(self.reports), strangers=self.strangers)
 
     def change(self, _leader: str, _action: str, request: dict) -> dict | str:
         self.requests.append(request)
@@ -182,3 +185,92 @@ def test_one_supervisor_uses_a_directory(tmp_path: Path) -> None:
 def test_the_first_members_are_the_whole_list(tmp_path: Path) -> None:
     """Machines that do not answer are first members too, so the cell cannot begin without them."""
     assert one_round(tmp_path)._directory.disk.cell.first == ("127.0.0.1:4001", "127.0.0.1:5001", "127.0.0.1:6001")
+
+
+def vote(cell: Cell, machine: Machine) -> None:
+    """Let the machine's replica run and vote, for two rounds."""
+    machine._check_replica()
+    disk = machine._directory.disk
+    machine._replica = SimpleNamespace(is_running=True)
+    key = disk.cell._replace(origin=ORIGIN)
+    cell.reports = {disk.entry: Report(cell=key, has_data=True, is_refused=False, votes=True, members=3)}
+    assert machine._round().is_ready
+    assert machine._round().is_ready
+
+
+def join(path: Path, began_with: dict) -> None:
+    """Format the directory as the answer to a request for a seat does."""
+    machine = Machine(LIST, KEYRING, data_dir=path)
+    peers = [{"id": id_, "address": entry.address("peer")} for id_, entry in enumerate(machine._listed, 1)]
+    config = {"id": 2, "incarnation": 2, "cell_id": KEYRING.signer.cell_id, "peers": peers, "began_with": began_with}
+    machine._directory.format(machine._listed[1], config, generation=1, origin=ORIGIN, backup=None)
+
+
+def test_the_creation_of_an_empty_cell_is_a_warning(cell: Cell, tmp_path: Path, monkeypatch, caplog) -> None:
+    """It names the absolute path. Neither a restart nor a machine that joins later repeats it."""
+    monkeypatch.chdir(tmp_path)
+    vote(cell, one_round(Path("first")))
+    vote(cell, one_round(Path("first")))
+    join(Path("later").absolute(), {"clock": True})
+    vote(cell, one_round(Path("later")))
+    [warning] = [record.getMessage() for record in caplog.records if record.levelno == logging.WARNING]
+    assert f"a new, empty cell, and this one keeps its data in {tmp_path / 'first'}." in warning
+
+
+def test_a_restore_is_confirmed(cell: Cell, tmp_path: Path, caplog) -> None:
+    """The line names the file, and replaces the warning about an empty cell."""
+    caplog.set_level(logging.INFO, "synod.machine")
+    machine = one_round(tmp_path)
+    disk = machine._directory.disk
+    machine._backup, machine._directory.disk = (
+        "/monday.synod",
+        replace(disk, cell=disk.cell._replace(restored_from="1f")),
+    )
+    vote(cell, machine)
+    assert caplog.text.count("the cell was restored from /monday.synod") == 1
+    assert "empty cell" not in caplog.text
+
+
+def test_restore_is_refused_in_a_cell_that_began_empty(cell: Cell, tmp_path: Path) -> None:
+    """An empty machine is refused too, before it takes a seat."""
+    vote(cell, one_round(tmp_path / "used"))
+    before = contents(tmp_path)
+    with pytest.raises(ConfigError, match="used holds a cell that did not begin from a backup"):
+        Machine(LIST, KEYRING, data_dir=tmp_path / "used", restore="monday.synod")._round()
+    cell.reports, cell.members = {}, Members(cell=CellKey(KEYRING.signer.cell_id, (), ORIGIN), generation=0, all=())
+    with pytest.raises(ConfigError, match="the listed machines run a cell that did not begin"):
+        Machine(LIST, KEYRING, data_dir=tmp_path / "empty", restore="monday.synod")._round()
+    assert (contents(tmp_path), cell.requests) == (before, [])
+
+
+def test_restore_may_stay_on_a_machine_that_joined_a_restored_cell(cell: Cell, tmp_path: Path) -> None:
+    """The file need not exist any more."""
+    join(tmp_path, {"backup": "1f" * 16, "slot": 9})
+    for _ in range(2):
+        vote(cell, Machine(LIST, KEYRING, data_dir=tmp_path, restore="monday.synod"))
+
+
+def test_another_secret_or_list_is_logged_immediately(cell: Cell, tmp_path: Path, monkeypatch, caplog) -> None:
+    """Other reasons to wait must persist first."""
+    monkeypatch.setattr(_machine, "PATIENCE_S", 1e9)
+    machine, other = one_round(tmp_path), Entry("127.0.0.1", 4000)
+    machine._round()
+    assert "WARNING" not in caplog.text
+    key = machine._directory.disk.cell._replace(first=("127.0.0.1:4001",))
+    cell.reports = {other: Report(cell=key, has_data=False, is_refused=False, votes=False, members=1)}
+    machine._round()
+    assert "Give all machines the same list" in caplog.text
+    cell.reports, cell.strangers = {}, {other: "7f3a7f3a"}
+    machine._round()
+    assert "has another SYNOD_SECRET" in caplog.text
+
+
+@pytest.mark.parametrize(("answers", "lines"), [([True], 0), ([False, False, True], 1)])
+def test_a_stop_says_once_that_it_waits(cell: Cell, tmp_path: Path, caplog, answers: list[bool], lines: int) -> None:
+    """A stop that need not wait says nothing."""
+    caplog.set_level(logging.INFO, "synod.machine")
+    machine, left = one_round(tmp_path), iter(answers)
+    vote(cell, machine)
+    cell.is_stoppable = lambda _: next(left)
+    machine._wait_until_stoppable()
+    assert caplog.text.count("waiting up to 10 s until the cell has a majority without this replica") == lines

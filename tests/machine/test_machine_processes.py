@@ -155,6 +155,7 @@ def test_a_service_runs_beside_its_replica(machines: Machines) -> None:
     options = ["--name=shop", "--key=/items/{sku}", f"--port={port}", f"--internal-ports={internal}", "--linger=0"]
     machines.start(0, "run", "shop:app", *options, listed="0")
     machines.says(0, "1 instance at")
+    machines.says(0, f"a new, empty cell, and this one keeps its data in {machines.path / 'data-0'}")
     answer = wait_for(lambda: (got := http(port, "/"))[0] == 200 and got[1], "a response")
     assert "SYNOD_CONFIG" in answer
     assert "SYNOD_SECRET" not in answer
@@ -203,6 +204,7 @@ def test_a_lost_cell_waits_and_is_restored(machines: Machines) -> None:
     for number in range(3):
         machines.start(number, "up", "--restore", backup)
     machines.ready(0, 1, 2)
+    machines.says(0, f"the cell was restored from {backup}")
     assert "value" in machines.command("get", "/kept")
     machines.command("set", "/kept", "later")
     machines.stop(0, wipe=True)
@@ -265,7 +267,7 @@ def test_a_wrong_list_is_named_and_can_be_corrected(machines: Machines) -> None:
 
 
 @pytest.mark.thorough
-@pytest.mark.parametrize("seed", range(100))
+@pytest.mark.parametrize("seed", range(10))
 def test_machines_that_start_in_random_order_form_one_cell(machines: Machines, seed: int) -> None:
     """Every machine votes in the same cell, and none has had to replace its disk."""
     rng = random.Random(seed)

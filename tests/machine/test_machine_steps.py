@@ -92,6 +92,35 @@ def test_an_unlisted_member_loses_its_seat_only_after_a_long_absence() -> None:
     assert (chosen.action, chosen.id) == ("replace", 3)
 
 
+def test_a_replaced_machine_does_not_take_its_seat_back() -> None:
+    """Its list is out of date, and `d` may only be rebooting. An empty directory overrides that, and a free seat is taken."""
+    for away_s in (None, 1e6):
+        chosen = step(disk=DISK, members=members("abd", d={"incarnation": 2, "away_s": away_s}))
+        assert (chosen.action, chosen.is_ready) == ("wait", True)
+        assert "has gone to another one, and the cell's voters are a, b and d" in chosen.text
+    away = members("abd", d={"incarnation": 2, "away_s": 1e6})
+    assert step(disk=replace(DISK, has_data=False, generation=1), members=away).action == "wait"
+    assert step(members=away).action == "replace"
+    assert step(disk=BLANK_DISK, members=away).action == "replace"
+    assert step("a,b,c,d,e", disk=DISK, members=away).action == "add"
+
+
+@pytest.mark.parametrize(
+    ("own", "other", "said"),
+    [
+        (None, "1f", "this machine lacks --restore, which b has"),
+        ("1f", None, "b lacks --restore, which this machine has"),
+        ("1f", "2e", "b has another file for --restore"),
+    ],
+)
+def test_a_difference_in_the_backup_is_named_first(own: str | None, other: str | None, said: str) -> None:
+    """The machine does not wait for its own replica to say so."""
+    disk = replace(BLANK_DISK, cell=BLANK._replace(restored_from=own))
+    chosen = step(disk=disk, reports={B: replace(WAITS, cell=BLANK._replace(restored_from=other))})
+    assert chosen.text.startswith(said)
+    assert chosen.is_mismatch
+
+
 def test_an_absence_is_measured_without_gaps() -> None:
     """A round without a leader, or one in which the member is connected, starts the time again."""
     absences = Absences()

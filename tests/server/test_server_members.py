@@ -355,8 +355,8 @@ def test_a_disk_that_is_rolled_back_is_refused_told_and_replaced(cell: Cell) -> 
     assert process is not None
     assert process.wait(PATIENCE_S) == 3
     assert (
-        f"and it must not vote until it is re-admitted. Add it back with `synod member replace {old}`"
-        in cell.whole_output(old - 1)
+        f"and it must not vote until it is re-admitted. Add it back with `synod member replace {old}`, "
+        "unless the cell uses --join" in cell.whole_output(old - 1)
     )
     cell.processes.running[old - 1] = None
     cell.processes.start(other - 1)

@@ -118,6 +118,11 @@ class Configuration:
         return tuple(member.id for member in self.members if member.role == "voter")
 
     @property
+    def restored_from(self) -> str | None:
+        """The digest of the backup from which the cell began; None if it began empty."""
+        return None if self.backup in ("", BY_CLOCK) else self.backup
+
+    @property
     def zxid_first(self) -> int:
         """The zxid of the empty state. If it is not 0, the first leader raises it by the wall clock: see `Tree.apply`.
 

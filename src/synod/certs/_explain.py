@@ -13,7 +13,9 @@ WRONG_NAME: Final = frozenset({62, 64})
 UNKNOWN_CA: Final = frozenset({2, 7, 18, 19, 20, 21})
 """No issuer, a bad signature, a certificate signed by itself, at either end of the chain."""
 
-_MEND_CA: Final = "Copy the cell's ca.pem to both machines, or give both the same SYNOD_SECRET if the cell uses --join"
+_MEND_CA: Final = (
+    "If the cell uses --join, give both sides the same SYNOD_SECRET. Otherwise, copy the cell's ca.pem to both"
+)
 
 _REFUSED: Final = {
     "ALERT_UNKNOWN_CA": "{peer} rejects our certificate, because its ca.pem did not sign it. " + _MEND_CA,

@@ -115,7 +115,7 @@ class Directory:
             incarnation=identity.incarnation,
             number=identity.disk,
             generation=seat["generation"],
-            cell=CellKey(identity.cell_id, first, seat["origin"]),
+            cell=CellKey(identity.cell_id, first, seat["origin"], identity.configuration.restored_from),
             has_data=seat["has_data"] or is_rolled_back,
             is_outdated=seat["purpose"] != self._purpose,
             is_refused=seat["is_refused"] or is_rolled_back,

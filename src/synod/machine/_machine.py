@@ -88,6 +88,7 @@ class Machine:
         self._unresolved: list[Entry] = []
         self._replica: ChildProcess | None = None
         self._is_loaded = False  # whether `_directory.disk` is what the stopped replica has left
+        self._was_blank = False  # whether the disk has been without data since the replica last voted
         self._retry_s = RETRY_S
         self._began = self._waits_since = self._say_at = self._start_at = time.monotonic()
         self._failure: SynodError | None = None
@@ -157,6 +158,7 @@ class Machine:
             return step
         self._check_replica()
         view, leader = self._look()
+        self._check_restore(view)
         step = choose_step(view)
         if step.action == "wait":
             self._stop_replica()
@@ -166,6 +168,8 @@ class Machine:
             self._format_first(step)
         else:
             step = self._change_members(step, view, leader)
+        if step.action == "serve" and step.is_ready:
+            self._announce_new_cell()
         self._say(step)
         if step.is_ready:
             self._retry_s = RETRY_S
@@ -224,12 +228,48 @@ class Machine:
         )
         return view, found.leader
 
+    def _check_restore(self, view: View) -> None:
+        """Refuse to start with `--restore` in a cell that began empty: it would serve other data than was asked for.
+
+        Raises:
+            ConfigError: the directory or the listed machines have such a cell.
+        """
+        if self._backup is None or self._settled.is_set():
+            return
+        disk, members = view.disk, view.members
+        if disk is not None and (disk.has_data or disk.cell.origin) and not disk.cell.restored_from:
+            found = f"{self.data_dir} holds"
+        elif members is not None and not members.cell.restored_from:
+            found = "the listed machines run"
+        else:
+            return
+        raise ConfigError(
+            f"cannot restore {self._backup}, because {found} a cell that did not begin from a backup. Nothing was "
+            "changed. To restore it, stop all machines, move their data directories away, and use a new secret. To "
+            "keep the present cell, remove --restore."
+        )
+
+    def _announce_new_cell(self) -> None:
+        """Say how the cell began, if the replica now votes for the first time, and as a first member."""
+        disk, was_blank, self._was_blank = self._directory.disk, self._was_blank, False
+        if not was_blank or disk is None or disk.generation > 0:
+            return
+        if disk.cell.restored_from:
+            logger.info("the cell was restored from %s", self._backup or "a backup")
+        else:
+            logger.warning(
+                "the machines have created a new, empty cell, and this one keeps its data in %s. If you expected "
+                "existing data, stop all machines, and check their --data-dir or SYNOD_DATA_DIR, working directory "
+                "and mounts.",
+                self.data_dir,
+            )
+
     def _say(self, step: Step) -> None:
-        """Log a result immediately, and a reason to wait when it persists."""
+        """Log a result or a mismatch immediately, and any other reason to wait when it persists."""
         now = time.monotonic()
         if step.text != self.waits_for:
             self.waits_for, self._waits_since = step.text, now
-            self._say_at = now if step.is_ready or step.action == "format" else now + PATIENCE_S
+            self._say_at = now if step.is_ready or step.is_mismatch or step.action == "format" else now + PATIENCE_S
         if now >= self._say_at:
             self._say_at = float("inf") if step.is_final else now + REPEAT_S
             logger.log(logging.INFO if step.is_final or step.action == "format" else logging.WARNING, "%s", step.text)
@@ -290,7 +330,8 @@ class Machine:
             self._directory.load()
             self._is_loaded = True
             disk = self._directory.disk
-            if self._backup and disk is not None and disk.has_data and disk.is_outdated:
+            self._was_blank |= disk is None or not disk.has_data
+            if self._backup and disk is not None and disk.has_data and disk.is_outdated and disk.cell.restored_from:
                 logger.warning(
                     "--restore has no effect, because %s holds data. To restore the backup, stop all machines and "
                     "move their data directories away.",
@@ -313,6 +354,7 @@ class Machine:
         if self._replica is None or disk is None or not disk.has_data:
             return
         began = led_at = time.monotonic()
+        is_said = False
         while not self._hurried.is_set():
             is_stoppable = self._surveyor.is_stoppable(local_http(disk.entry))
             now = time.monotonic()
@@ -322,6 +364,9 @@ class Machine:
             if now >= began + STOPPABLE_S:
                 logger.warning("stopping the replica although the cell has no quorum without it")
                 return
+            if not is_said:
+                logger.info("waiting up to %g s until the cell has a majority without this replica", STOPPABLE_S)
+                is_said = True
             self._hurried.wait(ROUND_S)
 
     def _back_off(self) -> float:

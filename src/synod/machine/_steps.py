@@ -8,7 +8,8 @@ A *seat* is a member of the cell that votes or will vote. A disk is *spent* if i
     is a learner           has a leader                                                  promote
     has none, or is spent  has a leader, and a disconnected seat at this address         replace that seat
     the same               has a leader, and fewer seats than the list                   add
-    the same               has a leader, and a seat that is unlisted and long absent     replace that seat
+    has lost its seat      has a leader, and no free seat                                wait, and say why
+    has none, or is spent  has a leader, and a seat that is unlisted and long absent     replace that seat
     has no data            shows no data anywhere, and the secret may create a cell      format a first member
     any other case                                                                       wait, and say why
 
@@ -32,11 +33,15 @@ AWAY_S: Final = 10.0
 
 
 class CellKey(NamedTuple):
-    """What tells cells apart: the id, the peer addresses of the first members, and the origin, which a blank disk lacks."""
+    """What tells cells apart: the id, the peer addresses of the first members, and the origin, which a blank disk lacks.
+
+    `restored_from` is the digest of the backup from which the cell began, if it did.
+    """
 
     id: str
     first: tuple[str, ...]
     origin: str | None
+    restored_from: str | None = None
 
     def admits(self, other: CellKey) -> bool:
         """Whether a disk with the other key belongs to this cell, or still could."""
@@ -80,7 +85,7 @@ class Report:
     def of(cls, status: Mapping[str, Any]) -> Self:
         """Read the document of `/status`."""
         return cls(
-            cell=CellKey(status["cell_id"], tuple(status["first_members"]), status["origin"]),
+            cell=CellKey(status["cell_id"], tuple(status["first_members"]), status["origin"], status["restored_from"]),
             has_data=status["has_data"],
             is_refused=status["refused"] is not None,
             votes=status["votes"] and status["readable"] and not status["abstaining"],
@@ -170,6 +175,11 @@ class Step(NamedTuple):
     is_ready: bool = False
     is_final: bool = False
 
+    @property
+    def is_mismatch(self) -> bool:
+        """Whether the machines differ in their secret, list or backup. Waiting does not cure that."""
+        return "Give all machines the same" in self.text
+
 
 def choose_step(view: View) -> Step:
     """Return the next step of a machine."""
@@ -230,6 +240,8 @@ def _serve(view: View, disk: Disk) -> Step:
         return Step("serve", text, is_ready=True, is_final=True)
     seat = None if members is None else members.member(disk.id)
     if seat is None or seat.away_s is not None:
+        if members is None and (step := Step("serve", _why_no_leader(view))).is_mismatch:
+            return step
         if view.own is None and not view.strangers:
             return Step("serve", "waiting for this machine's replica to start")
         if members is None:
@@ -248,6 +260,14 @@ def _take_seat(view: View, me: Entry, members: Members) -> Step:
     if seat is None and len(seats) < len(listed):
         id_ = max(member.id for member in members.all) + 1
         return Step("add", f"joining the cell as replica {id_}", id_)
+    if seat is None and _had_seat(view, members):
+        return Step(
+            "wait",
+            f"the seat of this machine has gone to another one, and the cell's voters are "
+            f"{_names(entry_at(member.address) for member in members.voters)}. This machine runs no replica. Correct "
+            f"its list, or stop it. To let it replace another machine, stop it and empty {view.directory}.",
+            is_ready=True,
+        )
     if seat is None:
         unlisted = [member for member in seats if member.address not in listed]
         seat = max(unlisted, key=lambda member: -1 if member.away_s is None else member.away_s)
@@ -268,6 +288,14 @@ def _take_seat(view: View, me: Entry, members: Members) -> Step:
             f"seats. Nothing was changed. Start {learners}, or remove what is gone with `synod member remove`.",
         )
     return Step("replace", f"taking the seat of replica {seat.id} with an empty disk", seat.id)
+
+
+def _had_seat(view: View, members: Members) -> bool:
+    """Whether the directory shows that this machine has been a member of the cell. If so, its list may be out of date."""
+    disk = view.disk
+    if disk is None or disk.entry != view.me or not members.cell.admits(disk.cell):
+        return False
+    return disk.has_data or disk.generation > 0
 
 
 def _begin(view: View, me: Entry) -> Step:
@@ -324,6 +352,14 @@ def _why_no_leader(view: View) -> str:
                 f"{entry} waits for {','.join(str(entry_at(at)) for at in report.cell.first)}, and this machine for "
                 f"{','.join(map(str, view.listed))}. No cell has begun. Give all machines the same list."
             )
+        if view.disk is not None and (own := view.disk.cell.restored_from) != report.cell.restored_from:
+            if own and report.cell.restored_from:
+                difference = f"{entry} has another file for --restore than this machine"
+            else:
+                difference = (
+                    f"{entry if own else 'this machine'} lacks --restore, which {'this machine' if own else entry} has"
+                )
+            return f"{difference}. No cell has begun. Give all machines the same backup file."
     if silent:
         return f"waiting for the other machines: {silent}. {_open_ports(view)}"
     if any(report.cell.origin is not None for report in view.reports.values()):
@@ -331,7 +367,7 @@ def _why_no_leader(view: View) -> str:
             "the creation of the cell does not finish. If a disk was emptied during it, no client has been served yet: "
             f"stop all machines, and empty their data directories. {_open_ports(view)}"
         )
-    return f"all machines run, but their replicas have not met. {_open_ports(view)} With --restore, give all the same file."
+    return f"all machines run, but their replicas have not met. {_open_ports(view)}"
 
 
 def _holders(view: View) -> list[Entry]:

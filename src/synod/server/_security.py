@@ -131,8 +131,8 @@ class Security:
             connection.certified = self.replicas(names)
             if peer not in connection.certified:
                 raise RemoteProtocolError(
-                    f"expected replica {peer} at {address}, but it presented {self._whose(names)}. Install each "
-                    "machine's own file"
+                    f"expected replica {peer} at {address}, but it presented {self._whose(names)}. If the cell "
+                    "uses --join, give all machines the same list. Otherwise, install each machine's own file"
                 )
             connection.connection_made(tls)  # type: ignore[arg-type]  # it acts as a transport
 

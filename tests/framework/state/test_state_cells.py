@@ -4,6 +4,7 @@ import asyncio
 import signal
 import subprocess
 import sys
+from types import SimpleNamespace
 
 import httpx2
 import pytest
@@ -16,9 +17,11 @@ from _cells import SETTINGS, RealCell, clean_environment, paused
 from _forks import started
 from _peers import JVM, ZooKeeper
 from client.client_systems import shared, unique_root, wait_until
+from synod.base import Unimplemented
 from synod.framework.service.owned_keys import _instance
 from synod.framework.shards import Ownership
 from synod.framework.state import Layout, Quotas
+from synod.framework.state._cell_store import CellStore
 
 SERVICE = shop()
 """Defined once, as an application's module does."""
@@ -174,3 +177,12 @@ async def test_the_private_cell_of_synod_run_is_reported_as_temporary_and_outliv
         finally:
             running.send_signal(signal.SIGTERM)
     assert "the state is lost when `synod run` exits" in (tmp_path / "output.log").read_text()
+
+
+async def test_a_cell_below_its_feature_level_is_not_taken_for_zookeeper(caplog):
+    async def create(*_, **__):
+        raise Unimplemented("no time to live")
+
+    layout = SimpleNamespace(root="/state/shop", name="shop")
+    await CellStore._check_expiry(SimpleNamespace(cell=SimpleNamespace(create=create), layout=layout, ttl_ms=None))
+    assert "A synod cell has them once all its members have connected" in caplog.text

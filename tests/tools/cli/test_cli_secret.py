@@ -96,7 +96,7 @@ def test_the_secret_is_an_operators_login_that_leaves_no_file(
 def test_another_secret_is_refused_with_the_cure(login: dict[str, str]) -> None:
     done = synod("status", environment={**login, "SYNOD_SECRET": Secret.new(0).reveal()})
     assert done.returncode != 0
-    assert "the same SYNOD_SECRET" in done.stdout + done.stderr
+    assert "the same SYNOD_SECRET. Otherwise, copy" in done.stdout + done.stderr
 
 
 @pytest.mark.parametrize(("command", "file"), [("user add shop", "shop.toml"), ("certs user app", "app/client.toml")])

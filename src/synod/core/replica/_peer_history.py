@@ -179,7 +179,7 @@ class PeerHistory:
             # Not final: the log may name this disk in a slot that this replica has yet to learn.
             return (
                 f"replica {hello.id} has another disk than it had. If its disk was wiped or replaced, add it back "
-                f"with `synod member replace {hello.id}`"
+                f"with `synod member replace {hello.id}`, unless the cell uses --join"
             )
         if hello.promised < shown.ballot or hello.last_slot < shown.slot:
             raise RolledBackDisk(

@@ -96,9 +96,9 @@ class Peers:
             )
         if hello.configuration != first.digest():
             raise RemoteProtocolError(
-                f"replica {hello.id} was formatted with another configuration: its [[peers]] have different ids or "
-                "addresses, or it was not restored from the same backup as this replica "
-                f"({first.backup or 'none here'})"
+                f"replica {hello.id} was formatted with another configuration: its --join or [[peers]] lists other "
+                "members, or it was not restored from the same backup as this replica "
+                f"({first.restored_from or 'none here'})"
             )
         return hello
 

@@ -561,7 +561,7 @@ class Replica:
         """Stop because the log has requests that an earlier disk of this replica has sent."""
         self.stopped = (
             f"the log contains requests that replica {self.id} made with another disk, so this disk was wiped or "
-            f"replaced. Add the replica back with `synod member replace {self.id}`"
+            f"replaced. Add the replica back with `synod member replace {self.id}`, unless the cell uses --join"
         )
         self._out.disk_rolled_back = True
 
@@ -671,7 +671,8 @@ class Replica:
         self._now = now
         if is_outdated(reason, *self.disk.shows(peer)):
             return False
-        text = f"replica {peer} rejected this replica: {reason}. Add it back with `synod member replace {self.id}`"
+        cure = f"Add it back with `synod member replace {self.id}`, unless the cell uses --join"
+        text = f"replica {peer} rejected this replica: {reason}. {cure}"
         if self.has_data and self.stopped is None:
             self.stopped = text
             self._out.disk_rolled_back = True

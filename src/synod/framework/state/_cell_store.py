@@ -135,7 +135,10 @@ class CellStore:
             with contextlib.suppress(NodeExists):
                 await self.cell.create(f"{self.layout.root}/can-expire", b"", ttl_ms=round(GRACE_S * 1000))
         except Unimplemented:
-            cure = "Start ZooKeeper with extendedTypesEnabled=true, or finish the upgrade of a synod cell."
+            cure = (
+                "A synod cell has them once all its members have connected and are upgraded: check `synod status`, and "
+                "then restart the service. Apache ZooKeeper needs extendedTypesEnabled=true."
+            )
             if self.ttl_ms is not None:
                 raise UserError(
                     f"state_ttl_s needs znodes with a time to live, which the server lacks. {cure}"
