@@ -305,6 +305,8 @@ def test_values_come_back_as_they_went_in() -> None:
             "promised": BALLOT_ZERO,
             "client": "127.0.0.1:1",
             "http": "",
+            "knows_origins": True,
+            "is_veteran": False,
         }
     )
     change = Change(configuration, configuration.digest(), bytes(16))

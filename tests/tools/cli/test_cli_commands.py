@@ -64,6 +64,7 @@ STAT = [
 COMMANDS = [
     "migrate",
     "routes",
+    "secret",
     "state",
     "format",
     "serve",

@@ -37,7 +37,7 @@ class Subcommand(NamedTuple):
 
 SECTIONS: Final = {
     "Get started": {
-        "up": Subcommand("_up:up", "Run a local cell for development."),
+        "up": Subcommand("_up:up", "Run a local cell for development, or one machine of a cell."),
         "demo": Subcommand("_demo:demo", "Kill processes under load, and audit the result."),
     },
     "Run commands once across hosts": {
