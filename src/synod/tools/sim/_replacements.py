@@ -130,7 +130,7 @@ class LostCreation:
             self._format_all()
             return
         machine.wipe()
-        machine.hurt = True
+        machine.hurt = len(machines) > 2  # later faults may hit a hurt disk again, and a cell of two needs both
         machine.start()
         if machine is machines[0] or len(machines) == 2:  # the creator's disk, or every quorum, may be lost
             self.is_pending = True
