@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import os
 import re
 import subprocess
 import sys
@@ -61,14 +60,14 @@ def test_a_forgotten_secret_is_refused_if_anything_suggests_machines(variables, 
 
 
 @pytest.mark.parametrize(
-    ("join", "is_terminal", "warns"), [(None, False, True), (None, True, False), (False, False, False)]
+    ("name", "join", "is_warned"), [("web1", None, True), ("web1", False, False), ("node1", None, False)]
 )
-def test_private_replicas_are_logged_outside_a_terminal(join, is_terminal, warns, monkeypatch, caplog):
-    """In a container, nothing else shows that the names were meant as machines."""
+def test_private_replicas_are_logged_unless_they_are_asked_for_or_have_the_tutorials_names(
+    name, join, is_warned, caplog
+):
     warn_of_private_nodes.cache_clear()
-    monkeypatch.setattr(os, "isatty", lambda _: is_terminal)
-    DistributedSystem(["node1"], join=join).close()
-    assert ("If they are machines, set SYNOD_SECRET" in caplog.text) == warns
+    with DistributedSystem([name], join=join):
+        assert ("run inside this process" in caplog.text) is is_warned
 
 
 async def until(condition):

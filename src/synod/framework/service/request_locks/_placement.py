@@ -9,7 +9,7 @@ The first row that applies counts:
 
 So a secret never leads to a private cell by default, even if it was set for something else. The dangerous case is a
 forgotten secret, which would give each machine its own data and locks. Without `join=False`, the last row is therefore an
-error if anything suggests machines, and is logged unless a person watches the terminal. Names are never looked up in DNS:
+error if anything suggests machines, and is logged unless the names are `node1`, `node2`, ... Names are never looked up in DNS:
 a program that runs in one process must not depend on the network.
 """
 
@@ -33,7 +33,7 @@ Placement = Literal["cell", "machines", "process"]
 
 _ADDRESS: Final = re.compile(r"/|:\d+$")
 _DOMAIN: Final = re.compile(r"[\w-]+(\.[\w-]+)*\.[a-z]{2,}\.?", re.IGNORECASE)
-_STDERR: Final = 2
+_PLACEHOLDER: Final = re.compile(r"node\d+")
 
 
 def place(names: Sequence[str], cell: object, *, join: bool | None, data_dir: str | None) -> Placement:
@@ -65,8 +65,8 @@ def place(names: Sequence[str], cell: object, *, join: bool | None, data_dir: st
 
 @cache  # once for each process
 def warn_of_private_nodes(names: tuple[str, ...]) -> None:
-    """Log that these nodes run inside this process, unless it runs in a terminal, as a tutorial or an experiment does."""
-    if not os.isatty(_STDERR):
+    """Log that these nodes run inside this process, unless they have the names of the tutorial."""
+    if not all(map(_PLACEHOLDER.fullmatch, names)):
         _log.warning(
             "the nodes %s run inside this process, so no other process shares their data and locks. If they are "
             "machines, set SYNOD_SECRET. Otherwise, pass join=False to silence this warning.",
