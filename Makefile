@@ -72,8 +72,9 @@ dist: .venv-compiled/.wheel
 	  >.venv-compiled/audit 2>&1 || { cat .venv-compiled/audit; exit 1; }
 	@ls dist
 
+# The tests run in a random order. TEST_ORDER=N repeats one.
 test: .before-tests
-	$(in_memory) $(bin)/pytest --quiet $(parallel) -m 'not thorough'
+	$(in_memory) $(bin)/pytest --quiet $(parallel) $(if $(TEST_ORDER),--randomly-seed=$(TEST_ORDER)) -m 'not thorough'
 
 check: .before-tests
 	$(in_memory) $(bin)/pytest --quiet $(parallel) -m 'not slow and not thorough'

@@ -160,8 +160,13 @@ def _default_log_level() -> None:
 
 @pytest.hookimpl(wrapper=True)
 def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> Iterator[None]:
-    """Fail a module that leaves a cell in the environment. It would break some later test, depending on their order."""
+    """Fail a module that leaves a cell in the environment. It would break some later test, depending on their order.
+
+    The client of `process_cell()` would too. Examples never close it, since a real program must not.
+    """
     result = yield
     if nextitem is None or nextitem.path != item.path:
+        if (client := sys.modules.get("synod.client")) is not None:
+            client.close_process_cell()
         assert os.environ.pop("SYNOD_CELL", None) is None
     return result
