@@ -60,7 +60,7 @@ async def until(condition: Callable[[], Awaitable[object] | object], what: str, 
     """Wait for a condition, or raise `TimeoutError` with its name."""
     try:
         async with asyncio.timeout(PATIENCE_S):
-            while not (await found if isinstance(found := condition(), Awaitable) else found):  # noqa: ASYNC110
+            while not (await found if isinstance(found := condition(), Awaitable) else found):  # noqa: ASYNC110 -- other processes announce nothing
                 await asyncio.sleep(every_s)
     except TimeoutError:
         raise TimeoutError(f"never came: {what}") from None

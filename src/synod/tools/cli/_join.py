@@ -115,7 +115,7 @@ class Joined:
             self.machine.stop()
 
     def wait_for_signal(self) -> None:
-        """Return after SIGTERM or SIGINT."""
+        """Return after SIGTERM or SIGINT. It polls, because a signal handler cannot safely set a `threading.Event`."""
         while not self._signals:
             time.sleep(_POLL_S)
 

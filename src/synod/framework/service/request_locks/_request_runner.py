@@ -38,7 +38,7 @@ class RequestRunner:
 
     async def run(
         self,
-        request: Any,  # noqa: ANN401
+        request: Any,  # noqa: ANN401 - any object with type and key
         key: Key | None,
         lock: KeyLock | None,
         deadline: RequestDeadline,
