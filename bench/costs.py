@@ -18,8 +18,8 @@ from ._rows import VALUE_BYTES
 from ._zookeeper import ZooKeeperClient
 from .peers import COMPILED_PYTHON, SynodCell
 
-LOADS: Final = ((1, 1), (8, 1), (64, 1), (16, 32))
-"""Connections, and requests in flight on each."""
+LOADS: Final = ((1, 1), (8, 1), (64, 1))
+"""Connections, and requests in flight on each. The plan assumes that each client waits for its response."""
 WARM_S: Final = 1.0
 MEASURE_S: Final = 2.0
 

@@ -16,12 +16,12 @@ from synod.core.paxos import PaxosOptions, slots_for
 
 from ._requirements import ContendedLock, Requirements
 
-SLOT_US: Final = 230.0
-WRITE_US: Final = 13.0
-READ_US: Final = 12.0
+SLOT_US: Final = 300.0
+WRITE_US: Final = 19.0
+READ_US: Final = 17.0
 """CPU time of the leader for a slot, for a write, and for a read by one of its own clients."""
 
-BYTE_US: Final = 0.005
+BYTE_US: Final = 0.006
 MEASURED_VALUE_BYTES: Final = 100
 """CPU time of the leader for each byte of a written value beyond the size with which `WRITE_US` was measured. It is two
 fifths of what the benchmark's write of 10 KB costs three replicas more than a small one, at the speed of the constants above."""
