@@ -4,7 +4,7 @@ Run it once when a version is released, and commit the two files that it writes 
 source, and names-VERSION.json with the public names, commands and options. They are final: never write them again from later
 code. The tests run the copies next to the working tree, and open the data that the copies write.
 
-The same commit gives the same bytes. The simulator, the demo and the torment are left out, as a replica does not need them.
+The same commit gives the same bytes. The copies of 0.1.0 and 0.2.0 lack the simulator, the demo and the torment.
 """
 
 from __future__ import annotations
