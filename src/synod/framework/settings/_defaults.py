@@ -6,8 +6,9 @@ import typing
 from collections.abc import Iterator, Mapping
 from typing import Any
 
+from synod.framework.conversion import ClassField, alternatives, class_fields
+
 from ._errors import Invalid
-from ._fields import ClassField, alternatives, class_fields
 from ._paths import Parts
 
 

@@ -17,12 +17,12 @@ from importlib import import_module
 from typing import Any, Final, Generic, TypeVar
 
 from synod.base import UserError, read_json
+from synod.framework.conversion import class_fields
 
 from . import _paths as paths
 from ._defaults import GeneratedDefaults, restore
 from ._description import describe
 from ._errors import Invalid
-from ._fields import class_fields
 from ._input import InputReader, parse_json
 from ._shape import shape_of
 

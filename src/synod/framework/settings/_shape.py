@@ -14,7 +14,7 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import Any, Final
 
-from ._fields import alternatives, class_fields
+from synod.framework.conversion import alternatives, class_fields
 
 _SCALARS: Final = (
     (type(None), "null"),

@@ -1,0 +1,135 @@
+"""Converts the arguments and the result of a keyed function to and from JSON, by the function's annotations.
+
+    a value that `json.dumps`    is sent                    and arrives
+    ---------------------------  -------------------------  ----------------------------------------------------------
+    accepts                      as it is, unchecked        as JSON, with the annotated dict keys, tuples and enums
+    rejects                      with its name in `.typed`  as the annotated type, which the sender has checked
+
+The first row is all that 0.3.0 sends, so calls with inexact annotations work as they did there. An owner with 0.3.0
+rejects `.typed` as an unknown argument, instead of running the function with a string in place of a `Decimal`.
+"""
+
+# ruff: noqa: ANN401 -- an argument can have any type
+
+from __future__ import annotations
+
+import contextlib
+import inspect
+import json
+import typing
+from collections.abc import Callable, Mapping
+from types import GenericAlias, SimpleNamespace
+from typing import Any, Final
+
+from synod.base import OutcomeUnknown, UserError
+from synod.framework.conversion import Mismatch, checked_dump, load
+
+_TYPED: Final = ".typed"
+
+_RULE: Final = "must be JSON-serializable, or be annotated with types that are available at module level"
+
+
+class CallCodec:
+    """Encodes and decodes the calls of one function."""
+
+    def __init__(self, function: Callable[..., object]) -> None:
+        self._name = function.__name__
+        self._signature = inspect.signature(function)
+        self._globals = getattr(inspect.unwrap(function), "__globals__", {})
+        self._types: dict[str, object] = {}
+
+    def encode_arguments(self, arguments: Mapping[str, object]) -> bytes:
+        """Return a JSON object of arguments by name.
+
+        Raises:
+            UserError: an argument would not arrive as it is.
+        """
+        try:
+            return _encode(arguments, self._type_of)
+        except Mismatch as error:
+            raise UserError(f"the arguments of {self._name} {_RULE}: {error}. The function was not called.") from None
+
+    def decode_arguments(self, members: dict[str, Any]) -> dict[str, Any]:
+        """Return the arguments in the parsed result of `encode_arguments`.
+
+        Raises:
+            TypeError: they do not fit this release of the function.
+        """
+        if unknown := members.keys() - self._signature.parameters.keys() - {_TYPED}:
+            raise TypeError(f"{self._name}{self._signature} has no argument {', '.join(sorted(unknown))}")
+        try:
+            return {name: _decode(members, name, self._type_of(name)) for name in members if name != _TYPED}
+        except Mismatch as error:
+            raise TypeError(f"an argument does not fit {self._name}: {error}. The function was not called.") from None
+
+    def encode_result(self, result: object) -> bytes:
+        """Return a JSON object with the member `result`.
+
+        Raises:
+            TypeError: the result would not arrive as it is.
+        """
+        try:
+            return _encode({"result": result}, lambda _: self._type_of("return"))
+        except Mismatch as error:
+            raise TypeError(f"the result of {self._name} {_RULE}: {error}") from None
+
+    def decode_result(self, members: dict[str, Any]) -> Any:
+        """Return the result in the parsed result of `encode_result`.
+
+        Raises:
+            OutcomeUnknown: it does not fit this release of the function. Other errors would deny that the call ran.
+        """
+        try:
+            return _decode(members, "result", self._type_of("return"))
+        except Mismatch as error:
+            raise OutcomeUnknown(
+                f"{self._name} has run, but its result does not fit the caller's annotation: {error}. Give new fields "
+                "a default, so that two releases can run side by side."
+            ) from None
+
+    def _type_of(self, name: str) -> object:
+        """Resolve one annotation at its first use: a class may be defined after the function, or only for type checkers."""
+        if name not in self._types:
+            parameter = self._signature.parameters.get(name)
+            written = self._signature.return_annotation if parameter is None else parameter.annotation
+            kind: object = Any
+            if written is not inspect.Signature.empty:
+                with contextlib.suppress(Exception):  # an annotation can be any expression
+                    kind = typing.get_type_hints(SimpleNamespace(__annotations__={name: written}), self._globals)[name]
+            if parameter is not None and parameter.kind is parameter.VAR_POSITIONAL:
+                kind = GenericAlias(tuple, (kind, ...))
+            elif parameter is not None and parameter.kind is parameter.VAR_KEYWORD:
+                kind = GenericAlias(dict, (str, kind))
+            self._types[name] = kind
+        return self._types[name]
+
+
+def _encode(values: Mapping[str, object], type_of: Callable[[str], object]) -> bytes:
+    members = dict(values)
+    if (text := _json_of(members)) is None:
+        typed = {
+            name: checked_dump(value, type_of(name), (name,))
+            for name, value in values.items()
+            if _json_of(value) is None
+        }
+        text = json.dumps({**members, **typed, _TYPED: list(typed)})
+    return text.encode()
+
+
+def _decode(members: dict[str, Any], name: str, kind: object) -> Any:
+    form = members[name]
+    if name in members.get(_TYPED, ()):
+        return load(form, kind, (name,))
+    if kind is not Any and kind is not type(form):
+        with contextlib.suppress(Mismatch):
+            value = load(form, kind)
+            if _json_of(value) == json.dumps(form):
+                return value
+    return form
+
+
+def _json_of(value: object) -> str | None:
+    try:
+        return json.dumps(value)
+    except (TypeError, ValueError):
+        return None

@@ -1,0 +1,180 @@
+"""A key's state as a pydantic model or a dataclass.
+
+The dict remains the state. A model is a view of it, which writes to the dict only if the handler has changed the model.
+"""
+
+from __future__ import annotations
+
+import contextlib
+import json
+from typing import Any, TypeVar
+
+from synod.base import UserError
+from synod.framework.conversion import Mismatch, Record, checked_dump, dump, is_model, load
+
+from ._encoding import encode_and_copy
+from ._unknown_fields import stored_names, with_unknown_fields
+
+T = TypeVar("T")
+
+
+class StateMismatch(UserError):
+    """A key's state and a model do not fit each other."""
+
+
+def check_model(model: object) -> None:
+    """Raise `UserError` unless this class can describe a state."""
+    if not is_model(model):
+        got = model.__name__ if isinstance(model, type) else f"an instance of {type(model).__name__}"
+        raise UserError(f"the class of a state must be a dataclass or a model of pydantic 2, got {got}")
+
+
+def as_model(key: str, data: dict[str, Any], model: type[T]) -> T:
+    """Return a copy of a state as a model.
+
+    Raises:
+        UserError: the state does not fit.
+    """
+    check_model(model)
+    try:
+        value: T = load(data, model)
+    except Mismatch as error:
+        advice = (
+            "The state was not changed. Make the model accept it, or correct it through the dict of synod.state()."
+            if data
+            else "The key has no state yet. Give each field a default, or create the state with synod.set_state()."
+        )
+        raise StateMismatch(f"the state of {key} does not fit {model.__name__}: {error}. {advice}") from None
+    return value
+
+
+class ModelView:
+    """One request's model of a key's state.
+
+    Args:
+        key: the key.
+        data: the request's dict, which the handler and other views may change too.
+        value: the model, as loaded from the dict.
+    """
+
+    def __init__(self, key: str, data: dict[str, Any], value: object) -> None:
+        self.value: Any = value
+        self._key = key
+        self._data = data
+        self._seen = self._copy(data)  # the dict, as far as the model reflects it
+        self._form = self._dump()  # the model, as far as the dict reflects it
+
+    @property
+    def is_deleted(self) -> bool:
+        """Whether the handler has cleared the dict, which outranks the model's changes."""
+        return bool(self._seen) and not self._data
+
+    @property
+    def is_changed(self) -> bool:
+        """Whether the model has changes that the dict lacks."""
+        try:
+            return not self.is_deleted and json.dumps(dump(self.value)) != json.dumps(self._form)
+        except Mismatch:
+            return True
+
+    def refresh(self) -> None:
+        """Show the changes of the dict in the model, and keep the objects in its other fields."""
+        if self._data == self._seen:
+            return
+        self.flush()
+        fresh = as_model(self._key, self._data, type(self.value))
+        fields = (
+            self._form.spellings.values()
+            if isinstance(self._form, Record)
+            else [("root", *self._data, *self._seen, "root")]
+        )
+        for names in fields:
+            if any(self._data.get(name, ...) != self._seen.get(name, ...) for name in names):
+                object.__setattr__(self.value, names[-1], getattr(fresh, names[-1]))
+        if getattr(fresh, "model_extra", None) is not None:
+            self.value.model_extra.clear()
+            self.value.model_extra.update(fresh.model_extra)
+        self._seen, self._form = self._copy(self._data), self._dump()
+
+    def flush(self) -> None:
+        """Write the model's changes to the dict.
+
+        Raises:
+            UserError: the model is invalid, or the dict has another change to the same field.
+        """
+        if self.is_changed:
+            self._write(self._form)
+
+    def replace(self, value: object) -> None:
+        """Make another object the model, and write all of its fields to the dict."""
+        self.value = value
+        self._write({})
+
+    def _write(self, unchanged: dict[str, Any]) -> None:
+        form, seen, model = self._dump(), self._seen, type(self.value)
+        try:
+            known = checked_dump(self.value, model)
+            wanted = self._copy(with_unknown_fields(known, before=self._form, stored=seen))
+            self._drop_migrated(wanted, known)
+            merged = self._merge(wanted, form, unchanged)
+            if merged != wanted:
+                load(self._copy(merged), model)
+        except Mismatch as error:
+            raise self._invalid(error) from None
+        self._data.clear()
+        self._data.update(merged)
+        self._seen, self._form = self._copy(wanted), form
+
+    def _merge(self, wanted: dict[str, Any], form: dict[str, Any], unchanged: dict[str, Any]) -> dict[str, Any]:
+        """Return the dict with the fields that the model has changed. `...` stands for a missing field."""
+        merged = dict(self._data)
+        keys = {name: key for key in form for name in stored_names(form, key, self._seen)}
+        for name in self._seen | wanted:
+            seen, ours, theirs = (part.get(name, ...) for part in (self._seen, wanted, self._data))
+            before = unchanged.get(keys.get(name, name), ...)
+            if repr(ours) == repr(seen):
+                continue
+            if theirs not in (seen, ours):
+                if name in keys and form[keys[name]] == before:  # only a default, or another spelling of the value
+                    continue
+                if theirs != before:
+                    raise Mismatch((name,), "this request also changed the field through the dict or another model")
+            merged[name] = ours
+        return {name: item for name, item in merged.items() if item is not ...}
+
+    def _drop_migrated(self, wanted: dict[str, Any], known: dict[str, Any]) -> None:
+        """Remove the old fields that a validator converts to new ones, if they would undo the change at the next load."""
+        if wanted == known:
+            return
+
+        def loaded(state: dict[str, Any]) -> list[object]:
+            form = dump(load(state, type(self.value)))
+            return [form.get(key) for key in known]
+
+        expected = loaded(known)
+        with contextlib.suppress(Mismatch):
+            if loaded(wanted) == expected:
+                return
+        for name in wanted.keys() - known.keys():
+            if loaded(known | {name: wanted[name]}) != expected:
+                del wanted[name]
+        for key, actual, intended in zip(known, loaded(wanted), expected, strict=True):
+            if actual != intended:
+                raise Mismatch((key,), "a validator would overwrite it from a stored field that the model lacks")
+
+    def _copy(self, data: dict[str, Any]) -> dict[str, Any]:
+        return encode_and_copy(self._key, data)[1]
+
+    def _dump(self) -> dict[str, Any]:
+        try:
+            form = dump(self.value)
+        except Mismatch as error:
+            raise self._invalid(error) from None
+        if not isinstance(form, dict):
+            raise self._invalid(Mismatch((), "a state must be a JSON object"))
+        return form
+
+    def _invalid(self, error: Mismatch) -> UserError:
+        return StateMismatch(
+            f"the state of {self._key} cannot be saved as {type(self.value).__name__}: {error}. Nothing was saved."
+        )

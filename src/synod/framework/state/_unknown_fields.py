@@ -1,0 +1,90 @@
+"""Keeps the stored fields that a model does not declare, so that an older release does not erase those of a newer one.
+
+    an object that is saved                                      gets the unknown fields of
+    -----------------------------------------------------------  ------------------------------------
+    was loaded, wherever it is now                               itself
+    is new, in a field or under a dict key                       the object of its class that it replaces
+    is new, in a list or a set                                   an equal object that it replaces
+
+An index does not identify an item: after `pop(0)`, every item would get the fields of its neighbor.
+"""
+
+# ruff: noqa: ANN401 -- any JSON
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+
+from synod.framework.conversion import Record
+
+
+def with_unknown_fields(now: Any, *, before: Any, stored: Any) -> Any:
+    """Return the plain JSON to store for a model.
+
+    Args:
+        now: the model's JSON form.
+        before: its form when it was loaded.
+        stored: what it was loaded from.
+    """
+    origins = {id(record.source): (record, raw) for record, raw in _origins(before, stored)}
+    used = {id(record.source) for record, _ in _origins(now, now)}
+
+    def is_replaced(old: object) -> bool:
+        return isinstance(old, Record) and id(old.source) not in used
+
+    def merge(new: Any, old: Any) -> Any:
+        if isinstance(new, list):
+            gone = [item for item in old if is_replaced(item)] if isinstance(old, list) else []
+            return [merge(item, gone.pop(gone.index(item)) if item in gone else None) for item in new]
+        if not isinstance(new, dict):
+            return str.__str__(new) if isinstance(new, str) else new
+        if not isinstance(new, Record):
+            return {str(key): merge(item, old.get(key) if isinstance(old, dict) else None) for key, item in new.items()}
+        origin = origins.get(id(new.source))
+        if origin is None and is_replaced(old) and type(old.source) is type(new.source):
+            origin = origins.get(id(old.source))
+        old, raw = origin or ({}, {})
+        merged = {name: item for name, item in raw.items() if name in new or name not in old}
+        for key, item in new.items():
+            merged.update(dict.fromkeys(stored_names(new, key, raw), merge(item, old.get(key))))
+        return merged
+
+    return merge(now, before)
+
+
+def stored_names(form: dict[str, Any], key: str, stored: dict[str, Any]) -> list[str]:
+    """Return where a field is stored. A field with an alias stays under the names that other code already reads."""
+    names = form.spellings.get(key, ()) if isinstance(form, Record) else ()
+    return [name for name in names if name in stored] or [key]
+
+
+def _origins(form: Any, stored: Any) -> Iterator[tuple[Record, dict[str, Any]]]:
+    """Yield each object of a loaded model with the dict that it was loaded from."""
+    if isinstance(form, dict) and isinstance(stored, dict):
+        if isinstance(form, Record):
+            yield form, stored
+        for key, item in form.items():
+            if isinstance(item, dict | list):
+                yield from _origins(item, stored.get(stored_names(form, key, stored)[0]))
+    elif isinstance(form, list) and isinstance(stored, list):
+        for item, raw in _match(form, stored):
+            yield from _origins(item, raw)
+
+
+def _match(items: list[Any], stored: list[Any]) -> Iterator[tuple[Any, Any]]:
+    """Pair loaded items with stored ones. A set or a validator may have reordered them, or left some out."""
+    if not all(isinstance(item, Record) for item in items) or not all(isinstance(raw, dict) for raw in stored):
+        yield from zip(items, stored, strict=False)
+        return
+    # Only the fields whose values were loaded verbatim can identify an item.
+    names = [
+        name
+        for name in (items[0] if items else ())
+        if {repr(item.get(name)) for item in items} <= {repr(raw.get(name)) for raw in stored}
+    ]
+    groups: dict[str, list[Any]] = {}
+    for raw in reversed(stored):
+        groups.setdefault(repr([raw.get(name) for name in names]), []).append(raw)
+    matches = [(groups.get(repr([item.get(name) for name in names])) or [None]).pop() for item in items]
+    yield from zip(items, stored if None in matches else matches, strict=False)
