@@ -156,7 +156,7 @@ def test_the_attributes_of_the_application_stay_usable(wrap):
         _ = app.missing
 
 
-@pytest.mark.parametrize("app", [accounts, lambda environ, start_response: [], "shop:app"])
+@pytest.mark.parametrize("app", [accounts, lambda config, debug=False: None, "shop:app"])
 def test_only_an_asgi_application_can_be_wrapped(app):
     with pytest.raises(synod.UserError, match="is not an ASGI application"):
         synod.Service("shop", app, key="/items/{sku}")

@@ -82,6 +82,17 @@ def test_a_factory_is_called(attribute, factory):
     assert service.is_around(sys.modules["loadable"].api)
 
 
+@pytest.mark.parametrize("attribute", ["wsgi", "create_wsgi"])
+def test_a_wsgi_application_is_served_only_through_a_service(attribute):
+    """The server speaks ASGI, so it must never get the WSGI application itself."""
+    app, service = load(f"loadable:{attribute}", attribute, ("/{id}",))
+    assert app is service
+    assert service.is_around(sys.modules["loadable"].wsgi)
+    other = synod.Service(f"beside-{attribute}")
+    with pytest.raises(synod.UserError, match="WSGI application outside"):
+        load(f"loadable:{attribute}", other.name)
+
+
 def test_a_class_is_a_factory():
     """Its instance is served."""
     _, service = load("loadable:Subclass", "from-class", ("/{id}",))
@@ -104,8 +115,6 @@ def test_the_service_of_the_served_application_is_chosen():
 @pytest.mark.parametrize(
     ("attribute", "advice"),
     [
-        ("wsgi", "WsgiToAsgi"),
-        ("create_wsgi", r"create_wsgi\(\) is not an ASGI application.*WsgiToAsgi"),
         ("forgetful", "must return the application"),
         ("demanding", "a factory takes no arguments"),
         ("asynchronous", "lifespan"),

@@ -5,6 +5,7 @@
     a `Service`                                  that service
     an ASGI application with a service inside    the application
     an ASGI application without a service        a new service around the application
+    a WSGI application, such as Flask            a new service around the application
     a function that takes no arguments           the function's result, by the rows above
     anything else                                nothing: the error says what APP is, and what to change
 
@@ -22,6 +23,7 @@ from uvicorn.importer import ImportFromStringError, import_from_string
 
 from synod.base import UserError
 from synod.framework.service import Service
+from synod.framework.service.asgi import is_wsgi
 
 
 def load(
@@ -42,7 +44,7 @@ def load(
         The application for the server, and its service.
 
     Raises:
-        UserError: the target is not an ASGI application, or the arguments do not match its service.
+        UserError: the target is not an application, or the arguments do not match its service.
     """
     app = _import_application(target, factory=factory)
     if isinstance(app, Service):
@@ -66,6 +68,11 @@ def load(
     if not services:
         service = Service(name, app, key=keys)
         return service, service
+    if is_wsgi(app):  # it cannot contain a service
+        raise UserError(
+            f"{target} is a WSGI application outside the synod.Service {name!r}. Nothing was started. Pass the "
+            "application to that service, and specify the variable that holds the service."
+        )
     if keys:
         raise UserError(f"{target} contains the synod.Service {name!r}. Nothing was started. Omit --key.")
     if len(services) > 1:  # a module may call its factory as well, and the command's own call came later
@@ -96,7 +103,7 @@ def _contains(app: object, service: Service) -> bool:
 
 
 def _import_application(target: str, *, factory: bool) -> Any:  # noqa: ANN401 -- any ASGI application
-    """Import `module:attribute`, call it if it is a factory, and check that the result is an ASGI application."""
+    """Import `module:attribute`, call it if it is a factory, and check that the result is an application."""
     sys.path.insert(0, "")
     try:
         found = import_from_string(target.removesuffix("()"))
@@ -110,6 +117,8 @@ def _import_application(target: str, *, factory: bool) -> Any:  # noqa: ANN401 -
                 "function that needs no arguments. Do asynchronous setup in the application's lifespan."
             )
         found, what = found(), f"the result of {target.removesuffix('()')}()"
+    if is_wsgi(found):
+        return found
     if not _accepts(found, 3) or _is_factory(found):
         raise UserError(f"{what} is not an ASGI application. Nothing was started. {_advice(found)}.")
     return found
@@ -148,9 +157,7 @@ def _advice(found: object) -> str:
         return "It is None. A factory must return the application"
     if not callable(found):
         return f"Its type is {type(found).__name__}. Specify the application, or a function that returns it"
-    if _accepts(found, 2) and not _is_async(found):
-        return (
-            "It looks like a WSGI application. For Django, specify the `application` in asgi.py; wrap Flask and "
-            "others in asgiref.wsgi.WsgiToAsgi"
-        )
-    return "An application takes (scope, receive, send), and a factory takes no arguments and returns an application"
+    return (
+        "An application takes (scope, receive, send) or (environ, start_response), and a factory takes no arguments "
+        "and returns an application"
+    )

@@ -12,7 +12,17 @@ from __future__ import annotations
 
 from ._body_limit import checked_limit
 from ._fencing_token import PAUSE_S, TOKEN_HEADER, run_with_token
-from ._layers import OWN_KEYS, check_application, is_django, layer_with, layers, no_application, root_of
+from ._layers import (
+    OWN_KEYS,
+    SERVES_WSGI,
+    check_application,
+    is_django,
+    is_wsgi,
+    layer_with,
+    layers,
+    no_application,
+    root_of,
+)
 from ._lazy_timeout import DONE, awaited, finish_within, lazy_timeout
 from ._load import LOAD_HEADER, LoadMeter, LoadReports, format_report, parse_report
 from ._problems import APPLIED_HEADER, UNAPPLIED, Problem, without_applied_header
@@ -28,6 +38,7 @@ __all__ = [
     "OWN_KEYS",
     "PAUSE_S",
     "SAFE_METHODS",
+    "SERVES_WSGI",
     "STALLED",
     "TOKEN_HEADER",
     "TOO_LARGE",
@@ -48,6 +59,7 @@ __all__ = [
     "finish_within",
     "format_report",
     "is_django",
+    "is_wsgi",
     "layer_with",
     "layers",
     "lazy_timeout",

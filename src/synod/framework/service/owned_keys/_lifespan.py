@@ -81,7 +81,7 @@ class Lifespan:
             elif self._is_heard or _has_broken_middleware(app):
                 await self._send({"type": "lifespan.startup.failed", "message": traceback.format_exc()})
                 raise
-            elif "lifespan" not in str(error) and not isinstance(error, AssertionError):  # so say Django and others
+            elif not _rejects_lifespan(error):
                 _log.warning(
                     "the application raised an exception in its lifespan, so the instance starts without a lifespan",
                     exc_info=error,
@@ -128,6 +128,11 @@ class Lifespan:
             await self._send({"type": "lifespan.startup.failed", "message": str(failure)})
             raise
         await self._send(complete)
+
+
+def _rejects_lifespan(error: Exception) -> bool:
+    """Return whether an error says that the application has no lifespan, as those of Django and WsgiToAsgi do."""
+    return isinstance(error, AssertionError) or "lifespan" in str(error) or "non-HTTP scope" in str(error)
 
 
 def _has_taken_for_request(error: Exception) -> bool:
