@@ -33,6 +33,8 @@ def test_the_requests_get_the_responses_that_are_shown(shop):
         assert client.post("/items/sku-17/unlock?code=1").status_code == 403
         assert client.get("/items/sku-17").json() == {"stock": 7, "failures": 1}
         assert client.get("/stock").json() == {"/items/sku-17": 7}
+        client.put("/items/sku-17/price?price=1.10")
+        assert client.get("/items/sku-17").json() == {"stock": 7, "failures": 1, "price": "1.10"}
         asyncio.run(shop.discontinue("sku-17"))
         assert client.get("/stock").json() == {}
 

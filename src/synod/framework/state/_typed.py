@@ -84,9 +84,7 @@ class ModelView:
         self.flush()
         fresh = as_model(self._key, self._data, type(self.value))
         fields = (
-            self._form.spellings.values()
-            if isinstance(self._form, Record)
-            else [("root", *self._data, *self._seen, "root")]
+            self._form.spellings.values() if isinstance(self._form, Record) else [(*self._data, *self._seen, "root")]
         )
         for names in fields:
             if any(self._data.get(name, ...) != self._seen.get(name, ...) for name in names):
@@ -107,8 +105,12 @@ class ModelView:
 
     def replace(self, value: object) -> None:
         """Make another object the model, and write all of its fields to the dict."""
-        self.value = value
-        self._write({})
+        previous, self.value = self.value, value
+        try:
+            self._write({})
+        except UserError:
+            self.value = previous
+            raise
 
     def _write(self, unchanged: dict[str, Any]) -> None:
         form, seen, model = self._dump(), self._seen, type(self.value)

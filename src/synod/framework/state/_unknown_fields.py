@@ -47,7 +47,10 @@ def with_unknown_fields(now: Any, *, before: Any, stored: Any) -> Any:
         old, raw = origin or ({}, {})
         merged = {name: item for name, item in raw.items() if name in new or name not in old}
         for key, item in new.items():
-            merged.update(dict.fromkeys(stored_names(new, key, raw), merge(item, old.get(key))))
+            names = stored_names(new, key, raw)
+            # An unchanged value keeps its stored form, such as 5 for `Decimal(5)`, for code that reads the dict.
+            if isinstance(item, dict | list) or names[0] not in raw or repr(item) != repr(old.get(key)):
+                merged.update(dict.fromkeys(names, merge(item, old.get(key))))
         return merged
 
     return merge(now, before)
