@@ -9,6 +9,7 @@
     login             adds 1, calls `save()`, changes the state again, and responds with 401
     steps             adds 1, calls `save()`, and adds 1 again
     stream            adds 1 before the first part of its response, and 1 before the last
+    transfer          takes 1 from its key, and adds 1 to another key through a keyed function
     read              returns the state, at any instance
 
 Besides the faults of the seed's plan, instances are killed, paused, partitioned, restarted and mistaken for dead, and an
@@ -69,6 +70,9 @@ TRAPS = (
 STALE_REPLICA = "stale replica"
 """A trap that needs `SEQUENTIAL_CELL`. See `StatefulShop.site_splitter`."""
 
+TRANSFER = "transfer"
+"""A world of transfers, with random faults and with owners that die between the two keys. See `StatefulShop.payer`."""
+
 CALM_CELL = Plan.calm(replicas=1)
 SEQUENTIAL_CELL = replace(Plan.calm(), sequential=True)
 
@@ -89,6 +93,7 @@ class StatefulShop:
         self._traps: dict[int, str] = {}  # by the number of the request that springs it
         self._sprung: set[int] = set()
         self._services: dict[int, synod.Service] = {}
+        self._credits: dict[int, synod.service.KeyedFunction] = {}
         self._doors: dict[int, Peer] = {}
         self._owners: dict[str, int] = {}  # the instance that has run each item's latest write
         self._suspected_until: dict[str, float] = {}
@@ -98,6 +103,9 @@ class StatefulShop:
         self._has_sites = trap == STALE_REPLICA  # each instance has one replica, and a long session
         if self._has_sites:
             world.process(self.site_splitter)
+        elif trap == TRANSFER:
+            world.process(self.payer)
+            world.process(self.faults)
         else:
             world.process(self.trapper, TRAPS if trap is None else (trap,))
         if trap is None:
@@ -147,6 +155,18 @@ class StatefulShop:
         if request.kind != "stream":
             await send(start)
         await send({"type": "http.response.body", "body": execution.states[-1].encode()})
+
+    async def transfer(self, instance: int, scope, send) -> None:
+        state = synod.state()
+        if scope["method"] == "POST":
+            state["stock"] = state.get("stock", 0) - 1
+            await self._credits[instance]("payee")
+            if self.world.now < FAULTS_S and self.world.rng.random() < 0.3:
+                self.seen["killed between two keys"] += 1
+                asyncio.get_running_loop().call_later(0.01, self._instances[instance].kill)
+            await asyncio.sleep(0.1)
+        await send({"type": "http.response.start", "status": 200, "headers": []})
+        await send({"type": "http.response.body", "body": b"%d" % state.get("stock", 0)})
 
     async def work(self, request: Request, instance: int, *, is_saved: bool) -> None:
         """Take some time, now and then enough for the shard to move."""
@@ -200,7 +220,10 @@ class StatefulShop:
 
     async def instance(self, number: int) -> None:
         async def app(scope, _receive, send) -> None:
-            await self.handle(number, scope, send)
+            await (self.transfer if scope["path"].endswith(TRANSFER) else self.handle)(number, scope, send)
+
+        async def credit(item: str) -> None:
+            synod.state()["stock"] = synod.state().get("stock", 0) + 1
 
         while True:
             service = self._services[number] = synod.Service(
@@ -215,6 +238,7 @@ class StatefulShop:
                 session_timeout_ms=30_000 if self._has_sites else SESSION_MS,
                 drain_s=3.0,
             )
+            self._credits[number] = service.writes(key="/items/{item}")(credit)
             async with service:
                 door = InternalPort(service)  # stands for the web server
                 await door.open()
@@ -307,6 +331,32 @@ class StatefulShop:
             await asyncio.sleep(0.5)
             await self.insist(client, item, "read")
 
+    async def payer(self) -> None:
+        """Retry each transfer until it succeeds. Both keys must then have changed once for each transfer."""
+        client = PeerClient()
+
+        async def stock_after(method: str, item: str) -> int:
+            path, headers = f"/items/{item}/{TRANSFER}".encode(), [(b"idempotency-key", b"%d" % self.seen[TRANSFER])]
+            while True:
+                door = self.world.rng.choice([*self._doors.values()])
+                with contextlib.suppress(Broken, NotSent, TimeoutError):
+                    async with (
+                        asyncio.timeout(12.0),
+                        await client.request(
+                            door, method, path, headers=headers, body=b"", connect_s=1.0, answer_s=None
+                        ) as response,
+                    ):
+                        if response.status == 200:
+                            return int(await response.read())
+                await asyncio.sleep(0.3)
+
+        await self.opened()
+        while self.world.now < FAULTS_S:
+            self.seen[TRANSFER] += 1
+            paid, received = -await stock_after("POST", "payer"), await stock_after("GET", "payee")
+            if not paid == received == self.seen[TRANSFER]:
+                self.world.violated(f"{self.seen[TRANSFER]} transfers took {paid}, and added {received}")
+
     async def site_splitter(self) -> None:
         """Partition an owner together with its replica, which keeps serving reads. Change its key, and then ask it."""
         client, network = PeerClient(), self.world._world.network
@@ -382,7 +432,7 @@ class StatefulShop:
             self.world.violated(f"{request} got {response.status} {body!r}")
         elif UNAPPLIED in response.headers:
             attempt.told = "not applied"
-        elif json.loads(body)["applied"] == "yes":
+        elif json.loads(body)["applied"] == "yes" or b"has saved changes" in body:
             attempt.told = "applied"
             if request.kind not in ("login", "steps", "stream"):
                 self.world.violated(f"{request} was applied, but its response was not stored")

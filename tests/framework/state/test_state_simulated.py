@@ -7,7 +7,7 @@ from collections import Counter
 
 import pytest
 
-from framework.state.simulated_world import CALM_CELL, SEQUENTIAL_CELL, STALE_REPLICA, TRAPS, world_of
+from framework.state.simulated_world import CALM_CELL, SEQUENTIAL_CELL, STALE_REPLICA, TRANSFER, TRAPS, world_of
 from framework.state.state_history import Attempt, Execution, Request, violation_in
 
 
@@ -18,6 +18,15 @@ def test_a_fault_between_load_and_save_loses_and_repeats_nothing(trap):
     outcome, seen = world_of(0, fenced=True, plan=CALM_CELL, trap=trap)
     assert outcome.violation is None
     assert seen["outlived its shard" if trap == "shard move" else trap] >= 3
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("seed", [0, 1, *(pytest.param(seed, marks=pytest.mark.thorough) for seed in range(2, 12))])
+def test_a_retried_transfer_changes_both_keys_once(seed):
+    """The client retries, and with `fenced=True` the forwarding instance does too."""
+    outcome, seen = world_of(seed, fenced=seed % 2 == 1, plan=CALM_CELL, trap=TRANSFER)
+    assert outcome.violation is None
+    assert seen["killed between two keys"]
 
 
 @pytest.mark.slow

@@ -1,22 +1,28 @@
 """The response that is stored with a write's state, so that a retry with the same `Idempotency-Key` gets it again.
 
 The format is one line of JSON, `[fingerprint, status, headers]`, followed by the body. A record with only the
-fingerprint says that the request was applied, and that its response is not available.
+fingerprint says that the response is not available, and has `[request, is_complete]` in place of the body. A record with a
+response has `request` as its last header. Version 0.3.0 does not store these two values, and tolerates them in these places.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
-from typing import Final
+from typing import Final, NamedTuple
 
 from synod.framework.service.asgi import Message, Problem, Scope, Send
 
 BODY_BYTES_MAX: Final = 4096
 """Maximum size of a stored body. Responses stay in the memory of every replica."""
 
-RECORD_BYTES_MAX: Final = 4 * BODY_BYTES_MAX
-"""Maximum size with the headers."""
+RESULT_BYTES_MAX: Final = 64 * 1024
+"""The same for the result of a keyed function, without which a retry cannot finish. It is the size of a whole state."""
+
+_HEAD_BYTES_MAX: Final = 3 * BODY_BYTES_MAX
+"""Additional space for the headers."""
+
+_REQUEST: Final = "synod-request"
 
 REPLAYED: Final = (b"idempotent-replayed", b"true")
 
@@ -31,41 +37,94 @@ def fingerprint_of(request_hash: str, scope: Scope) -> str:
     return hashlib.blake2b(b"".join([request_hash.encode(), *credentials]), digest_size=12).hexdigest()
 
 
-def without_response(fingerprint: str) -> bytes:
-    """Return the record of a request whose response is a stream, is too large, or is not known yet."""
-    return b'["%s"]' % fingerprint.encode()
+class Fingerprint(NamedTuple):
+    """What a record says about its request.
 
-
-def record_of(fingerprint: str, start: Message, body: bytes) -> bytes:
-    """Return the record of a complete response."""
-    headers = [(name.decode("latin-1"), value.decode("latin-1")) for name, value in start.get("headers", ())]
-    record = _to_json([fingerprint, start["status"], headers]).encode() + b"\n" + body
-    return record if len(body) <= BODY_BYTES_MAX and len(record) <= RECORD_BYTES_MAX else without_response(fingerprint)
-
-
-async def replay(record: bytes, fingerprint: str, send: Send) -> None:
-    """Send a stored response.
-
-    Raises:
-        Problem: the record belongs to a different request, or has no response.
+    Attributes:
+        whole: the result of `fingerprint_of`.
+        request: a hash of the request without its credentials, or `CallId.fingerprint`.
     """
-    head, _, body = record.partition(b"\n")
-    stored, *response = json.loads(head)
-    if stored != fingerprint:
+
+    whole: str
+    request: str
+
+
+def without_response(fingerprint: Fingerprint, *, is_complete: bool) -> bytes:
+    """Return the record of a request whose response is a stream, is too large, or is not known yet."""
+    return f'["{fingerprint.whole}"]\n{_to_json([fingerprint.request, is_complete])}'.encode()
+
+
+def record_of(fingerprint: Fingerprint, start: Message, body: bytes, body_bytes_max: int) -> bytes:
+    """Return the record of a complete response."""
+    headers = [(name.decode("latin-1"), value.decode("latin-1")) for name, value in start["headers"]]
+    head = _to_json([fingerprint.whole, start["status"], [*headers, (_REQUEST, fingerprint.request)]])
+    record = head.encode() + b"\n" + body
+    if len(body) <= body_bytes_max and len(record) <= body_bytes_max + _HEAD_BYTES_MAX:
+        return record
+    return without_response(fingerprint, is_complete=start["status"] < 400)
+
+
+class Record(NamedTuple):
+    """A decoded record. `request` is None if 0.3.0 has stored it, and `status` is 0 if it has no response."""
+
+    whole: str
+    request: str | None
+    is_complete: bool
+    status: int
+    headers: list[list[str]]
+    body: bytes
+
+    @classmethod
+    def of(cls, record: bytes) -> Record:
+        """Decode a record."""
+        head, _, body = record.partition(b"\n")
+        whole, *response = json.loads(head)
+        if not response:
+            request, is_complete = json.loads(body) if body else (None, False)
+            return cls(whole, request, is_complete, 0, [], b"")
+        status, headers = response
+        request = headers.pop()[1] if headers and headers[-1][0] == _REQUEST else None
+        return cls(whole, request, True, status, headers, body)
+
+    def check(self, fingerprint: Fingerprint) -> None:
+        """Raise `Problem` unless this is the record of the same request, with the same credentials."""
+        if self.whole == fingerprint.whole:
+            return
+        if self.request in (None, fingerprint.request):  # a refreshed token looks the same as another user
+            raise Problem(
+                422,
+                f"this Idempotency-Key was already used with other credentials{'' if self.request else ' or content'}, "
+                "so the stored response is withheld. If this is a retry, an earlier attempt has been processed. Read "
+                "the resource instead of sending the request again.",
+                applied=True,
+            )
         raise Problem(
             422,
-            "this Idempotency-Key was already used with a different path, query, body or credentials. This request "
-            "was not applied. Use a new Idempotency-Key for each new request.",
+            "this Idempotency-Key was already used with a different path, query or body. This request was not applied. "
+            "Use a new Idempotency-Key for each new request.",
         )
-    if not response:
-        raise Problem(
-            409,
-            "this request has already been applied. Its response was not stored, because it was a stream, was larger "
-            "than 4 KiB, or was interrupted. Read the resource instead of retrying.",
-            applied=True,
-            more={"applied": "yes"},
-        )
-    status, names_and_values = response
-    headers = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in names_and_values]
-    await send({"type": "http.response.start", "status": status, "headers": [*headers, REPLAYED]})
-    await send({"type": "http.response.body", "body": body})
+
+    async def replay(self, send: Send) -> None:
+        """Send the stored response.
+
+        Raises:
+            Problem: there is none.
+        """
+        if not self.is_complete:
+            raise Problem(
+                409,
+                "an earlier attempt of this request has saved changes, but may not have finished. Read the resource "
+                "instead of retrying.",
+                applied=True,
+            )
+        if not self.status:
+            raise Problem(
+                409,
+                "this request has already been applied. Its response was not stored, because it was a stream or was "
+                "too large. Read the resource instead of retrying.",
+                applied=True,
+                more={"applied": "yes"},
+            )
+        headers = [(name.encode("latin-1"), value.encode("latin-1")) for name, value in self.headers]
+        await send({"type": "http.response.start", "status": self.status, "headers": [*headers, REPLAYED]})
+        await send({"type": "http.response.body", "body": self.body})

@@ -1,0 +1,149 @@
+"""Gives each call of a keyed function an idempotency key that is the same in every attempt of the calling request.
+
+    Idempotency-Key    synod-call-HASH.POSITION   the request, the function and its key; the position among such calls
+    Call-Fingerprint   ARGUMENTS.SENDER           two hashes, with which the owner checks a stored result
+
+Arguments and credentials are not part of the idempotency key, because a timestamp or a refreshed token would then apply the
+call again. Start with `CallIds.take`. `_stored_call` is the owner's side.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import threading
+from contextvars import ContextVar
+from typing import Final, NamedTuple
+
+from synod.framework.service.asgi import GENERATED_KEY_PREFIX, App, Message, Receive, Scope, Send
+from synod.framework.shards import Run, run_if_any
+
+from ._stored_response import fingerprint_of
+
+CHANGED: Final = (b"call-changed", b"true")
+"""Marks the response to a call that has changed something, in this attempt or in an earlier one."""
+
+CURRENT_CALLS: Final[ContextVar[CallIds | None]] = ContextVar("synod_calls", default=None)
+
+_FINGERPRINT: Final = b"call-fingerprint"
+_mutex: Final = threading.Lock()  # a request's threads may call too
+
+
+class CallId(NamedTuple):
+    """Identifies one call.
+
+    Attributes:
+        series: stands for all calls that one request makes to one function and key.
+        position: in the series, from 0.
+        arguments: a hash of the arguments, and of the number of earlier calls in the series that had them too.
+        sender: a hash of the credentials of the HTTP request that has caused the call.
+    """
+
+    series: str
+    position: int
+    arguments: str
+    sender: str
+
+    @classmethod
+    def of(cls, scope: Scope) -> CallId | None:
+        """Return the id in the headers of a call, if there is one."""
+        headers = dict(scope["headers"])
+        series, _, position = headers.get(b"idempotency-key", b"").decode("latin-1").rpartition(".")
+        arguments, _, sender = headers.get(_FINGERPRINT, b"").decode("latin-1").partition(".")
+        return cls(series, int(position), arguments, sender) if sender and position.isdecimal() else None
+
+    @property
+    def fingerprint(self) -> str:
+        """Both hashes, as they are sent and stored."""
+        return f"{self.arguments}.{self.sender}"
+
+    def key_at(self, position: int) -> str:
+        """Return the idempotency key of a call of the same series."""
+        return f"{self.series}.{position}"
+
+    def headers(self) -> list[tuple[bytes, bytes]]:
+        """Return the headers that carry this id."""
+        return [(b"idempotency-key", self.key_at(self.position).encode()), (_FINGERPRINT, self.fingerprint.encode())]
+
+
+class CallIds:
+    """Numbers the calls of one attempt of a request that has an idempotency key.
+
+    Attributes:
+        own: the id of the request, if it is itself a call.
+        run: the request's hold on its key, if it has a key.
+        has_changed: whether a call has reported a change.
+        is_over: whether the request has ended. A task that outlives the request makes ordinary calls.
+    """
+
+    def __init__(self, idempotency_key: str, scope: Scope, run: Run | None, own: CallId | None = None) -> None:
+        self.own = own
+        self.run = run
+        self.has_changed = False
+        self.is_over = False
+        self._idempotency_key = idempotency_key
+        self._scope = {**scope}  # routers and middleware change it
+        self._body_hash = ""
+        self._counts: dict[object, int] = {}
+        self._failed: dict[object, list[CallId]] = {}
+
+    def take(self, function: object, path: str, body: bytes) -> CallId:
+        """Return the id of the next call, whose path names the function and its key."""
+        arguments = _hash(body)
+        with _mutex:
+            if failed := self._failed.get((function, path, arguments)):
+                return failed.pop(0)
+            position, repeats = self._count(function, path), self._count(function, path, arguments)
+        scope, run = self._scope, self.run
+        sender = self.own.sender if self.own else fingerprint_of(self._body_hash, scope)
+        if run is None:  # no stored response keeps other users out, so equal arguments must not be enough
+            request, arguments = _hash(scope["method"], scope["path"], scope["query_string"]), arguments + sender
+        else:
+            request = _hash(run.service, run.key, "" if self.own else run.fingerprint)
+        prefix = GENERATED_KEY_PREFIX if self._idempotency_key.startswith(GENERATED_KEY_PREFIX) else "synod-"
+        series = f"{prefix}call-{_hash(self._idempotency_key, request, path)}"
+        return CallId(series, position, _hash(arguments, repeats), sender)
+
+    def give_back(self, function: object, path: str, body: bytes, call: CallId) -> None:
+        """Keep the id of a failed call for the handler's own retry. In another attempt, the first try may succeed."""
+        with _mutex:
+            self._failed.setdefault((function, path, _hash(body)), []).append(call)
+
+    def _count(self, *what: object) -> int:
+        self._counts[what] = self._counts.get(what, -1) + 1
+        return self._counts[what]
+
+    async def serve(self, app: App, scope: Scope, receive: Receive, send: Send) -> None:
+        """Run the application, whose calls then get their ids from this object."""
+        before = CURRENT_CALLS.set(self)
+        try:
+            await app(scope, receive if self.run else self._hashing(receive), send)
+        finally:
+            self.is_over = True
+            CURRENT_CALLS.reset(before)
+
+    def _hashing(self, receive: Receive) -> Receive:
+        """Hash the body of a request without a key as the application reads it, since that body is not buffered."""
+        if dict(self._scope["headers"]).get(b"content-type", b"").lower().startswith(b"multipart/"):
+            return receive  # each attempt has another boundary
+        digest = hashlib.sha256()
+        self._body_hash = digest.hexdigest()
+
+        async def receive_and_hash() -> Message:
+            message = await receive()
+            digest.update(message.get("body", b""))
+            if not message.get("more_body"):
+                self._body_hash = digest.hexdigest()
+            return message
+
+        return receive_and_hash
+
+
+def current_calls() -> CallIds | None:
+    """Return the ids for the calls of the current request, if that request has an idempotency key."""
+    calls = CURRENT_CALLS.get()
+    return None if calls is None or calls.is_over or calls.run is not run_if_any() else calls
+
+
+def _hash(*parts: str | bytes | int | None) -> str:
+    """Instances of all versions must compute the same hash."""
+    return hashlib.blake2b(ascii(parts).encode(), digest_size=16).hexdigest()

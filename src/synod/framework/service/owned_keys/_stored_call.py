@@ -1,0 +1,78 @@
+"""Finds the result that an earlier attempt of a request has stored for a call of a keyed function.
+
+    stored at the call's position   its arguments at another position   the call
+    ------------------------------  ----------------------------------  --------------------------------------------
+    the same arguments                                                  gets that result
+    other arguments                 yes                                 gets the result from the other position
+    other arguments                 no                                  gets that result, if it has the same sender
+    nothing                         yes                                 fails: another call has taken its result
+    nothing                         no                                  runs
+
+Arguments differ if they hold a timestamp or a random id. Positions differ if concurrent tasks call one function for one key.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from typing import Final
+
+from synod.framework.service.asgi import Problem
+from synod.framework.shards import Run
+from synod.framework.state import RequestId, Store
+
+from ._call_ids import CallId
+from ._stored_response import Fingerprint, Record
+
+_log = logging.getLogger("synod.state")
+
+REORDER_MAX: Final = 8
+"""How many positions a call may move between attempts and still be recognized. Each position costs a read."""
+
+
+async def earlier_result(
+    store: Store, run: Run, request: RequestId, call: CallId, fingerprint: Fingerprint, own: Record | None
+) -> Record | None:
+    """Return the record that answers a call, or None if the function must run. `own` is stored at the call's position.
+
+    Raises:
+        Problem: the call can neither run nor get a result.
+        SynodError: the store did not respond.
+    """
+    if own is not None and own.request is None:  # stored by 0.3.0
+        own.check(fingerprint)
+        return own
+    if own is not None and _hashes(own)[0] == call.arguments:
+        return own
+    positions = range(max(call.position - REORDER_MAX, 0), call.position + (0 if own is None else REORDER_MAX + 1))
+    others = [request._replace(idempotency_key=call.key_at(position)) for position in positions]
+    for entry in await asyncio.gather(*(store.load(run.key, run, other) for other in others)):
+        if entry.response is not None and _hashes(moved := Record.of(entry.response))[0] == call.arguments:
+            if own is None:
+                raise Problem(
+                    409,
+                    "an earlier attempt of the request made its calls to this key in another order, and did not finish "
+                    "them. This call was not repeated. Make the calls to one key in a fixed order.",
+                    applied=True,
+                )
+            return moved
+    if own is not None:
+        if _hashes(own)[1] != call.sender:
+            raise Problem(
+                422,
+                "a request with the same Idempotency-Key, but other credentials or another body, has already made this "
+                "call. The call was not repeated, and its result is withheld.",
+                applied=True,
+            )
+        _log.warning(
+            "%s: a retry called a function for %s with other arguments, and got the result of the first attempt. That "
+            "is correct for a timestamp or a random id. Otherwise, make the same calls in every attempt.",
+            run.service,
+            run.key,
+        )
+    return own
+
+
+def _hashes(record: Record) -> tuple[str, str]:
+    arguments, _, sender = (record.request or "").partition(".")
+    return arguments, sender

@@ -1,0 +1,242 @@
+"""A retry changes every key once, and is never told something untrue about its earlier attempts."""
+
+import asyncio
+import contextlib
+import runpy
+import sqlite3
+import uuid
+
+import pytest
+from fastapi import FastAPI, HTTPException, Response
+from fastapi.responses import StreamingResponse
+
+import synod
+from framework.state.state_world import once, problem, serving, shop
+from releases import unpacked
+from synod.framework.service.asgi import Problem
+from synod.framework.service.owned_keys import _stored_response as stored
+
+pytestmark = pytest.mark.usefixtures("synod_cell")
+
+ROUTES = ["/items/a", "/creates", "/unkeyed"]
+
+
+class Till:
+    """A service whose routes run `work`, and then respond with the status that the test has chosen."""
+
+    def __init__(self, name="shop"):
+        api = FastAPI()
+        self.service = shop(api, name, fenced=True)
+        self.work = lambda: self.add("w", 1)
+
+        for path, mark in zip(
+            ["/items/{sku}", *ROUTES[1:]], [synod.writes(wait_s=2), synod.creates(), synod.unkeyed()], strict=True
+        ):
+
+            @api.post(path)
+            @mark
+            async def route():
+                result = await self.work()
+                if self.status != 200:
+                    raise HTTPException(self.status)
+                return result
+
+        @self.service.writes(key="/items/{sku}")
+        async def add(sku, count, note=""):
+            total = synod.state().get("total", 0) + count
+            if total < 0:
+                return None
+            synod.state()["total"] = total
+            return note or total
+
+        @self.service.writes(key="/items/{sku}")
+        async def indirect(sku):
+            return await self.inner()
+
+        self.add, self.indirect = add, indirect
+
+    async def post(self, status=200, path=ROUTES[0], key="one", content=b"", **headers):
+        self.status = status
+        return await self.client.post(path, headers=once(key) | headers, content=content)
+
+    async def total(self, sku="w"):
+        return (await self.service.state_of(f"/items/{sku}")).get("total", 0)
+
+
+@contextlib.asynccontextmanager
+async def open_till(name="shop"):
+    till = Till(name)
+    async with serving(till.service, raise_app_exceptions=False) as till.client:
+        yield till
+
+
+async def test_a_retry_repeats_no_call_and_a_new_request_does(caplog):
+    """Equal calls of one request are separate calls, also from a thread, a function, and to another service."""
+    async with open_till() as till, open_till("other") as other:
+
+        async def work():
+            first = await till.add("w", 1), await asyncio.to_thread(asyncio.run, till.add("w", 1))
+            return [*first, await till.indirect("b"), await other.add("w", 3)]
+
+        till.work, till.inner, total = work, till.work, 0
+        for path in ROUTES:
+            for key in ("one", "synod-retry-1"):
+                total += 3
+                assert (await till.post(503, path, key)).status_code == 503
+                assert (await till.post(200, path, key)).json() == [total - 2, total - 1, total, total]
+        assert await till.total() == await other.total() == 18
+    assert "synod.fenced" not in caplog.text
+
+
+async def test_a_retry_with_other_arguments_gets_the_first_result_even_if_it_is_large():
+    async with open_till() as till:
+        notes = [uuid.uuid4().hex * 500 for _ in range(2)]
+        first = notes[-1]
+        till.work = lambda: till.add("w", 1, notes.pop())
+        await till.post(503)
+        assert (await till.post()).json() == first
+        assert problem(await till.post()) == (409, "yes")
+        till.work = lambda: till.add("w", 1, "x" * 70_000)
+        await till.post(503, key="too large")
+        assert (await till.post(key="too large")).status_code == 500
+        assert await till.total() == 2
+
+
+async def test_calls_in_another_order_get_their_own_results_or_fail():
+    async with open_till() as till:
+        till.work = lambda: asyncio.gather(*(till.add(sku, count, f"{sku}{count}") for sku, count in calls))
+        calls = [("w", 1), ("v", 5), ("w", 10)]
+        await till.post(503)
+        calls.reverse()
+        assert (await till.post()).json() == ["w10", "v5", "w1"]
+        assert (await till.total(), await till.total("v")) == (11, 5)
+        calls = [("u", 1)]
+        await till.post(503, key="half")
+        calls = [("u", 10), ("u", 1)]
+        assert (await till.post(key="half")).status_code == 500
+        assert await till.total("u") == 1
+
+
+async def test_a_call_that_the_handler_repeats_after_a_failure_is_one_call():
+    async with open_till() as till:
+        failures = [ValueError()]
+
+        async def inner():
+            await till.add("w", 1)
+            if failures:
+                raise failures.pop()
+
+        async def work():
+            with contextlib.suppress(synod.service.CallFailed):
+                return await till.indirect("b")
+            return await till.indirect("b")
+
+        till.work, till.inner = work, inner
+        await till.post(503)
+        assert (await till.post()).is_success
+        assert await till.total() == 1
+
+
+async def test_a_rejection_is_final_only_after_a_change():
+    """A retry after a refund must not take the stored debit for a payment."""
+    async with open_till() as till:
+        till.work = lambda: till.add("w", -1)
+        await till.post(402)
+        await till.add("w", 5)
+        assert (await till.post()).json() == 4
+        till.work = lambda: asyncio.gather(till.add("w", -1), till.add("w", 1))
+        await till.post(410, key="refunded")
+        assert (await till.post(key="refunded")).status_code == 410
+
+
+async def test_a_refreshed_token_repeats_nothing_and_another_user_gets_no_result():
+    async with open_till() as till:
+        await till.post(503, authorization="old")
+        assert (await till.post(authorization="new")).json() == 1
+        assert problem(await till.post(authorization="newer")) == (422, "perhaps")
+        assert problem(await till.post(authorization="new", content=b"other")) == (422, "no")
+        assert (await till.post(path="/unkeyed", authorization="ann")).json() == 2
+        assert (await till.post(path="/unkeyed", authorization="bob")).status_code == 500
+        assert await till.total() == 2
+
+
+async def test_each_fenced_block_of_a_function_is_applied_once():
+    with contextlib.closing(sqlite3.connect(":memory:")) as db:
+        db.execute("CREATE TABLE rows (number)")
+
+        async def inner():
+            for number in range(3):
+                with synod.fenced(db):
+                    db.execute("INSERT INTO rows VALUES (?)", [number])
+                if number == 1 and till.status != 200:
+                    raise ValueError
+
+        async with open_till() as till:
+            till.work, till.inner = lambda: till.indirect("b"), inner
+            await till.post(503)
+            assert (await till.post()).is_success
+        assert db.execute("SELECT * FROM rows").fetchall() == [(0,), (1,), (2,)]
+
+
+async def test_a_half_finished_stream_is_perhaps_applied():
+    async def parts():
+        yield b"first"
+        raise ValueError
+
+    async with open_till() as till:
+        till.work = lambda: asyncio.sleep(0, StreamingResponse(parts()))
+        await till.post()
+        assert problem(await till.post()) == (409, "perhaps")
+
+
+async def test_a_retry_that_finds_its_key_busy_does_not_deny_the_first_attempt():
+    async with open_till() as till:
+        await till.post()
+        barrier = asyncio.Barrier(2)
+
+        async def hold():
+            await barrier.wait()
+            await barrier.wait()
+
+        till.work = hold
+        holder = asyncio.create_task(till.post(key="holder"))
+        await barrier.wait()
+        responses = await asyncio.gather(till.post(), till.post(key="new"))
+        await asyncio.gather(barrier.wait(), holder)
+        assert [*map(problem, responses)] == [(423, "perhaps"), (423, "no")]
+
+
+async def test_headers_may_be_an_iterator_and_a_key_cannot_forge_log_lines(caplog):
+    async def with_cookie():
+        response = Response()
+        response.raw_headers = iter([(b"set-cookie", b"a=1")])
+        return response
+
+    async def too_large():
+        synod.state()["text"] = "x" * 70_000
+
+    async with open_till() as till:
+        till.work = with_cookie
+        for _ in range(2):
+            assert (await till.post(cookie="a=1")).headers["set-cookie"] == "a=1"
+        till.work = too_large
+        await till.post(path="/items/a%1B%0Aforged")
+    assert r"a\x1b\nforged" in caplog.text
+    assert "\nforged" not in caplog.text
+
+
+async def test_this_version_and_0_3_0_read_the_records_of_each_other():
+    old = runpy.run_path(str(unpacked("0.3.0") / "synod/framework/service/owned_keys/_stored_response.py"))
+    scope, start, sent = {"headers": [(b"cookie", b"a")]}, {"status": 201, "headers": []}, asyncio.Queue()
+    before, now = old["fingerprint_of"]("hash", scope), stored.Fingerprint(stored.fingerprint_of("hash", scope), "hash")
+    await old["replay"](stored.record_of(now, start, b"body", 100), before, sent.put)
+    record = stored.Record.of(old["record_of"](before, start, b"body"))
+    record.check(now)
+    await record.replay(sent.put)
+    assert [sent.get_nowait()[name] for name in 2 * ["status", "body"]] == 2 * [201, b"body"]
+    with pytest.raises(Problem, match="already been applied"):
+        await old["replay"](stored.without_response(now, is_complete=True), before, sent.put)
+    with pytest.raises(Problem, match="may not have finished"):
+        await stored.Record.of(old["without_response"](before)).replay(sent.put)
+    with pytest.raises(Problem, match="withheld"):
+        record.check(now._replace(whole="other"))
