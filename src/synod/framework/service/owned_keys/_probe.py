@@ -21,6 +21,8 @@ READY_PATH: Final = "/.synod/ready"
 def unreachable(owner: Instance, failure: Exception | None) -> str:
     """Return which instance a write could not be forwarded to, and what to check, for the detail of a 503 response."""
     cause = None if failure is None else failure.__cause__
+    if isinstance(failure, NotSent) and cause is None:
+        return str(failure)
     if not isinstance(cause, OSError):  # the instance has responded: its keys are moving
         return f"the last attempt went to {owner.address or owner.name}"
     return (
