@@ -242,7 +242,8 @@ async def test_a_chunked_upload_arrives_whole_or_is_refused(api, serve, path):
     client = await serve(api)
     response = await client.post(path, content=chunks(15), headers={"X-User": "proxy", "X_User": "client"})
     assert response.json() == [1_500_000, "proxy"]
-    assert (await client.post(path, content=chunks(21))).status_code == 413
+    refused = await client.post(path, content=chunks(21))
+    assert (refused.status_code, refused.json()["applied"]) == (413, "no")
 
 
 async def test_a_view_writes_through_fenced(api, serve, tmp_path):
@@ -298,6 +299,14 @@ def test_an_application_in_its_own_adapter_keeps_its_keys(api, local_hosts, uniq
         assert client.post("/items/07").json()["key"] == f"/items/{key}"
     assert ("one request at a time" in caplog.text) == (wrap is WsgiToAsgi)
     assert not [record for record in caplog.records if record.exc_info and record.levelno >= logging.WARNING]
+
+
+@pytest.mark.parametrize(("template", "named"), [("/items/<sku>", None), ("/{a}/<sku>", None), ((), "/items/<sku>")])
+def test_a_key_in_the_syntax_of_flask_is_refused(api, template, named):
+    """Taken literally, it would protect nothing, or give all items the same state."""
+    api.post("/items/<sku>")(synod.writes(named)(lambda sku: ""))
+    with pytest.raises(synod.UserError, match="not as <sku>"):
+        synod.Service("shop", api, key=template).route_keys()
 
 
 def test_a_thread_limit_that_cannot_apply_is_refused(api):
