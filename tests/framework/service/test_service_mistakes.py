@@ -196,6 +196,7 @@ def test_the_lines_of_an_instance_are_explained():
         "forwarder",
         "response_guard",
         "unfenced",
+        "wsgi",
     )
     files = [
         *(ROOT / "src/synod/framework/shards").glob("*.py"),
