@@ -1,0 +1,43 @@
+"""Statements behind a connection pooler, such as PgBouncer.
+
+A pooler may give each transaction another server connection, which other applications use too. So nothing may outlive a
+transaction: statements are prepared without a name, and settings are local. Each statement gets a transaction that
+applies the settings, and checks that the server is still the primary.
+
+A process that pauses before its COMMIT holds its row locks, so the server ends a transaction that stays idle.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+_WRONG_PREPARED_STATEMENT: Final = ("26000", "42P05")
+
+IS_WRITABLE: Final = "SELECT 1"
+"""The status of `begin_script` on a primary."""
+
+
+def is_pooler_error(error: Exception) -> bool:
+    """Return whether a connection has failed because it treated a pooler as a server."""
+    return "startup parameter" in str(error) or getattr(error, "sqlstate", None) in _WRONG_PREPARED_STATEMENT
+
+
+async def is_direct(connection: Any) -> bool:  # noqa: ANN401 -- asyncpg has no annotations
+    """Return whether a connection has its own server process. A pooler announces a process id that it has made up."""
+    status: str = await connection.execute(f"SELECT 1 WHERE pg_backend_pid() = {connection.get_server_pid():d}")
+    return status == "SELECT 1"
+
+
+def begin_script(settings: Mapping[str, str]) -> str:
+    """Return the script that starts a transaction with these settings, which include `statement_timeout`."""
+    local = {**settings, "idle_in_transaction_session_timeout": settings["statement_timeout"]}
+    calls = ", ".join(f"set_config({_literal(name)}, {_literal(value)}, true)" for name, value in local.items())
+    return (
+        f"BEGIN; SELECT {calls}; SELECT 1 WHERE "
+        "'on' NOT IN (current_setting('transaction_read_only'), current_setting('default_transaction_read_only'))"
+    )
+
+
+def _literal(text: str) -> str:
+    return "E'" + text.replace("\\", "\\\\").replace("'", "''") + "'"
