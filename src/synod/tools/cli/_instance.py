@@ -2,7 +2,7 @@
 
 An instance shuts down in steps, so that no request fails:
 
-    1. Its keys move to other instances, and every response tells the caller to close the connection.
+    1. Its jobs stop. Its keys move to other instances, and every response tells the caller to close the connection.
     2. After `linger` seconds, it stops accepting connections. Queued connections go to the other instances on the machine. If
        all instances are shutting down, this one accepts the queued connections first.
     3. It waits briefly for requests on newly accepted connections, and then closes the idle connections.
@@ -30,7 +30,7 @@ import uvicorn
 
 from synod._platform import after_fork_in_child
 from synod.framework.service import Service, supervisor, with_true_end
-from synod.framework.service.owned_keys import http_entry, served_directly
+from synod.framework.service.owned_keys import http_entry, served_directly, stop_jobs
 
 from ._application import load, other_services
 from ._heartbeat import HeartbeatSender
@@ -220,6 +220,7 @@ class Instance(uvicorn.Server):
 
     async def _leave(self) -> None:
         try:
+            await stop_jobs(self._service)
             async with asyncio.TaskGroup() as steps:
                 steps.create_task(self._service.begin_to_leave())
                 for other in self._others:

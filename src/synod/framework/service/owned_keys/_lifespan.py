@@ -3,7 +3,7 @@
     event              order
     -----------------  ------------------------------------------------------------------------------------
     lifespan.startup   the application starts, then the instance joins, then the server is notified
-    lifespan.shutdown  the instance leaves first, because its runs need the application; then the application stops
+    lifespan.shutdown  the jobs stop, then the instance leaves, then the application stops: each needs the next
 
 Many applications do not support a lifespan: they raise an exception, or return silently. Others raise because their
 startup failed, without notifying the server. Such an instance must not join, or a rolling restart would replace working
@@ -23,13 +23,14 @@ from __future__ import annotations
 
 import asyncio
 import concurrent.futures
+import inspect
 import logging
 import traceback
 from collections.abc import Awaitable, Callable
-from typing import Final
+from typing import Any, Final
 
 from synod.base import UserError
-from synod.framework.service.asgi import App, Message, Receive, Scope, Send
+from synod.framework.service.asgi import App, Message, Receive, Scope, Send, layer_with
 
 _log = logging.getLogger("synod.service._lifespan")
 
@@ -130,6 +131,18 @@ class Lifespan:
         await self._send(complete)
 
 
+def has_lifespan(app: App) -> bool:
+    """Return whether an application of Starlette or FastAPI has startup code. Other frameworks do not tell."""
+    router = getattr(layer_with(app, "router"), "router", None)
+    return bool(getattr(router, "on_startup", None)) or _is_custom(getattr(router, "lifespan_context", None))
+
+
+def _is_custom(lifespan: Any) -> bool:  # noqa: ANN401 -- any callable
+    if getattr(lifespan, "__name__", "") == "merged_lifespan":  # FastAPI makes one for each included router
+        return any(map(_is_custom, inspect.getclosurevars(inspect.unwrap(lifespan)).nonlocals.values()))
+    return lifespan is not None and not getattr(lifespan, "__module__", "").startswith(("fastapi.", "starlette."))
+
+
 def _rejects_lifespan(error: Exception) -> bool:
     """Return whether an error says that the application has no lifespan, as those of Django and WsgiToAsgi do."""
     return isinstance(error, AssertionError) or "lifespan" in str(error) or "non-HTTP scope" in str(error)
@@ -169,6 +182,11 @@ class StartupGate:
         self._end = concurrent.futures.Future[None]()  # callers may have event loops of their own
         self._end.set_running_or_notify_cancel()  # so a caller that gives up cannot cancel it
 
+    @property
+    def has_ended(self) -> bool:
+        """Whether the instance has joined, or failed to."""
+        return self._end.done()
+
     def end(self) -> None:
         """Let the waiting calls continue."""
         if not self._end.done():
@@ -185,5 +203,6 @@ class StartupGate:
         if not self._end.done():
             raise UserError(
                 f"the service {self._service} has not started, because the application's lifespan is still starting. "
-                "The function was not called. Call it from a task or a job, and do not wait for it in the lifespan."
+                "The function was not called. Call it from a @synod.once job, or from a task that the lifespan does "
+                "not wait for."
             )

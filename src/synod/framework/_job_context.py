@@ -1,0 +1,55 @@
+"""What jobs and services know of each other. Neither package imports the other, so both use these context variables."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextvars import ContextVar
+from typing import Final
+
+StopJobs = Callable[[], Awaitable[None]]
+
+LIFESPAN_JOBS: Final[ContextVar[tuple[list[StopJobs], ...]]] = ContextVar("synod.lifespan_jobs", default=())
+"""A list for each service in whose lifespan this code runs. `Jobs` adds itself, to be stopped before the service leaves."""
+
+IS_JOBS_PROCESS: Final = ContextVar("synod.is_jobs_process", default=False)
+"""Set by `Jobs.run`, whose process never becomes an instance of a service."""
+
+_current: Final[ContextVar[JobContext | None]] = ContextVar("synod.job", default=None)
+
+
+class JobContext:
+    """One run of a job.
+
+    Attributes:
+        is_once: whether the start of the application waits for this run.
+        loop: outlives the run, unlike an event loop that a `def` job creates.
+        cleanup: closes what services have opened for the run.
+    """
+
+    def __init__(self, *, is_once: bool) -> None:
+        self.is_once = is_once
+        self.is_over = False
+        self.loop = asyncio.get_running_loop()
+        self.cleanup = contextlib.AsyncExitStack()
+
+
+@contextlib.asynccontextmanager
+async def job_context(*, is_once: bool) -> AsyncIterator[None]:
+    """Mark the block as a run of a job."""
+    job = JobContext(is_once=is_once)
+    before = _current.set(job)
+    try:
+        yield
+    finally:
+        job.is_over = True
+        with contextlib.suppress(ValueError):  # the garbage collector closes a coroutine in any context
+            _current.reset(before)
+        await job.cleanup.aclose()
+
+
+def current_job() -> JobContext | None:
+    """Return the run that this code belongs to, unless it has ended."""
+    job = _current.get()
+    return None if job is None or job.is_over else job

@@ -1,0 +1,41 @@
+"""Reads a state without writing anything: no location, lifetime, table or znode. A read-only user can therefore use it.
+
+A reader does not keep `synod state` from changing the state, as an instance does. It checks the location around each read instead.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+from ._location import LocatedStore
+from ._store import EMPTY
+
+
+class StateReader:
+    """The reading half of a `Store`. The state of a service that has never started is empty.
+
+    Args:
+        located: a store that is never opened.
+    """
+
+    def __init__(self, located: LocatedStore) -> None:
+        self._located = located
+
+    async def read(self, key: str) -> bytes:
+        """Return the current state of a key."""
+        if not await self._located.check():
+            return EMPTY
+        state = await self._located.store.read(key)
+        await self._located.check()
+        return state
+
+    async def pages(self, prefix: str = "") -> AsyncIterator[list[tuple[str, bytes]]]:
+        """Yield the keys with their states."""
+        if await self._located.check():
+            async for page in self._located.store.pages(prefix):
+                yield page
+            await self._located.check()
+
+    async def close(self) -> None:
+        """Close the store's connections."""
+        await self._located.store.close()
