@@ -1,0 +1,40 @@
+"""Tells a prefix whose keys have no state yet from a prefix that no key can have. In doubt, a prefix is possible."""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from . import _paths as paths
+from ._decorators import Keyed
+from ._key_table import KeyTable
+from ._route import RouteRule
+
+_CHARACTERS: Final = {"int": "[-0-9]*", "float": "[-0-9.]*", "uuid": "[-0-9a-f]*"}
+
+
+def is_possible_prefix(table: KeyTable, prefix: str) -> bool:
+    """Return whether a write may have a key that starts with this text. A template is not a prefix."""
+    if "//" in prefix or paths.PARAMETER.search(prefix):
+        return False
+    return any(_fits(table, rule, prefix) for rule in table.rules if isinstance(rule.mark, Keyed) and rule.key)
+
+
+def _fits(table: KeyTable, rule: RouteRule, prefix: str) -> bool:
+    templates, texts = rule.key.split("/"), prefix.split("/")
+    for at, (template, text) in enumerate(zip(templates, texts, strict=False)):
+        is_unfinished = at == len(texts) - 1
+        literal, brace, _ = template.partition("{")
+        if is_unfinished and literal.startswith(text):
+            return True
+        if not (text.startswith(literal) if brace else text == literal):
+            return False
+        if ":path}" in template:
+            return True
+        if (parameter := paths.PARAMETER.fullmatch(template)) is not None:
+            values = next(paths.samples(rule.route.path)) | next(paths.samples(rule.key)) | {parameter[1]: text}
+            spelled = table.key_of(rule, values).split("/")[at]
+            is_canonical = spelled == text or (is_unfinished and len(spelled) > len(text))  # such as a year of a time
+            if not (is_canonical and re.fullmatch(_CHARACTERS.get(parameter[2], "(?s).*"), text)):
+                return False
+    return len(texts) <= len(templates)
