@@ -134,6 +134,10 @@ class DatabaseUrl:
         """Return the URL for asyncpg. It contains the password, and none of the settings."""
         return f"postgresql://{self._login}@{self._hosts}{self._path}?{urlencode(self._parameters)}"
 
+    def only_prefers_tls(self) -> bool:
+        """Return whether the driver tries TLS first, and then plaintext."""
+        return _effective(self._parameters, "sslmode") in ("", "prefer")
+
     def unreadable_files(self) -> list[str]:
         """Return the TLS parameters whose files cannot be read. The errors of `ssl` do not name them."""
         paths = {name: _effective(self._parameters, name) for name in _FILES}
