@@ -61,12 +61,23 @@ class ParameterParser(NamedTuple):
         parse: returns the value of a text, and raises any exception if the route rejects the text.
         spell: returns the canonical text of a value.
         is_usual: recognizes texts that are canonical already, which saves parsing them.
+        is_pure: whether `parse` depends on the text alone. An application's validator may ask a database.
     """
 
     name: str
     parse: Callable[[str], object]
     spell: Callable[[Any], object] = text_of
     is_usual: Callable[[str], object] | None = None
+    is_pure: bool = False
+
+    def rejects(self, text: str) -> bool:
+        """Return whether the route certainly rejects a text."""
+        try:
+            if self.is_pure:
+                self.parse(text)
+        except Exception:  # noqa: BLE001 -- each framework has its own
+            return True
+        return False
 
     def canonical(self, text: str) -> str:
         """Return the canonical spelling of a text, or the text itself if the route would reject it."""
@@ -88,7 +99,9 @@ class ParameterParser(NamedTuple):
 def of_type(name: str, parse: Callable[[str], object], kind: object) -> ParameterParser:
     """Return the parser for a type that no validator of the application modifies."""
     usual = _USUAL_INT if kind is int else _USUAL_UUID if kind is UUID else None
-    return ParameterParser(name, parse, is_usual=None if usual is None else usual.fullmatch)
+    return ParameterParser(
+        name, parse, is_usual=None if usual is None else usual.fullmatch, is_pure=isinstance(kind, type)
+    )
 
 
 def _uuid(text: str) -> UUID:
@@ -97,7 +110,7 @@ def _uuid(text: str) -> UUID:
 
 BY_TYPE: Final = {
     "int": of_type("int", int, int),
-    "float": ParameterParser("float", float),
+    "float": ParameterParser("float", float, is_pure=True),
     "uuid": of_type("uuid", _uuid, UUID),
 }
 """The parsers for the types that a template can declare, as in `{order_id:int}`."""

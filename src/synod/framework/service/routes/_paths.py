@@ -51,6 +51,11 @@ def shape(path: str) -> str:
     return PARAMETER.sub("{}", path)
 
 
+def stored_shape(key: str) -> str:
+    """Like `shape`, but distinguish the parameters that span segments, as in `/files/{path}`."""
+    return PARAMETER.sub(lambda found: "{path}" if found[2] == "path" else "{}", joined(segments(key)))
+
+
 def fill(path: str, values: Mapping[str, str]) -> str:
     """Replace each parameter by its value."""
     return PARAMETER.sub(lambda found: values[found[1]], path)

@@ -1,0 +1,156 @@
+"""Keeps a release from starting if its parameter types would hide stored state. `state._shapes` does so for templates.
+
+    stored key      change                           why the release is refused
+    --------------  -------------------------------  -------------------------------------------
+    /orders/05      `str` to `int`, or an import     requests now look for /orders/5
+    /orders/abc     `str` to `int`                   every route rejects it
+    /orders/5       `int` to `str`                   /orders/05 no longer leads to it
+    /kv/a%2Fb       a function gets `{name:path}`    calls now look for /kv/a/b
+
+The znode `/state/NAME/types` records what was last checked, so that only a change or an import causes a scan.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import logging
+import re
+from typing import NamedTuple
+
+from synod.base import STATE_PATH, NodeExists, NoNode, UserError
+from synod.client import Cell
+from synod.framework.service.peers import FUNCTIONS_PREFIX
+from synod.framework.service.routes import ESCAPED_SLASH, KeyTable, Spelling, spell_key, stored_shape
+from synod.framework.state import StateAdmin, Store, pattern_of, record_shapes
+
+_log = logging.getLogger("synod.state")
+
+
+class _Record(NamedTuple):
+    """The members of the znode's JSON object."""
+
+    types: dict[str, list[list[str]]]  # by shape
+    parsers: dict[str, str]  # a digest for each shape that has parsers
+    path_functions: list[str]  # the shapes of the functions with a path parameter
+    location_zxid: int  # every import and restore writes the location
+
+    def spellings(self) -> list[Spelling]:
+        return [Spelling.of_types(shape, types) for shape, types in self.types.items()]
+
+
+def _path(name: str) -> str:
+    return f"{STATE_PATH}/{name}/types"
+
+
+async def _read(cell: Cell, name: str, shapes: set[str]) -> _Record:
+    """Return the record; an empty one if there is none, or if 0.3.0 has recorded other shapes since."""
+    try:
+        members = json.loads((await cell.get(_path(name)))[0])
+        record = _Record(*(members[field] for field in _Record._fields))
+        if set(record.types) == shapes:
+            return record
+    except NoNode:
+        pass
+    except (ValueError, TypeError, KeyError):
+        raise UserError(f"the znode {_path(name)} was not written by synod. Delete it.") from None
+    return _Record({}, {}, [], 0)
+
+
+async def recorded_spellings(admin: StateAdmin) -> list[Spelling]:
+    """Return how a service spelled its keys at its latest start, as far as that is known without its code."""
+    return (await _read(admin.locator.cell, admin.name, await admin.shapes())).spellings()
+
+
+async def check_and_record_keys(cell: Cell, name: str, store: Store, table: KeyTable) -> None:
+    """Record the shapes and types of a starting instance's keys.
+
+    Raises:
+        UserError: they would hide stored state. Nothing was recorded.
+    """
+    admin, spellings = StateAdmin(cell, name), table.spellings()
+    shapes, location = await admin.shapes(), await cell.exists(admin.locator.path)
+    functions = {stored_shape(rule.key) for rule in table.rules if rule.route.path.startswith(FUNCTIONS_PREFIX)}
+    old = await _read(cell, name, shapes)
+    new = _Record(
+        {spelling.shape: spelling.types for spelling in spellings},
+        {spelling.shape: digest for spelling in spellings if (digest := _digest(spelling))},
+        sorted(shape for shape in functions if "{path}" in shape),
+        0 if location is None else location.mzxid,
+    )
+    if old == new:
+        return
+    if old.parsers or new.parsers or old.path_functions != new.path_functions:
+        await _Change(name, spellings, shapes, old=old, new=new).check(store)
+    await record_shapes(cell, name, store, table.shapes())
+    data = json.dumps(new._asdict()).encode()
+    try:
+        await cell.create(_path(name), data)
+    except NodeExists:
+        await cell.set(_path(name), data)
+
+
+def _digest(spelling: Spelling) -> str:
+    if not any(parsers for writer in spelling.writers for parsers in writer) and not any(spelling.types):
+        return ""
+    names = (str([[parser.name for parser in parsers] for parsers in writer]) for writer in spelling.writers)
+    stable = sorted({re.sub(r" at 0x\w+", "", text) for text in names})
+    return hashlib.blake2b(json.dumps(stable).encode(), digest_size=8).hexdigest()
+
+
+class _Change:
+    """The difference between the keys of the latest start, which had `old_shapes`, and those of this start."""
+
+    def __init__(
+        self, name: str, spellings: list[Spelling], old_shapes: set[str], *, old: _Record, new: _Record
+    ) -> None:
+        self._name = name
+        self._spellings = spellings
+        self._retyped = [each for each in old.spellings() if old.types[each.shape] != new.types.get(each.shape)]
+        self._has_other_parsers = pattern_of(
+            [shape for shape in old.types if old.parsers.get(shape) != new.parsers.get(shape)]
+        ).fullmatch
+        self._had_segment = pattern_of([shape for shape in old_shapes if "{path}" not in shape]).fullmatch
+        self._gains_path = pattern_of({*new.path_functions} - {*old.path_functions}).fullmatch
+
+    async def check(self, store: Store) -> None:
+        rejected = None
+        async for page in store.pages():
+            for key, _ in page:
+                matching = [spelling for spelling in self._spellings if spelling.matches(key)]
+                if matching and all(spelling.rejects(key) for spelling in matching):
+                    if self._has_other_parsers(key):
+                        raise self._refusal(key, "its parameter types reject that key", can_accept=True)
+                    rejected = key  # perhaps for a long time, and requests get an error instead of empty state
+                elif matching:
+                    self._check_spelling(key)
+        if rejected is not None:
+            _log.warning(
+                "%s has stored keys that its parameter types reject, such as %.100r. Rename or remove them with "
+                "`synod state`.",
+                self._name,
+                rejected,
+            )
+
+    def _check_spelling(self, key: str) -> None:
+        if (spelled := spell_key(self._spellings, key)) != key:
+            raise self._refusal(key, f"its parameter types spell that key {spelled!r:.100}")
+        if ESCAPED_SLASH in key and self._had_segment(key) and self._gains_path(key):
+            raise self._refusal(key, "a function with a path parameter has / for %2F, which you must replace in FILE")
+        for variant in (other for old in self._retyped if old.matches(key) for other in old.variants(key)):
+            if spell_key(self._spellings, variant) != key:
+                why = f"a parameter has lost its type, so {variant!r:.100} no longer leads to that key"
+                raise self._refusal(key, why, can_accept=True)
+
+    def _refusal(self, key: str, why: str, *, can_accept: bool = False) -> UserError:
+        command = f"synod state {self._name}"
+        cure = (
+            f"if no client sends such a key, accept the change with `synod rm {_path(self._name)}`"
+            if can_accept
+            else f"stop all instances, and respell the stored keys: `{command} --export > FILE`, `{command} --delete "
+            f"--yes`, `{command} --import FILE --app MODULE:APP`"
+        )
+        return UserError(
+            f"{self._name} cannot start, because it would hide stored keys such as {key!r:.100}: {why}. Nothing was "
+            f"changed. Keep the previous types in all routes and functions that share the key. Or, {cure}."
+        )

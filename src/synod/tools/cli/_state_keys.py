@@ -1,0 +1,59 @@
+"""Brings the keys that an operator gives to `synod state` into the service's spelling."""
+
+from __future__ import annotations
+
+from urllib.parse import unquote
+
+from synod.base import UserError, counted
+from synod.framework.service.owned_keys import recorded_spellings
+from synod.framework.service.routes import Spelling, spell_key
+from synod.framework.state import Row, StateAdmin
+
+from ._output import print_error
+
+
+async def find_state(admin: StateAdmin, key: str) -> bytes | None:
+    """Return the state that is stored under a key, or else the state that a request with this path sees."""
+    rows = await admin.rows(await admin.locate())
+    if (value := await rows.get(key)) is not None or admin.name.startswith("system:"):
+        return value
+    spelled = spell_key(await recorded_spellings(admin), unquote(key).rstrip("/"))
+    if (value := await rows.get(spelled)) is not None:
+        print_error(f"a request for {key!r} has the key {spelled!r}")
+    return value
+
+
+async def respell(admin: StateAdmin, rows: list[Row], spellings: list[Spelling] | None) -> list[Row]:
+    """Return the rows of an import with the keys that requests use.
+
+    Args:
+        admin: of the service.
+        rows: with distinct keys.
+        spellings: of the application, or None for those of the service's latest start.
+
+    Raises:
+        UserError: two rows would have the same key.
+    """
+    if admin.name.startswith("system:"):
+        return rows
+    if spellings is None:
+        spellings = await recorded_spellings(admin)
+    by_key: dict[str, Row] = {}
+    for row in rows:
+        key = spell_key(spellings, row.key)
+        if (first := by_key.setdefault(key, row)) is not row:
+            raise UserError(
+                f"{first.key!r:.100} and {row.key!r:.100} are both the key {key!r:.100} of {admin.name}. Nothing was "
+                "imported. Merge their lines, or remove one of them."
+            )
+    if changed := [key for key, row in by_key.items() if key != row.key]:
+        print_error(
+            f"using the service's spelling for {counted(len(changed), 'key')}, such as {changed[0]!r:.100} for "
+            f"{by_key[changed[0]].key!r:.100}"
+        )
+    if encoded := next((key for key in by_key if unquote(key) != key), None):  # an ID may really contain %40
+        print_error(
+            f"keys such as {encoded!r:.100} look percent-encoded, and are not decoded. A request for that path has the "
+            f"key {unquote(encoded)!r:.100}. Unless the keys come from an export, decode them and import them again"
+        )
+    return [row._replace(key=key) for key, row in by_key.items()]

@@ -1,0 +1,134 @@
+"""Routes, functions, imports and lookups agree on a key, and a change of types never hides stored state."""
+
+import json
+import re
+import sys
+from datetime import date, datetime
+from decimal import Decimal
+from types import SimpleNamespace
+from typing import Annotated
+from uuid import UUID
+
+import pytest
+from fastapi import FastAPI, Path
+from pydantic import AfterValidator
+from starlette.testclient import TestClient
+from test_state_keys import add_one, command, imported, posted
+
+import synod
+from synod.framework.state import _location
+
+pytestmark = [pytest.mark.slow, pytest.mark.usefixtures("synod_cell")]
+
+ID = UUID("6f9619ff-8b86-4011-b42d-00c04fc964ff")
+Lower = Annotated[str, AfterValidator(str.lower)]
+Title = Annotated[str, AfterValidator(str.title)]
+
+
+def release(kind=str, *, key="/items/{sku}", function=None, argument=str):
+    api = FastAPI()
+
+    @api.post(key)
+    async def route(sku: kind):
+        return add_one()
+
+    async def add(sku: argument):
+        return add_one()
+
+    client = TestClient(synod.Service("shop", api, key=key, state=True))
+    client.add = function and client.app.writes(key=function)(add)
+    return client
+
+
+def called(client, value):
+    with client:
+        return client.portal.call(client.add.__call__, value)
+
+
+def import_again(monkeypatch, client, edit=str):
+    monkeypatch.setitem(sys.modules, "next_release", SimpleNamespace(app=client.app))
+    monkeypatch.setattr(sys, "path", [*sys.path])
+    lines = command("state", "shop", "--export").stdout
+    command("state", "shop", "--delete", "--yes")
+    command("state", "shop", "--import", "-", "--app", "next_release:app", stdin=edit(lines))
+
+
+@pytest.mark.parametrize(
+    ("sku", "change"), [(ID.hex, {"kind": UUID}), ("ann", {"kind": Title}), ("05", {"function": "/items/{sku:int}"})]
+)
+def test_a_new_type_does_not_start_until_the_keys_are_respelled(monkeypatch, sku, change):
+    posted(release(), f"/items/{sku}")
+    for _ in range(2):  # a refusal records nothing
+        with pytest.raises(synod.UserError, match=f"hide stored keys such as '/items/{sku}'.*--app"):
+            posted(release(**change), "/")
+    import_again(monkeypatch, release(**change))
+    assert posted(release(**change), f"/items/{sku}") == 2
+
+
+@pytest.mark.parametrize(("old", "new", "sku"), [(UUID, str, ID.hex), (Lower, str, "Ann"), (str, int, "abc")])
+def test_a_removed_or_narrower_type_must_be_accepted(old, new, sku):
+    posted(release(old), f"/items/{sku}")
+    with pytest.raises(synod.UserError, match="hide stored keys") as refusal:
+        posted(release(new), "/")
+    command(*re.search("`synod (.*)`", str(refusal.value))[1].split())
+    assert posted(release(new), "/items/1") == 1
+
+
+def test_harmless_changes_start_and_a_restart_reads_no_keys(monkeypatch):
+    for count, kind in enumerate([str, int, Annotated[int, Path(gt=3, lt=9)], Decimal], 1):
+        assert posted(release(kind), "/items/5") == count
+    monkeypatch.delattr(_location.LocatedStore, "pages")
+    assert posted(release(Decimal), "/items/05") == 5
+
+
+def test_import_and_lookup_use_the_recorded_types():
+    posted(release(UUID), "/")
+    assert "are both the key" in imported(f"/items/{ID}", f"/items/{ID.hex}", code=2)
+    assert f"/items/{ID}" in imported(f"/items/{ID.hex.upper()}")
+    assert posted(release(UUID), f"/items/{ID}") == 8
+    assert json.loads(command("state", "shop", f"/items/{ID.hex}").stdout) == {"stock": 8}
+    assert "look percent-encoded" in imported("/items/a%40b")
+
+
+@pytest.mark.parametrize("has_started", [False, True])
+def test_the_next_start_checks_keys_that_an_import_could_not_spell(has_started):
+    if has_started:
+        posted(release(Title), "/")
+    imported("/items/ann")
+    with pytest.raises(synod.UserError, match="spell that key '/items/Ann'"):
+        posted(release(Title), "/")
+
+
+def test_a_function_keeps_its_escaped_slashes_until_they_are_renamed(monkeypatch, caplog):
+    path = "/items/{sku:path}"
+    assert called(release(key=path, function="/items/{sku}"), "a/b") == 1
+    assert "a function escapes slashes" in caplog.text
+    assert called(release(key=path, function="/items/{sku}"), "a%2Fb") == 2
+    assert "two arguments share a key" in caplog.text
+    command("rm", "/state/shop/types")  # 0.3.0 records only the shapes
+    with pytest.raises(synod.UserError, match="such as '/items/a%2Fb'"):
+        posted(release(key=path, function=path), "/")
+    import_again(monkeypatch, release(key=path, function=path), lambda lines: lines.replace("%2F", "/"))
+    assert called(release(key=path, function=path), "a%2Fb") == 1
+    assert called(release(key=path, function=path), "a/b") == 3
+    assert posted(release(key=path, function=path), "/items/a/b") == 4
+
+
+@pytest.mark.parametrize(
+    ("value", "text"),
+    [
+        (ID, str(ID)),
+        (Decimal("1.50"), "1.5"),
+        (date(2027, 1, 2), "2027-01-02"),
+        (datetime.fromisoformat("2027-01-02T03:00+01:00"), "2027-01-02T02:00:00Z"),
+        (1.0, "1.0"),  # as 0.3.0 has stored it
+    ],
+)
+def test_the_key_of_an_argument(value, text):
+    called(release(function="/items/{sku}", argument=type(value)), value)
+    assert json.loads(command("state", "shop", "--export").stdout)["key"] == f"/items/{text}"
+
+
+def test_an_argument_must_match_the_type_in_the_key():
+    with pytest.raises(synod.UserError, match=r"'abc' does not match \{sku:int\}"):
+        called(release(function="/items/{sku:int}"), "abc")
