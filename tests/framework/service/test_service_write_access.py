@@ -121,3 +121,16 @@ async def test_calls_without_a_secret_are_accepted_only_while_an_older_instance_
     await wait_until(lambda: all_respond(200), "the calls of an older instance")
     await shop.cell.delete(entry)
     await wait_until(lambda: all_respond(421), "the refusal")
+
+
+async def test_a_connected_client_needs_write_access_to_call(shop, addresses):
+    """It owns no keys, so it has no entry for its hash."""
+    app, path = synod.Service(shop.directory.service, cell=addresses), shop.directory.path
+    clear = app.writes(key="/items/{sku}", wait_s=60)(shop.functions[0].function)
+    await shop.cell.set_acl(path, [ACL(READ_AND_ADMIN, "world", "anyone")])
+    async with app.connect():
+        with pytest.raises(synod.NotApplied, match=f"write below {path}"):
+            await clear("refused")
+        await shop.cell.set_acl(path, OPEN_ACL)
+        await clear("allowed")
+    assert shop.ran == ["allowed"]
