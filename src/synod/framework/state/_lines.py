@@ -24,6 +24,9 @@ from ._store import EMPTY
 _KEY_BYTES_MAX: Final = 65_536
 """Far above the keys of a service; a longer key might not fit into a transaction."""
 
+_LINE_CHARACTERS_MAX: Final = 2 << 20
+"""Parsing takes up to 30 times a line's size. The largest key and state take 768 KiB if every character is escaped."""
+
 _LINE: Final = re.compile(r"([^\r\n]*)(?:\r{0,3}\n|\r|\Z)")
 """Not `splitlines`, which also splits at characters that a JSON string may contain."""
 _PROBLEMS_MAX: Final = 1_000
@@ -96,6 +99,9 @@ def _decoded(data: bytes, source: str) -> str:
 
 
 def _row_of(line: str, default_expiry: float | None) -> Row:
+    if len(line) > _LINE_CHARACTERS_MAX:
+        cure = "convert an array with: jq -c '.[]'" if line.startswith("[") else _SHAPE
+        raise ValueError(f"it has {len(line):,} characters, and the limit is {_LINE_CHARACTERS_MAX:,}; {cure}")
     try:
         fields = json.loads(line, object_pairs_hook=_without_duplicates)
     except json.JSONDecodeError as error:
