@@ -22,6 +22,9 @@ from ._store import EMPTY, RESPONSE_KEPT_S
 _TRANSACTION_BYTES: Final = 512 << 10
 """A transaction ends once it has this size, which keeps it below the protocol's limit of 1 MiB."""
 
+_DELETION_S: Final = 1.0
+"""The interval in which a running cell deletes expired znodes."""
+
 _BYTES_DEFAULT: Final[dict[Kind, int]] = {KEYS: KEY_BYTES_DEFAULT, RESPONSES: RESPONSE_BYTES_DEFAULT}
 
 
@@ -130,9 +133,9 @@ class CellRows:
             return None
         if kind == RESPONSES:
             key = path.removeprefix(f"{self._layout.root}/")
-            return Row(key, data[ID_DIGITS:], stat.mtime / 1000 + RESPONSE_KEPT_S)
+            return Row(key, data[ID_DIGITS:], _expiry(stat.mtime, RESPONSE_KEPT_S))
         value = StateValue.of(path, data)
-        expires_at = None if value.ttl_ms is None else (stat.mtime + value.ttl_ms) / 1000
+        expires_at = None if value.ttl_ms is None else _expiry(stat.mtime, value.ttl_ms / 1000)
         return None if value.state == EMPTY else Row(Layout.key_of(path.rpartition("/")[2]), value.state, expires_at)
 
     def _znode(self, kind: Kind, row: Row) -> Create:
@@ -168,3 +171,13 @@ class CellRows:
                     raise
             else:
                 return
+
+
+def _expiry(mtime_ms: int, ttl_s: float) -> float:
+    """Return when a znode that still exists expires, in seconds since 1970.
+
+    Znodes expire by cell time, which stops in an outage, and which clients cannot read. So a znode that is overdue by the
+    wall clock may have almost its whole lifetime left, and a copy must not drop it.
+    """
+    expires_at, now = mtime_ms / 1000 + ttl_s, time.time()
+    return expires_at if now < expires_at + _DELETION_S else now + ttl_s
