@@ -19,7 +19,7 @@ from synod.scheduling import LEADER, MEMBERS, START_S, Action, JobStatus, contro
 from ._connect import with_cell
 from ._job_reader import children, find_job, find_jobs, read_job
 from ._job_tables import job_document, show_history, show_jobs
-from ._options import Group, argument, cell_options, flag, option
+from ._options import Group, argument, cell_of_group, cell_options, flag, option
 from ._output import print_json
 
 _job = argument("name", "NAME", "the job's name, as `synod jobs` shows it")
@@ -45,6 +45,7 @@ def jobs(context: click.Context, app: str | None, cell: str, as_json: bool, time
             raise UserError(f"put the options after `synod jobs {context.invoked_subcommand}`. Nothing was changed.")
         return
 
+    cell = cell_of_group(context)
     show_jobs(with_cell(cell, timeout, lambda c: find_jobs(c, app)), as_json=as_json)
 
 
