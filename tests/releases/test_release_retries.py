@@ -54,6 +54,10 @@ async def test_an_old_owner_changes_state_once_and_still_runs_two_final_blocks(s
     old = await asyncio.create_subprocess_exec(sys.executable, program, env=env, stdin=pipe, stdout=pipe)
     try:
         assert await old.stdout.readline() == b"ready\n"
+        script = runpy.run_path(str(program))
+        async with script["app"].connect():
+            assert tuple(await script["add"]("script")) == (old.pid, 1)
+            assert not state or await script["app"].state_of("/items/script") == {"count": 1}
         async with asyncio.timeout(60), serving(runpy.run_path(str(program))["app"]) as client:
             for sku in itertools.count():
                 (pid, first), (_, again) = [

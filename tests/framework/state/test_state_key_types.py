@@ -132,3 +132,15 @@ def test_the_key_of_an_argument(value, text):
 def test_an_argument_must_match_the_type_in_the_key():
     with pytest.raises(synod.UserError, match=r"'abc' does not match \{sku:int\}"):
         called(release(function="/items/{sku:int}"), "abc")
+
+
+async def test_a_script_with_other_types_is_refused_or_warned(caplog):
+    async with release(int).app:
+        for script in (release(str), release(UUID), release(int, key="/items/{sku:path}")):
+            with pytest.raises(synod.UserError, match="other parameter types"):
+                async with script.app.connect():
+                    pass
+        async with release(int).app.connect():
+            assert "may spell the key" not in caplog.text
+    async with release(Title).app, release(str).app.connect():
+        assert "may spell the key" in caplog.text

@@ -149,6 +149,64 @@ async def test_a_rejection_is_final_only_after_a_change():
         assert (await till.post(key="refunded")).status_code == 410
 
 
+@pytest.mark.parametrize("path", ROUTES)
+@pytest.mark.parametrize("is_in_except", [False, True])
+@pytest.mark.parametrize("is_same_function", [False, True])
+async def test_a_retry_after_a_refund_does_not_succeed(path, is_in_except, is_same_function, caplog):
+    async with open_till() as till:
+        shipped = []
+
+        async def put_back():
+            synod.state()["total"] += 1
+
+        def refund():
+            return till.add("w", 1) if is_same_function else till.indirect("w")
+
+        async def work():
+            await till.add("w", -1)
+            if till.status == 200:
+                shipped.append(path)
+                if path == ROUTES[0]:
+                    synod.state()["total"] = 1
+            elif is_in_except:
+                try:
+                    int("no number")
+                except ValueError:
+                    await refund()
+                    raise
+            else:
+                await refund()
+
+        till.work, till.inner = work, put_back
+        await till.add("w", 5)
+        await till.post(503, path)
+        retry = await till.post(200, path)
+        if is_in_except:
+            assert (retry.status_code, shipped) == (500, [])
+        else:
+            assert problem(retry) == (502, "perhaps")
+            assert "perhaps to undo" in caplog.text
+        assert (await till.total(), await till.total("a")) == (5, 0)
+        assert (await till.post(200, path, "new")).is_success
+        assert await till.total() == 4
+
+
+async def test_a_retry_may_skip_an_earlier_change_of_the_same_key():
+    async with open_till() as till:
+
+        async def open_account():
+            synod.state()["total"] = 5
+
+        async def work():
+            if not await till.total():
+                await till.indirect("w")
+            return await till.add("w", -1)
+
+        till.work, till.inner = work, open_account
+        await till.post(503)
+        assert (await till.post()).json() == await till.total() == 4
+
+
 async def test_a_refreshed_token_repeats_nothing_and_another_user_gets_no_result():
     async with open_till() as till:
         await till.post(503, authorization="old")

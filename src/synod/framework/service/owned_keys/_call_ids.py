@@ -1,7 +1,8 @@
 """Gives each call of a keyed function an idempotency key that is the same in every attempt of the calling request.
 
-    Idempotency-Key    synod-call-HASH.POSITION   the request, the function and its key; the position among such calls
-    Call-Fingerprint   ARGUMENTS.SENDER           two hashes, with which the owner checks a stored result
+    Idempotency-Key    synod-call-HASH-FUNCTION.POSITION   the request and the key; the function; the position among such calls
+    Call-Fingerprint   ARGUMENTS.SENDER                    two hashes, with which the owner checks a stored result
+    Call-Order         NUMBER or NUMBER!                   see `CallOrder`
 
 Arguments and credentials are not part of the idempotency key, because a timestamp or a refreshed token would then apply the
 call again. Start with `CallIds.take`. `_stored_call` is the owner's side.
@@ -10,22 +11,58 @@ call again. Start with `CallIds.take`. `_stored_call` is the owner's side.
 from __future__ import annotations
 
 import hashlib
+import logging
+import sys
 import threading
+from collections.abc import Mapping
 from contextvars import ContextVar
 from typing import Final, NamedTuple
 
-from synod.framework.service.asgi import GENERATED_KEY_PREFIX, App, Message, Receive, Scope, Send
+from synod.framework.service.asgi import GENERATED_KEY_PREFIX, App, Message, Problem, Receive, Scope, Send
+from synod.framework.service.peers import FUNCTIONS_PREFIX
 from synod.framework.shards import Run, run_if_any
 
 from ._stored_response import fingerprint_of
 
+_log = logging.getLogger("synod.state")
+
 CHANGED: Final = (b"call-changed", b"true")
 """Marks the response to a call that has changed something, in this attempt or in an earlier one."""
+
+LATER: Final = b"call-later"
+"""Accompanies a stored result: the idempotency keys of the calls with which the request went on to change the same key."""
+
+UNDONE: Final = (
+    "an earlier attempt of this request changed a key and then changed it again, perhaps to undo the first change, so "
+    "this retry cannot succeed. Check what was applied, and send a new request with a new Idempotency-Key."
+)
 
 CURRENT_CALLS: Final[ContextVar[CallIds | None]] = ContextVar("synod_calls", default=None)
 
 _FINGERPRINT: Final = b"call-fingerprint"
 _mutex: Final = threading.Lock()  # a request's threads may call too
+
+
+class CallOrder(NamedTuple):
+    """When a request made a call. It is stored with the result.
+
+    Attributes:
+        number: higher than that of every result that the request had received; 0 after it has reported success.
+        is_cleanup: whether the caller was handling an exception.
+    """
+
+    number: int
+    is_cleanup: bool
+
+    @classmethod
+    def of(cls, headers: Mapping[bytes, bytes]) -> CallOrder:
+        """Return the order in the headers of a call or of its result."""
+        number, mark, _ = headers.get(b"call-order", b"").partition(b"!")
+        return cls(int(number) if number.isdigit() else 0, bool(mark))
+
+    def header(self) -> tuple[bytes, bytes]:
+        """Return the header that carries this order."""
+        return b"call-order", b"%d%s" % (self.number, b"!" * self.is_cleanup)
 
 
 class CallId(NamedTuple):
@@ -60,6 +97,10 @@ class CallId(NamedTuple):
         """Return the idempotency key of a call of the same series."""
         return f"{self.series}.{position}"
 
+    def series_of(self, function: str) -> str:
+        """Return the series of the same request and key for a function."""
+        return f"{self.series.rpartition('-')[0]}-{_hash(function)[:12]}"
+
     def headers(self) -> list[tuple[bytes, bytes]]:
         """Return the headers that carry this id."""
         return [(b"idempotency-key", self.key_at(self.position).encode()), (_FINGERPRINT, self.fingerprint.encode())]
@@ -70,6 +111,7 @@ class CallIds:
 
     Attributes:
         own: the id of the request, if it is itself a call.
+        own_order: its order in that case.
         run: the request's hold on its key, if it has a key.
         has_changed: whether a call has reported a change.
         is_over: whether the request has ended. A task that outlives the request makes ordinary calls.
@@ -77,6 +119,7 @@ class CallIds:
 
     def __init__(self, idempotency_key: str, scope: Scope, run: Run | None, own: CallId | None = None) -> None:
         self.own = own
+        self.own_order = CallOrder.of(dict(scope["headers"]) if own else {})
         self.run = run
         self.has_changed = False
         self.is_over = False
@@ -85,6 +128,10 @@ class CallIds:
         self._body_hash = ""
         self._counts: dict[object, int] = {}
         self._failed: dict[object, list[CallId]] = {}
+        self._order_max = 0
+        self._has_responded = False
+        self._expected: set[str] = set()
+        self._made: set[str] = set()
 
     def take(self, function: object, path: str, body: bytes) -> CallId:
         """Return the id of the next call, whose path names the function and its key."""
@@ -100,13 +147,33 @@ class CallIds:
         else:
             request = _hash(run.service, run.key, "" if self.own else run.fingerprint)
         prefix = GENERATED_KEY_PREFIX if self._idempotency_key.startswith(GENERATED_KEY_PREFIX) else "synod-"
-        series = f"{prefix}call-{_hash(self._idempotency_key, request, path)}"
+        name, _, parameters = path.removeprefix(FUNCTIONS_PREFIX).partition("/")
+        series = f"{prefix}call-{_hash(self._idempotency_key, request, parameters)}-{_hash(name)[:12]}"
         return CallId(series, position, _hash(arguments, repeats), sender)
 
     def give_back(self, function: object, path: str, body: bytes, call: CallId) -> None:
         """Keep the id of a failed call for the handler's own retry. In another attempt, the first try may succeed."""
         with _mutex:
             self._failed.setdefault((function, path, _hash(body)), []).append(call)
+
+    def order(self) -> CallOrder:
+        """Return the order of a call that the current task makes now."""
+        return CallOrder(0 if self._has_responded else self._order_max + 1, sys.exception() is not None)
+
+    def note_change(self, call: CallId, headers: Mapping[bytes, bytes]) -> None:
+        """Record the response to a call that has changed something."""
+        with _mutex:
+            self.has_changed = True
+            self._order_max = max(self._order_max, CallOrder.of(headers).number)
+            self._made.add(call.key_at(call.position))
+            self._expected.update(headers.get(LATER, b"").decode().split())
+
+    def may_succeed(self) -> bool:
+        """Return False, and log why, if this attempt has used a stored result and skipped a later change of its key."""
+        if self._expected <= self._made:
+            return True
+        _log.error("%s %s: %s", self._scope["method"], self._scope["path"], UNDONE)
+        return False
 
     def _count(self, *what: object) -> int:
         self._counts[what] = self._counts.get(what, -1) + 1
@@ -116,10 +183,25 @@ class CallIds:
         """Run the application, whose calls then get their ids from this object."""
         before = CURRENT_CALLS.set(self)
         try:
-            await app(scope, receive if self.run else self._hashing(receive), send)
+            await app(scope, receive if self.run else self._hashing(receive), self._checking(send))
         finally:
             self.is_over = True
             CURRENT_CALLS.reset(before)
+
+    def _checking(self, send: Send) -> Send:
+        """Replace a response that must not report success. A request with state is checked earlier, before it saves."""
+        is_replaced = False
+
+        async def check_and_send(message: Message) -> None:
+            nonlocal is_replaced
+            if message["type"] == "http.response.start" and message.get("status", 0) < 400:
+                self._has_responded = True
+                if is_replaced := not self.may_succeed():
+                    await Problem(502, UNDONE, applied=True).respond(send)
+            if not is_replaced:
+                await send(message)
+
+        return check_and_send
 
     def _hashing(self, receive: Receive) -> Receive:
         """Hash the body of a request without a key as the application reads it, since that body is not buffered."""

@@ -132,7 +132,10 @@ class Lifespan:
 
 
 def has_lifespan(app: App) -> bool:
-    """Return whether an application of Starlette or FastAPI has startup code. Other frameworks do not tell."""
+    """Return whether an application of Starlette, FastAPI or Litestar has startup code. Other frameworks do not tell."""
+    # Litestar has no public attribute for its `lifespan` argument.
+    if any(getattr(layer_with(app, name), name, None) for name in ("on_startup", "_lifespan_managers")):
+        return True
     router = getattr(layer_with(app, "router"), "router", None)
     return bool(getattr(router, "on_startup", None)) or _is_custom(getattr(router, "lifespan_context", None))
 

@@ -9,6 +9,9 @@
     nothing                         no                                  runs
 
 Arguments differ if they hold a timestamp or a random id. Positions differ if concurrent tasks call one function for one key.
+
+A stored result is misleading if the request went on to undo that call, as with a refund. `with_later_changes` therefore looks for
+the request's later results for the same key. They were saved atomically with their changes, so this also works after a crash.
 """
 
 from __future__ import annotations
@@ -18,10 +21,12 @@ import logging
 from typing import Final
 
 from synod.framework.service.asgi import Problem
+from synod.framework.service.peers import FUNCTIONS_PREFIX
+from synod.framework.service.routes import KeyTable, stored_shape
 from synod.framework.shards import Run
-from synod.framework.state import RequestId, Store
+from synod.framework.state import RequestId, Store, pattern_of
 
-from ._call_ids import CallId
+from ._call_ids import LATER, UNDONE, CallId, CallOrder
 from ._stored_response import Fingerprint, Record
 
 _log = logging.getLogger("synod.state")
@@ -71,6 +76,38 @@ async def earlier_result(
             run.key,
         )
     return own
+
+
+async def with_later_changes(
+    store: Store, run: Run, request: RequestId, call: CallId, table: KeyTable, record: Record
+) -> Record:
+    """Add to a stored result the calls that the retry must repeat in order to succeed.
+
+    Raises:
+        Problem: one of them was made while handling an exception. The retry stops before it can act on the result.
+        SynodError: the store did not respond.
+    """
+    order = _order(record)
+    if not order.number:
+        return record
+    keys: list[str] = []
+    for rule in table.rules:
+        if rule.route.path.startswith(FUNCTIONS_PREFIX) and pattern_of([stored_shape(rule.key)]).fullmatch(run.key):
+            series = call.series_of(rule.route.path.removeprefix(FUNCTIONS_PREFIX).partition("/")[0])
+            first = call.position + 1 if series == call.series else 0
+            keys += map(call._replace(series=series).key_at, range(first, first + REORDER_MAX))
+    entries = await asyncio.gather(*(store.load(run.key, run, request._replace(idempotency_key=key)) for key in keys))
+    later = []
+    for key, entry in zip(keys, entries, strict=True):
+        if entry.response is not None and (other := _order(Record.of(entry.response))).number > order.number:
+            if other.is_cleanup and not order.is_cleanup:
+                raise Problem(409, UNDONE, applied=True)
+            later.append(key)
+    return record._replace(headers=[*record.headers, [LATER.decode(), " ".join(later)]]) if later else record
+
+
+def _order(record: Record) -> CallOrder:
+    return CallOrder.of({name.encode(): value.encode() for name, value in record.headers})
 
 
 def _hashes(record: Record) -> tuple[str, str]:

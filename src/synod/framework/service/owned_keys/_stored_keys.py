@@ -70,14 +70,8 @@ async def check_and_record_keys(cell: Cell, name: str, store: Store, table: KeyT
     """
     admin, spellings = StateAdmin(cell, name), table.spellings()
     shapes, location = await admin.shapes(), await cell.exists(admin.locator.path)
-    functions = {stored_shape(rule.key) for rule in table.rules if rule.route.path.startswith(FUNCTIONS_PREFIX)}
     old = await _read(cell, name, shapes)
-    new = _Record(
-        {spelling.shape: spelling.types for spelling in spellings},
-        {spelling.shape: digest for spelling in spellings if (digest := _digest(spelling))},
-        sorted(shape for shape in functions if "{path}" in shape),
-        0 if location is None else location.mzxid,
-    )
+    new = _record_of(table, 0 if location is None else location.mzxid)
     if old == new:
         return
     if old.parsers or new.parsers or old.path_functions != new.path_functions:
@@ -88,6 +82,39 @@ async def check_and_record_keys(cell: Cell, name: str, store: Store, table: KeyT
         await cell.create(_path(name), data)
     except NodeExists:
         await cell.set(_path(name), data)
+
+
+async def check_client_keys(cell: Cell, name: str, table: KeyTable, *, may_refuse: bool) -> None:
+    """Compare the types of a client's keys with those of the service's latest start, and warn if they may differ.
+
+    Raises:
+        UserError: they certainly differ, and `may_refuse` is true. It is false for an instance's jobs during a deploy.
+    """
+    recorded, own = await _read(cell, name, await StateAdmin(cell, name).shapes()), _record_of(table, 0)
+    recorded_without_paths = {shape.replace("{path}", "{}") for shape in recorded.types}
+    for shape, types in own.types.items():
+        if shape.replace("{path}", "{}") not in recorded_without_paths:
+            continue
+        cure = "Run the same release as the service's instances."
+        differs = recorded.types.get(shape) != types
+        if differs and may_refuse:
+            raise UserError(
+                f"cannot connect to {name}, because this program has other parameter types for the key {shape}, and "
+                f"could read or write the wrong keys. {cure}"
+            )
+        if differs or recorded.parsers.get(shape) != own.parsers.get(shape):
+            _log.warning("%s: this program may spell the key %s differently from the service. %s", name, shape, cure)
+
+
+def _record_of(table: KeyTable, location_zxid: int) -> _Record:
+    spellings = table.spellings()
+    functions = {stored_shape(rule.key) for rule in table.rules if rule.route.path.startswith(FUNCTIONS_PREFIX)}
+    return _Record(
+        {spelling.shape: spelling.types for spelling in spellings},
+        {spelling.shape: digest for spelling in spellings if (digest := _digest(spelling))},
+        sorted(shape for shape in functions if "{path}" in shape),
+        location_zxid,
+    )
 
 
 def _digest(spelling: Spelling) -> str:
