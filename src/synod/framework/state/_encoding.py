@@ -54,7 +54,8 @@ def encode_and_copy(key: str, state: dict[str, Any]) -> tuple[bytes, dict[str, A
     if fault is not None:
         raise UserError(
             f"the state of {key} is not JSON: {fault}. Nothing was saved. Use only dicts with string keys, lists, "
-            "strings, finite numbers, booleans and None."
+            "strings, finite numbers, booleans and None. For other types, pass a dataclass or a pydantic model to "
+            "synod.state()."
         )
     if len(encoded) > STATE_BYTES_MAX:
         raise UserError(

@@ -17,6 +17,7 @@ from synod.base import NodeExists, NoNode, UserError
 from synod.client import Cell
 
 from ._layout import Layout
+from ._reader import StateReader
 from ._store import Store
 
 _log = logging.getLogger("synod.state")
@@ -46,7 +47,9 @@ async def recorded_shapes(cell: Cell, name: str) -> set[str]:
         raise UserError(f"the znode {path} was not written by synod. Delete it.") from None
 
 
-async def record_shapes(cell: Cell, name: str, store: Store, shapes: Collection[str]) -> None:
+async def record_shapes(
+    cell: Cell, name: str, store: Store | StateReader, shapes: Collection[str], *, dry_run: bool = False
+) -> None:
     """Record the shapes of a starting instance, and warn if they leave stored keys unreachable.
 
     Raises:
@@ -57,6 +60,8 @@ async def record_shapes(cell: Cell, name: str, store: Store, shapes: Collection[
         return
     if recorded - current:
         await _check_stored_keys(name, store, recorded, current)
+    if dry_run:
+        return
     path, data = Layout(name).shapes, json.dumps(sorted(current)).encode()
     if recorded:
         await cell.set(path, data)
@@ -65,7 +70,7 @@ async def record_shapes(cell: Cell, name: str, store: Store, shapes: Collection[
             await cell.create(path, data)
 
 
-async def _check_stored_keys(name: str, store: Store, recorded: set[str], current: set[str]) -> None:
+async def _check_stored_keys(name: str, store: Store | StateReader, recorded: set[str], current: set[str]) -> None:
     before, now = pattern_of(recorded), pattern_of(current)
     gone = {shape: pattern_of([shape]) for shape in sorted(recorded - current)}
     unused = {shape: pattern_of([shape]) for shape in sorted(current - recorded)}

@@ -42,7 +42,8 @@ def as_model(key: str, data: dict[str, Any], model: type[T]) -> T:
         advice = (
             "The state was not changed. Make the model accept it, or correct it through the dict of synod.state()."
             if data
-            else "The key has no state yet. Give each field a default, or create the state with synod.set_state()."
+            else "The key has no state yet. Give each field a default, or create the state with synod.set_state(). "
+            "To respond with 404, check `if not synod.state()` first."
         )
         raise StateMismatch(f"the state of {key} does not fit {model.__name__}: {error}. {advice}") from None
     return value

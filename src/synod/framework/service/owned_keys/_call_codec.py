@@ -20,9 +20,10 @@ import typing
 from collections.abc import Callable, Mapping
 from types import GenericAlias, SimpleNamespace
 from typing import Any, Final
+from uuid import UUID
 
 from synod.base import OutcomeUnknown, UserError
-from synod.framework.conversion import Mismatch, checked_dump, load
+from synod.framework.conversion import Mismatch, alternatives, checked_dump, load
 
 _TYPED: Final = ".typed"
 
@@ -86,6 +87,15 @@ class CallCodec:
                 f"{self._name} has run, but its result does not fit the caller's annotation: {error}. Give new fields "
                 "a default, so that two releases can run side by side."
             ) from None
+
+    def key_types(self) -> tuple[tuple[str, str], ...]:
+        """Return the parameters that are annotated as `int` or `UUID`, each with that type's name in a key."""
+        return tuple(
+            (name, kind.__name__.lower())
+            for name in self._signature.parameters
+            for kind in (int, UUID)
+            if alternatives(self._type_of(name)) == (kind,)
+        )
 
     def _type_of(self, name: str) -> object:
         """Resolve one annotation at its first use: a class may be defined after the function, or only for type checkers."""

@@ -22,7 +22,7 @@ from synod.base import STATE_PATH, NodeExists, NoNode, UserError
 from synod.client import Cell
 from synod.framework.service.peers import FUNCTIONS_PREFIX
 from synod.framework.service.routes import ESCAPED_SLASH, KeyTable, Spelling, spell_key, stored_shape
-from synod.framework.state import StateAdmin, Store, pattern_of, record_shapes
+from synod.framework.state import StateAdmin, StateReader, Store, pattern_of, record_shapes
 
 _log = logging.getLogger("synod.state")
 
@@ -62,8 +62,10 @@ async def recorded_spellings(admin: StateAdmin) -> list[Spelling]:
     return (await _read(admin.locator.cell, admin.name, await admin.shapes())).spellings()
 
 
-async def check_and_record_keys(cell: Cell, name: str, store: Store, table: KeyTable) -> None:
-    """Record the shapes and types of a starting instance's keys.
+async def check_and_record_keys(
+    cell: Cell, name: str, store: Store | StateReader, table: KeyTable, *, dry_run: bool = False
+) -> None:
+    """Record the shapes and types of a starting instance's keys. With `dry_run`, only check them.
 
     Raises:
         UserError: they would hide stored state. Nothing was recorded.
@@ -76,7 +78,9 @@ async def check_and_record_keys(cell: Cell, name: str, store: Store, table: KeyT
         return
     if old.parsers or new.parsers or old.path_functions != new.path_functions:
         await _Change(name, spellings, shapes, old=old, new=new).check(store)
-    await record_shapes(cell, name, store, table.shapes())
+    await record_shapes(cell, name, store, table.shapes(), dry_run=dry_run)
+    if dry_run:
+        return
     data = json.dumps(new._asdict()).encode()
     try:
         await cell.create(_path(name), data)
@@ -92,11 +96,12 @@ async def check_client_keys(cell: Cell, name: str, table: KeyTable, *, may_refus
     """
     recorded, own = await _read(cell, name, await StateAdmin(cell, name).shapes()), _record_of(table, 0)
     recorded_without_paths = {shape.replace("{path}", "{}") for shape in recorded.types}
+    annotated = {spelling.shape: spelling.annotated_types for spelling in table.spellings()}
     for shape, types in own.types.items():
         if shape.replace("{path}", "{}") not in recorded_without_paths:
             continue
         cure = "Run the same release as the service's instances."
-        differs = recorded.types.get(shape) != types
+        differs = recorded.types.get(shape) not in (types, annotated[shape])
         if differs and may_refuse:
             raise UserError(
                 f"cannot connect to {name}, because this program has other parameter types for the key {shape}, and "
@@ -133,14 +138,16 @@ class _Change:
     ) -> None:
         self._name = name
         self._spellings = spellings
-        self._retyped = [each for each in old.spellings() if old.types[each.shape] != new.types.get(each.shape)]
+        # Functions that take an `int` cannot write to /orders/05, so rolling back their key's only route hides nothing.
+        kept = {spelling.shape: (spelling.types, spelling.annotated_types) for spelling in spellings}
+        self._retyped = [each for each in old.spellings() if old.types[each.shape] not in kept.get(each.shape, ())]
         self._has_other_parsers = pattern_of(
             [shape for shape in old.types if old.parsers.get(shape) != new.parsers.get(shape)]
         ).fullmatch
         self._had_segment = pattern_of([shape for shape in old_shapes if "{path}" not in shape]).fullmatch
         self._gains_path = pattern_of({*new.path_functions} - {*old.path_functions}).fullmatch
 
-    async def check(self, store: Store) -> None:
+    async def check(self, store: Store | StateReader) -> None:
         rejected = None
         async for page in store.pages():
             for key, _ in page:
