@@ -191,6 +191,7 @@ def test_the_lines_of_an_instance_are_explained():
         "lifespan",
         "instance",
         "unprotected",
+        "service",
         "service_keys",
         "workers",
         "forwarder",
