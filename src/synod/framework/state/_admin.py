@@ -19,7 +19,6 @@ from synod.base import STATE_PATH, NoNode, QuotaExceeded, UserError, counted
 from synod.client import Cell
 
 from ._cell_rows import CellRows
-from ._layout import Layout
 from ._location import CELL, POSTGRESQL, Location, Locator
 from ._postgres_pool import Database
 from ._postgres_tables import PostgresRows
@@ -27,7 +26,7 @@ from ._rows import KEYS, KINDS, PAGE_ROWS, RESPONSES, Kind, Row, Rows
 from ._shapes import recorded_shapes
 
 _IMPORT: Final = "--import"
-_MOVE: Final = "--move-to"
+MOVE: Final = "--move-to"
 
 _LIMIT_OPTIONS: Final[dict[Kind, tuple[str, str]]] = {
     KEYS: ("--limit-keys", "--limit-bytes"),
@@ -61,11 +60,12 @@ class StateAdmin:
         cell: a started client.
         name: of the service, or `system:NAMESPACE`.
         database: where the state is, or where it goes; None if only the cell is involved.
+        chroot: of the state, for a client that has no chroot itself.
     """
 
-    def __init__(self, cell: Cell, name: str, database: Database | None = None) -> None:
+    def __init__(self, cell: Cell, name: str, database: Database | None = None, *, chroot: str = "") -> None:
         self.name = name
-        self.locator = Locator(cell, name)
+        self.locator = Locator(cell, name, chroot=chroot)
         self.in_cell = CellRows(self.locator)
         self._cell = cell
         self._in_database = (
@@ -75,7 +75,7 @@ class StateAdmin:
     async def find(self) -> Location | None:
         """Return where the state is, or None if there is none."""
         location = await self.locator.read()
-        if location is None and await self._cell.exists(Layout(self.name).keys):
+        if location is None and await self._cell.exists(self.locator.layout.keys):
             return Location(CELL)
         return location
 
@@ -98,7 +98,7 @@ class StateAdmin:
 
     async def has_ttl(self) -> bool:
         """Return whether the service last used the cell with `state_ttl_s`."""
-        recorded, _ = await self._cell.get(Layout(self.name).root)
+        recorded, _ = await self._cell.get(self.locator.layout.root)
         return recorded[:1].isdigit()
 
     async def shapes(self) -> set[str]:
@@ -177,11 +177,12 @@ class StateAdmin:
         added = sum(self.in_cell.counted_size(KEYS, row) for row in wanted.values())
         removed = sum(self.in_cell.counted_size(KEYS, row) for row in replaced)
         if wanted:
-            await self._check_fits(
+            await self.check_fits(
                 KEYS, entries=usage.entries + len(wanted) - len(replaced), size=usage.size + added - removed
             )
 
-    async def _check_fits(self, kind: Kind, *, entries: int, size: int) -> None:
+    async def check_fits(self, kind: Kind, *, entries: int, size: int) -> None:
+        """Raise `QuotaExceeded` unless the cell may hold this much of a kind."""
         usage = await self.in_cell.usage(kind)
         both = ((entries, usage.entries_max, kind), (size, usage.size_max, f"bytes of {kind}"))
         for (needed, limit, unit), option in zip(both, _LIMIT_OPTIONS[kind], strict=True):
@@ -202,7 +203,7 @@ class StateAdmin:
         await self.locate()
         async with self.locator.exclusive():
             location = await self.locate()
-            if not location.unfinished.startswith(_MOVE):
+            if not location.unfinished.startswith(MOVE):
                 self.locator.check_finished(location)
             if location.store == POSTGRESQL:
                 await self.locator.check_database(location, database)
@@ -213,7 +214,7 @@ class StateAdmin:
                 location = await (self._before_move_to_cell if store == CELL else self._before_move_to_database)(
                     location, database
                 )
-            location = location._replace(unfinished=f"{_MOVE} {store}")
+            location = location._replace(unfinished=f"{MOVE} {store}")
             await self.locator.record(location)
             if location.store != store:
                 await database.set_open(is_open=False)
@@ -231,7 +232,7 @@ class StateAdmin:
         await self.in_cell.prepare()
         for kind in KINDS:
             sizes = [self.in_cell.counted_size(kind, row) async for page in database.pages(kind) for row in page]
-            await self._check_fits(kind, entries=sum(map(bool, sizes)), size=sum(sizes))
+            await self.check_fits(kind, entries=sum(map(bool, sizes)), size=sum(sizes))
         return location
 
     async def _before_move_to_database(self, location: Location, database: PostgresRows) -> Location:
@@ -250,7 +251,7 @@ class StateAdmin:
         await self.locate()
         async with self.locator.exclusive():
             location, database = await self.locate(), self._in_database
-            if location.unfinished.startswith(_MOVE):
+            if location.unfinished.startswith(MOVE):
                 self.locator.check_finished(location)
             if not (location.unfinished == "--delete" and database is not None and await database.find_id() is None):
                 await self.rows(location)

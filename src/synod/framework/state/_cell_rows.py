@@ -9,11 +9,11 @@ import time
 from collections.abc import AsyncIterator, Sequence
 from typing import Final
 
-from synod.base import NodeExists, NoNode, NotApplied, NotEmpty, Unimplemented, UserError
+from synod.base import NoAuth, NodeExists, NoNode, NotApplied, NotEmpty, Unimplemented, UserError
 from synod.wire import CREATE_TTL, Change, Check, Create, Delete
 
 from ._cell_store import CellStore
-from ._layout import BUCKETS, ID_DIGITS, Layout, StateValue
+from ._layout import ID_DIGITS, Layout, StateValue
 from ._location import Locator
 from ._quotas import COUNT_DEFAULT, KEY_BYTES_DEFAULT, RESPONSE_BYTES_DEFAULT, Quotas, Usage
 from ._rows import KEYS, PAGE_ROWS, RESPONSES, Kind, Row
@@ -24,6 +24,11 @@ _TRANSACTION_BYTES: Final = 512 << 10
 
 _DELETION_S: Final = 1.0
 """The interval in which a running cell deletes expired znodes."""
+
+_NO_EXPIRY: Final = (
+    "keys and responses that expire need znodes with a time to live, which the server lacks. Start ZooKeeper with "
+    "extendedTypesEnabled=true, and run the command again."
+)
 
 _BYTES_DEFAULT: Final[dict[Kind, int]] = {KEYS: KEY_BYTES_DEFAULT, RESPONSES: RESPONSE_BYTES_DEFAULT}
 
@@ -39,10 +44,30 @@ class CellRows:
         self._locator = locator
         self._cell = locator.cell
         self._fence = Check(locator.command_path)
-        self._layout = layout = Layout(locator.name)
+        self._layout = layout = locator.layout
         self._quotas = Quotas(locator.cell)
-        self._directories: dict[Kind, list[str]] = {KEYS: [layout.keys], RESPONSES: [layout.answers, layout.retries]}
+        self.directories: dict[Kind, list[str]] = {KEYS: [layout.keys], RESPONSES: [layout.answers, layout.retries]}
         """The first of each has the quota."""
+
+    def kind_at(self, path: str) -> Kind | None:
+        """Return the kind of rows that a directory, a bucket or a row's znode holds."""
+        for kind, directories in self.directories.items():
+            if any(f"{path}/".startswith(f"{directory}/") for directory in directories):
+                return kind
+        return None
+
+    def is_row(self, path: str) -> bool:
+        """Return whether a znode is a child of a bucket."""
+        return path.rsplit("/", 3)[0] == self._layout.root and self.kind_at(path) is not None
+
+    async def check_expiry(self) -> None:
+        """Raise `UserError` if the server cannot store rows that expire. The transaction that finds out always fails."""
+        probe = self._layout.expiry_probe
+        try:
+            with contextlib.suppress(NoAuth, NodeExists, NoNode):
+                await self._cell.multi([Create(probe, flags=CREATE_TTL, ttl_ms=1), Delete(probe), Delete(probe)])
+        except Unimplemented:
+            raise UserError(f"{_NO_EXPIRY} Nothing was changed.") from None
 
     async def prepare(self) -> None:
         """Create the directories and their quotas, unless they exist."""
@@ -50,14 +75,14 @@ class CellRows:
 
     async def usage(self, kind: Kind) -> Usage:
         """Return what the quota counts. Without a quota, read everything to count it."""
-        if (usage := await self._quotas.usage(self._directories[kind][0])) is not None:
+        if (usage := await self._quotas.usage(self.directories[kind][0])) is not None:
             return usage
         sizes = [self.counted_size(kind, row) async for page in self.pages(kind) for row in page]
         return Usage(sum(map(bool, sizes)), None, sum(sizes), None)
 
     async def set_limits(self, kind: Kind, *, entries_max: int | None, size_max: int | None) -> None:
         """Change the limits that are not None."""
-        directory, usage = self._directories[kind][0], await self.usage(kind)
+        directory, usage = self.directories[kind][0], await self.usage(kind)
         entries_max = entries_max or usage.entries_max or COUNT_DEFAULT
         size_max = size_max or usage.size_max or _BYTES_DEFAULT[kind]
         await self._quotas.create(directory, entries_max=entries_max, size_max=size_max)
@@ -66,7 +91,7 @@ class CellRows:
     def counted_size(self, kind: Kind, row: Row) -> int:
         """Return the bytes that a row takes of its quota; 0 if it counts against none."""
         znode = self._znode(kind, row)
-        return len(znode.data) if znode.path.startswith(self._directories[kind][0]) else 0
+        return len(znode.data) if znode.path.startswith(self.directories[kind][0]) else 0
 
     async def get(self, key: str) -> bytes | None:
         """Return the state of one key."""
@@ -92,20 +117,21 @@ class CellRows:
         if batch:
             await self._replace(batch)
 
-    async def clear(self) -> None:
-        """Delete all keys and responses. The limits remain."""
-        for kind in self._directories:
+    async def clear(self, below: str = "") -> None:
+        """Delete all keys and responses, or those at and below a znode. The limits remain."""
+        for kind in self.directories:
             async for paths in self._paths(kind):
-                await self._commit([], replacing=paths)
+                if chosen := [path for path in paths if f"{path}/".startswith(f"{below}/")]:
+                    await self._commit([], replacing=chosen)
 
     async def drop(self) -> None:
         """Delete all rows, their directories and their limits."""
         await self.clear()
-        for directory in (*self._directories[KEYS], *self._directories[RESPONSES]):
+        for directory in (*self.directories[KEYS], *self.directories[RESPONSES]):
             with contextlib.suppress(NotApplied):  # only an administrator may; the limits then apply to a new state
                 await self._quotas.remove(directory)
             if await self._cell.exists(directory):  # atomically, because `prepare` expects all buckets or none
-                buckets = [Delete(f"{directory}/{bucket}") for bucket in BUCKETS]
+                buckets = map(Delete, await self._buckets(directory))
                 await self._cell.multi([self._fence, *buckets, Delete(directory)])
 
     async def remove_root(self) -> None:
@@ -115,12 +141,16 @@ class CellRows:
             paths = [f"{self._layout.root}/{name}" for name in names if name != "location"]
             await self._cell.multi([*map(Delete, paths), Delete(self._layout.root)])
 
+    async def _buckets(self, directory: str) -> list[str]:
+        """Return the buckets that exist. During a restore, some are missing."""
+        return [f"{directory}/{name}" for name in sorted(await self._cell.children(directory))]
+
     async def _paths(self, kind: Kind) -> AsyncIterator[list[str]]:
         await self._cell.sync()
-        for directory in self._directories[kind]:
+        for directory in self.directories[kind]:
             if await self._cell.exists(directory) is None:
                 continue
-            buckets = [f"{directory}/{bucket}" for bucket in BUCKETS]
+            buckets = await self._buckets(directory)
             listed = await asyncio.gather(*map(self._cell.children, buckets))
             paths = [f"{one}/{name}" for one, names in zip(buckets, listed, strict=True) for name in sorted(names)]
             for start in range(0, len(paths), PAGE_ROWS):
@@ -153,10 +183,7 @@ class CellRows:
         except NodeExists:
             await self._commit(znodes, replacing=[znode.path for znode in znodes])
         except Unimplemented:
-            raise UserError(
-                "keys and responses that expire need znodes with a time to live, which the server lacks. Start "
-                "ZooKeeper with extendedTypesEnabled=true, and run the command again."
-            ) from None
+            raise UserError(_NO_EXPIRY) from None
 
     async def _commit(self, znodes: Sequence[Change], *, replacing: list[str]) -> None:
         """Delete the paths that exist, and create the znodes. A znode may expire at any moment in between."""

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import re
+from collections.abc import Mapping
 from typing import Final, NamedTuple
 
 from synod.base import NodeExists, NoNode, NotEmpty
@@ -76,6 +77,10 @@ class Quotas:
             return Usage.of(await self._get(f"{quota}/zookeeper_stats"), await self._get(f"{quota}/zookeeper_limits"))
         except NoNode:
             return None
+
+    def limits_in(self, znodes: Mapping[str, bytes], directory: str) -> Usage:
+        """Return the limits that a directory has in the znodes of a backup."""
+        return Usage.of(b"", znodes.get(f"{self._path(directory)}/zookeeper_limits", b""))
 
     async def create(self, directory: str, *, entries_max: int, size_max: int) -> None:
         """Give a directory a quota, unless it has one. That is only possible while it has at most 100,000 znodes."""

@@ -10,7 +10,7 @@ import hashlib
 import re
 from collections import Counter
 from collections.abc import AsyncIterator, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import aclosing, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Final
@@ -163,13 +163,15 @@ def restore_online(
     `gap_max` limits the work of raising sequence counters, and `skipped` has patterns for the counters that do not matter.
 
     Raises:
-        UserError: the file or the path cannot be used; nothing was changed.
+        UserError: the file or the path cannot be used, or a state is in use or has moved; nothing was changed.
         Damaged: the backup is damaged; nothing was changed.
         RefusedByCell: the cell is not empty and `force` is off, a counter cannot be raised, or another client wrote at the same time.
         NotApplied: the cell refused a change; earlier changes stay.
         OutcomeUnknown: the connection to the cell was lost; running the same command again continues from there.
     """
     from synod.core.tree import Tree
+
+    from ._restore_states import saved_states, state_root
 
     validate_path(below)
     addresses, chroot = split_chroot(hosts)
@@ -180,8 +182,16 @@ def restore_online(
         )
     with open_backup(file) as (reader, _):
         tree = Tree.restore(reader.chunks())
+        states = saved_states(tree)
+        if (root := state_root(below, states)) and below == f"{root}/keys":
+            print_error(f"restoring all of {root}, because its stored responses must match its keys")
+            below = root
         wanted = persistent_znodes(tree, below)
-        counters = sequence_counters(tree, below, skipped)
+        counters = {  # state has no sequential znodes, but every stored response has raised a counter
+            path: number
+            for path, number in sequence_counters(tree, below, skipped).items()
+            if state_root(path, states) is None
+        }
         users = users_of(tree) if below == "/" else {}
         slot, zxid = reader.header.slot, reader.header.zxid
     if not wanted:
@@ -202,7 +212,9 @@ def restore_online(
                 f"{cell.session.last_zxid}, but the backup's is {zxid}. A database that checks tokens will reject "
                 f"every lock holder. If you use one, {cure}"
             )
-        outcome = await OnlineRestore(cell, wanted, below, force=force, counters=counters, gap_max=gap_max).run()
+        outcome = await OnlineRestore(
+            cell, wanted, below, force=force, counters=counters, gap_max=gap_max, states=states
+        ).run()
         await restore_users(cell, users)
         return outcome
 
@@ -319,7 +331,11 @@ class OnlineRestore:
         force: bool,
         counters: Mapping[str, int] | None = None,
         gap_max: int = GAP_MAX,
+        states: Mapping[str, bytes] | None = None,
     ) -> None:
+        from ._restore_states import RestoredStates
+
+        self._states = RestoredStates(cell, below, states or {})
         self._cell = cell
         self._wanted = wanted
         self._below = below
@@ -329,6 +345,7 @@ class OnlineRestore:
         self._numbering: set[str] = set()  # directories of the cell that may have issued sequence numbers
         self._asking = asyncio.Semaphore(CONCURRENT_READS_MAX)
         self._hidden: set[str] = set()
+        self._unfinished: list[str] = []  # new znodes whose ACLs still name the identity of this restore
         self.outcome = RestoreCounts()
 
     async def _prove_identity(self) -> ACL:
@@ -364,7 +381,21 @@ class OnlineRestore:
                 raise RefusedByCell(
                     f"{path} is an ephemeral znode of a live session and cannot be replaced. Nothing was changed."
                 )
-        holding = {parent for path in living for parent in _parents(path)}
+        async with aclosing(self._states) as states:
+            await states.find(
+                wanted=(path for path in self._wanted if not self._is_hidden(path)),
+                present={path: entry.data for path, entry in present.items()},
+                hidden=self._hidden,
+                expiring=(path for path, entry in self._wanted.items() if entry.ttl_ms is not None),
+            )
+            self._wanted = {path: entry for path, entry in self._wanted.items() if not states.is_skipped(path)}
+            present = {path: entry for path, entry in present.items() if not states.is_skipped(path)}
+            await self._replace(present, [path for path in living if not states.is_managed(path)], own)
+        return self.outcome
+
+    async def _replace(self, present: dict[str, RestorableZnode], living: list[str], own: ACL) -> None:
+        states = self._states
+        holding = {parent for path in (*living, *states.skipped) for parent in _parents(path)}
         self.outcome.kept = len(living)
         gone = [path for path in present if path not in self._wanted and path not in holding]
         missing = [
@@ -373,34 +404,60 @@ class OnlineRestore:
         created = Counter(path.rpartition("/")[0] or "/" for path, _ in missing)
         await self._counters.check(created, self._is_hidden)
         self._warn_of_deleted_counters(gone)
-        await self._write(Delete(path) for path in sorted(gone, reverse=True))
-        self.outcome.deleted = len(gone)
+        other = [path for path in present if path in self._wanted and present[path] != self._plain(path)]
+        self.outcome.created, self.outcome.changed, self.outcome.deleted = len(missing), len(other), len(gone)
+        self.outcome.hidden = sum(map(self._is_hidden, self._wanted))
+
+        def is_plain(path: str) -> bool:
+            return not states.is_row(path) and not states.is_managed(path)
+
+        # The znodes that lead to the mark of a state are created first, and deleted last.
+        leading = {path for root in states.restored for path in (root, *_parents(root))}
         await self._make_parents()
+        await self._create([(path, entry) for path, entry in missing if path in leading], own, parents=leading)
+        await states.begin(lambda path: self._acl_meanwhile(path, own))
+        await self._write(Delete(path) for path in sorted(gone, reverse=True) if is_plain(path) and path not in leading)
+        rest = [(path, entry) for path, entry in missing if is_plain(path) and path not in leading]
+        rows = [(path, entry) for path, entry in self._wanted.items() if states.is_row(path)]
+        await self._create(rest + rows, own, parents=created)
+        await self._counters.restore()
+        await self._set_acls(reversed(self._unfinished))
+        await self._update({path: present[path] for path in other if is_plain(path)}, own)
+        await self._compare(holding | leading)
+        await states.finish()
+        await self._set_acls(filter(states.is_managed, self._wanted))
+        for path in sorted(leading.intersection(gone), reverse=True):
+            with suppress(NoNode, NotEmpty):  # an instance may have started
+                await self._cell.delete(path)
+
+    def _acl_meanwhile(self, path: str, own: ACL) -> tuple[ACL, ...]:
+        acl = self._wanted[path].acl if path in self._wanted else OPEN_ACL
+        return acl if acl == OPEN_ACL else _with_entry(acl, own)
+
+    async def _create(self, missing: list[tuple[str, RestorableZnode]], own: ACL, *, parents: Iterable[str]) -> None:
         staying = [(path, entry) for path, entry in missing if entry.stays]
-        above = {*created, *self._counted, *(path for path, _ in staying)}
+        above = {*parents, *self._counted, *(path for path, _ in staying)}
         unfinished = {
             path: _with_entry(entry.acl, own) for path, entry in missing if path in above and entry.acl != OPEN_ACL
         }
         await self._write(entry.create(path, unfinished.get(path, entry.acl)) for path, entry in missing)
         await self._write(SetData(path, entry.data) for path, entry in staying)
-        await self._counters.restore()
-        for path in reversed(unfinished):
+        self._unfinished += unfinished
+
+    async def _set_acls(self, paths: Iterable[str]) -> None:
+        for path in paths:
             with suppress(NoNode):  # the comparison reports it, unless it may vanish
                 await self._cell.set_acl(path, self._wanted[path].acl)
-        self.outcome.created = len(missing)
-        self.outcome.hidden = sum(map(self._is_hidden, self._wanted))
-        other = [path for path in present if path in self._wanted and present[path] != self._plain(path)]
-        new_data = [path for path in other if present[path].data != self._wanted[path].data]
-        new_acl = [path for path in other if present[path].acl != self._wanted[path].acl]
+
+    async def _update(self, present: Mapping[str, RestorableZnode], own: ACL) -> None:
+        new_data = [path for path in present if present[path].data != self._wanted[path].data]
+        new_acl = [path for path in present if present[path].acl != self._wanted[path].acl]
         for path in {*new_data}.intersection(new_acl):
             meanwhile = _permitted_by_both(present[path].acl, self._wanted[path].acl)
             await self._cell.set_acl(path, _with_entry(meanwhile, own))
         await self._write(SetData(path, self._wanted[path].data) for path in new_data)
         for path in new_acl:
             await self._cell.set_acl(path, self._wanted[path].acl)
-        self.outcome.changed = len(other)
-        await self._compare(holding)
-        return self.outcome
 
     def _check_lists(self) -> None:
         """Refuse an access list that no client can write: at feature level 1, `auth` could make a list that long."""
@@ -429,7 +486,7 @@ class OnlineRestore:
 
     def _warn_of_deleted_counters(self, gone: list[str]) -> None:
         """Name the counters that are deleted with their directories, which the backup does not have."""
-        if numbering := self._numbering.intersection(gone):
+        if numbering := [path for path in self._numbering.intersection(gone) if not self._states.is_restored(path)]:
             print_error(
                 f"deleting {_some(numbering)}, which the backup does not have. If a program creates such a directory "
                 "again, its sequential znodes start at number 0."
@@ -450,12 +507,14 @@ class OnlineRestore:
             and (path in present or not entry.may_vanish)
         ]
         differing += [path for path in present if path not in self._wanted and path not in holding]
+        states = self._states
+        differing = [path for path in differing if not states.is_managed(path) and not states.is_skipped(path)]
         if differing:
             raise RefusedByCell(
                 f"{min(differing)} and {len(differing) - 1:,} more differ from the backup, because another client "
                 "is writing to the cell. Stop that client, then run this command again."
             )
-        wanted = self._wanted
+        wanted = {path: entry for path, entry in self._wanted.items() if not states.is_restored(path)}
         if lower := [
             path for path, entry in present.items() if path in wanted and entry.version < wanted[path].version
         ]:
@@ -511,8 +570,9 @@ class OnlineRestore:
         """Apply changes in transactions, one after the other."""
         done = 0
         for batch in _batches(changes):
+            fences = await self._states.fences(change.path for change in batch)
             async with _explain_conflicts(done):
-                await self._cell.multi(batch)
+                await self._cell.multi([*fences, *batch])
             done += len(batch)
             show_progress(f"wrote {done:,} changes")
         show_progress("")
