@@ -185,6 +185,7 @@ CASES = {
     ),
     "rejected": (Cell().down(3).seen(3, rejected="why", unreachable=None).observed(), "warning peer-rejected:3"),
     "crashed in a handshake": (Cell().down(3).seen(3, rejected="closed").observed(), "warning replica-down:3"),
+    "low": (Cell().one(2, disk={"free_bytes": 0, "free_bytes_min": 1}).observed(), "warning disk-low:2"),
     "full": (Cell().one(2, readable=False, disk={"has_space": False}).observed(), "warning disk-full:2"),
     "corrupted": (Cell().one(2, readable=False, damage=["slot 5"]).observed(), "warning disk-corrupted:2"),
     "deleted": (Cell().one(2, disk={"is_deleted": True}).observed(), "critical disk-deleted:2"),
@@ -268,7 +269,7 @@ def test_the_advice_fits_the_kind_of_cell() -> None:
 def test_a_new_cell_whose_replicas_reject_each_other_has_that_cause_first() -> None:
     """All replicas are running, so "start the other replicas" would be wrong."""
     first = report_of(diagnose(Cell().new().seen(3, rejected="another backup").observed()))["findings"][0]
-    assert first["problem"] == "The handshake between replica 3 and replica 1, 2 fails"
+    assert first["problem"] == "The handshake between replica 3 (db3) and replica 1, 2 fails"
     assert first["details"].startswith("another backup.")
     assert "Start the other" not in first["advice"]
 

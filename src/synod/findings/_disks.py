@@ -27,7 +27,7 @@ def disks(cell: CellView, _: Observations) -> Iterator[Finding]:
                 "warning",
                 "disk-lost",
                 str(member.id),
-                ["Replica {0} has lost its disk", member.id],
+                ["Replica {0} has lost its disk", member.name],
                 [
                     [
                         "Its data directory was wiped, replaced or restored from a copy, so the other replicas reject it."
@@ -67,7 +67,7 @@ def _disk(member: Member, cell: CellView) -> Iterator[Finding]:
             "critical",
             "disk-deleted",
             subject,
-            ["The data directory of replica {0} was deleted while it was running", member.id],
+            ["The data directory of replica {0} was deleted while it was running", member.name],
             [["The replica loses its data when it stops."]],
             [
                 ["Run `synod backup FILE` before you stop any replica."],
@@ -81,21 +81,33 @@ def _disk(member: Member, cell: CellView) -> Iterator[Finding]:
             "warning",
             "disk-full",
             subject,
-            ["The disk of replica {0} is full", member.id],
-            [["The replica has stopped voting."]],
+            ["The disk of replica {0} is full", member.name],
+            [["The replica has stopped voting."], *_location(member)],
             [
                 [
                     "Delete files outside its data directory, or enlarge the file system. The replica then rejoins automatically."
                 ]
             ],
         )
+    elif (disk.get("free_bytes") or 0) < (disk.get("free_bytes_min") or 0):
+        yield Finding(
+            "warning",
+            "disk-low",
+            subject,
+            ["Replica {0} is low on disk space", member.name],
+            [
+                ["{0} MiB are free. The replica stops voting when the disk is full.", disk["free_bytes"] >> 20],
+                *_location(member),
+            ],
+            [["Delete files outside its data directory, or enlarge the file system."]],
+        )
     if member.status["damage"]:
         yield Finding(
             "warning",
             "disk-corrupted",
             subject,
-            ["Data on the disk of replica {0} is corrupted", member.id],
-            [*map(quoted, member.status["damage"])],
+            ["Data on the disk of replica {0} is corrupted", member.name],
+            [*map(quoted, member.status["damage"]), *_location(member)],
             [
                 [
                     "The replica repairs the data from its peers, so keep them all running. Then check or replace the disk."
@@ -107,10 +119,15 @@ def _disk(member: Member, cell: CellView) -> Iterator[Finding]:
             "warning",
             "disk-slow",
             subject,
-            ["The disk of replica {0} is slow", member.id],
-            [*details, ["Slow disks delay writes, and cause elections."]],
+            ["The disk of replica {0} is slow", member.name],
+            [*details, ["Slow disks delay writes, and cause elections."], *_location(member)],
             [["Give the replica a faster disk, or one that other applications do not write to."]],
         )
+
+
+def _location(member: Member) -> list[Sentence]:
+    directory = member.status.get("disk", {}).get("directory")
+    return [["Its data directory is {0} on {1}.", directory, member.host]] if directory else []
 
 
 def _why_slow(status: Document) -> list[Sentence]:

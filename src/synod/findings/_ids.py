@@ -7,7 +7,8 @@ from typing import Final
 _LISTED: Final = """
 access-denied backup-missing backup-old cell-not-created certificate-expired certificate-expiring
 certificate-unusable chroot-missing chroots-not-searched client-port-blocked clock-skew connection-refused
-connection-timeout deadlock disk-corrupted disk-deleted disk-full disk-lost disk-slow http-port-blocked job-blocked
+connection-timeout deadlock disk-corrupted disk-deleted disk-full disk-lost disk-low disk-slow
+http-port-blocked job-blocked
 job-failed job-interrupted job-more job-no-process job-overdue job-pause-ignored job-paused local-clock-skew
 lock-wait login-expiring login-rejected login-required majority-lost mixed-versions no-leader no-response
 not-a-member not-a-replica peer-port-blocked peer-rejected plaintext read-only replica-behind replica-down

@@ -53,6 +53,18 @@ class Member:
         return next((str(seen[key]) for seen in self.seen_by.values() if seen.get(key)), "")
 
     @property
+    def host(self) -> str:
+        """The name or IP address of its machine; empty if unknown."""
+        if address := self.told("address") or self.status.get("http"):
+            return host_of(address)
+        return "" if self.probe is None else self.probe.address.host
+
+    @property
+    def name(self) -> int | str:
+        """Its id for a headline, with its host unless the cell is local."""
+        return self.id if self.host in ("", *LOOPBACK) else f"{self.id} ({self.host})"
+
+    @property
     def connected_to(self) -> list[int]:
         """The replicas that are connected to this member."""
         return [id_ for id_, seen in self.seen_by.items() if seen["connected"]]

@@ -148,7 +148,7 @@ def _client_ports(cell: CellView, seen: Observations) -> Iterator[Finding]:
                 "note" if is_intended else "warning",
                 "client-port-blocked",
                 str(member.id),
-                ["The client port of replica {0} cannot be reached from here", member.id],
+                ["The client port of replica {0} cannot be reached from here", member.name],
                 [
                     ["Connecting to {0} failed: {1}.", str(probe.address), probe.reason],
                     ["The replica is running, because other replicas are connected to it."],
@@ -164,7 +164,7 @@ def _peer_port(member: Member, cell: CellView) -> Iterator[Finding]:
             "warning",
             "peer-rejected",
             str(member.id),
-            ["The handshake between replica {0} and replica {1} fails", member.id, listed(rejections)],
+            ["The handshake between replica {0} and replica {1} fails", member.name, listed(rejections)],
             [*map(quoted, dict.fromkeys(rejections.values()))],
             [["Correct the cause that the message names. The logs of both replicas have more details."]],
         )
@@ -187,7 +187,7 @@ def _peer_port(member: Member, cell: CellView) -> Iterator[Finding]:
             "warning",
             "peer-port-blocked",
             str(member.id),
-            ["The peer port of replica {0} cannot be reached from replica {1}", member.id, listed(reasons)],
+            ["The peer port of replica {0} cannot be reached from replica {1}", member.name, listed(reasons)],
             details,
             [_open(address), ["Every replica must be able to resolve and reach the peer address of every other one."]],
         )
@@ -213,7 +213,7 @@ def _http_ports(cell: CellView, seen: Observations) -> Iterator[Finding]:
                 "note" if is_intended else "warning",
                 "http-port-blocked",
                 str(member.id),
-                ["The HTTP port of replica {0} cannot be reached from here", member.id],
+                ["The HTTP port of replica {0} cannot be reached from here", member.name],
                 [
                     ["Connecting to {0} failed: {1}.", member.status["http"], reason],
                     ["The dashboard, metrics, backups, operator commands and --join need this port."],

@@ -39,7 +39,7 @@ def majority(cell: CellView, _: Observations) -> Iterator[Finding]:
 
 def _why_not_serving(cell: CellView) -> Finding:
     needed = len(cell.voters) // 2 + 1
-    missing = [member.id for member in cell.voters if not _can_vote(member, cell)]
+    missing = [member.name for member in cell.voters if not _can_vote(member, cell)]
     recovery: list[Sentence] = [
         ["If their disks are lost for good, delete nothing: the remaining disks hold the newest data."],
         [
@@ -105,7 +105,7 @@ def _why_rejected(cell: CellView) -> Finding | None:
         "critical",
         "cell-not-created",
         "",
-        ["The handshake between replica {0} and replica {1} fails", odd.id, listed(others)],
+        ["The handshake between replica {0} and replica {1} fails", odd.name, listed(others)],
         [
             *([] if odd.foreign else map(quoted, reasons)),
             ["A new cell starts only when all of its replicas are running and connected, not only a majority."],
@@ -131,7 +131,7 @@ def replicas(cell: CellView, _: Observations) -> Iterator[Finding]:
                 "warning",
                 "replica-hung",
                 str(member.id),
-                ["Replica {0} does not respond", member.id],
+                ["Replica {0} does not respond", member.name],
                 [["Its connections are still open, so its process or machine is frozen, or was cut off moments ago."]],
                 [["Check whether the process is stopped, or its machine is overloaded. Then restart the replica."]],
             )
@@ -160,7 +160,7 @@ def _down(member: Member, cell: CellView) -> Finding:
             else ["If its machine or disk is gone for good, run `synod member replace {0}`.", member.id]
         )
     return Finding(
-        "warning", "replica-down", str(member.id), ["Replica {0} is down or cut off", member.id], details, advice
+        "warning", "replica-down", str(member.id), ["Replica {0} is down or cut off", member.name], details, advice
     )
 
 
@@ -173,7 +173,7 @@ def _not_in_step(member: Member, cell: CellView) -> Iterator[Finding]:
             "warning",
             "replica-not-ready",
             subject,
-            ["Replica {0} is running, but serves no clients", member.id],
+            ["Replica {0} is running, but serves no clients", member.name],
             [quoted(status["not_ready"])] if status.get("not_ready") else [],
             [["Resolve the other findings about this replica. If there are none and this lasts, read its log."]],
         )
@@ -182,7 +182,7 @@ def _not_in_step(member: Member, cell: CellView) -> Iterator[Finding]:
             "warning",
             "replica-behind",
             subject,
-            ["Replica {0} is {1} log slots behind", member.id, member.lag],
+            ["Replica {0} is {1} log slots behind", member.name, member.lag],
             advice=[["A replica catches up by itself. If the lag keeps growing, check its disk, CPU and network."]],
         )
     elif member.role == "learner":
@@ -190,7 +190,7 @@ def _not_in_step(member: Member, cell: CellView) -> Iterator[Finding]:
             "warning",
             "replica-not-promoted",
             subject,
-            ["Replica {0} does not vote yet", member.id],
+            ["Replica {0} does not vote yet", member.name],
             advice=[
                 ["Its machine promotes it automatically. If this lasts, read that machine's log."]
                 if cell.uses_join

@@ -31,9 +31,9 @@ def clocks(cell: CellView, seen: Observations) -> Iterator[Finding]:
         ahead_ms, behind_ms = member.probe.clock_ms[0] - high, low - member.probe.clock_ms[1]
         if max(ahead_ms, behind_ms) > SKEW_MS_MAX:
             problem: Sentence = (
-                ["The clock of replica {0} is {1} s ahead", member.id, round(ahead_ms / 1_000)]
+                ["The clock of replica {0} is {1} s ahead", member.name, round(ahead_ms / 1_000)]
                 if ahead_ms > 0
-                else ["The clock of replica {0} is {1} s behind", member.id, round(behind_ms / 1_000)]
+                else ["The clock of replica {0} is {1} s behind", member.name, round(behind_ms / 1_000)]
             )
             yield Finding("warning", "clock-skew", str(member.id), problem, [effect], advice)
     if seen.observer is None and max(low, -high) > SKEW_MS_MAX:
@@ -71,22 +71,22 @@ def certificates(cell: CellView, seen: Observations) -> Iterator[Finding]:
             continue
         date = _date(tls["expires_ms"])
         if tls["expires_ms"] <= seen.now_ms:
-            problem: Sentence = ["The certificate of replica {0} expired on {1}", member.id, date]
+            problem: Sentence = ["The certificate of replica {0} expired on {1}", member.name, date]
             details: list[Sentence] = [["Clients and other replicas cannot open new connections to it."]]
             yield Finding("critical", "certificate-expired", subject, problem, details, renew)
         elif _is_due(tls.get("begins_ms", 0), tls["expires_ms"], seen.now_ms):
-            problem = ["The certificate of replica {0} expires on {1}", member.id, date]
+            problem = ["The certificate of replica {0} expires on {1}", member.name, date]
             yield Finding("warning", "certificate-expiring", subject, problem, advice=renew)
         if tls.get("unusable"):
             yield Finding(
                 "warning",
                 "certificate-unusable",
                 subject,
-                ["Replica {0} would fail to restart, because its certificate files are unusable", member.id],
+                ["Replica {0} would fail to restart, because its certificate files are unusable", member.name],
                 [quoted(tls["unusable"])],
                 [["Put the right files back before the replica restarts."]],
             )
-    if plain := [member.id for member in cell.responding if _accepts_plaintext(member.status)]:
+    if plain := [member.name for member in cell.responding if _accepts_plaintext(member.status)]:
         yield Finding(
             "note",
             "plaintext",

@@ -54,8 +54,12 @@ class _Collector(Collector):
         assert age_ms is None or isinstance(age_ms, int)
         tls = status["tls"] or {}
         assert isinstance(tls, dict)
+        disk = status["disk"]
+        assert isinstance(disk, dict)
         labelled: dict[str, tuple[list[str], dict[tuple[str, ...], float]]] = {
             "synod_certificate_expiry_timestamp_seconds": ([], {(): tls["expires_ms"] / 1000} if tls else {}),
+            "synod_disk_free_bytes": ([], {} if disk["free_bytes"] is None else {(): disk["free_bytes"]}),
+            "synod_disk_free_min_bytes": ([], {} if disk["free_bytes"] is None else {(): disk["free_bytes_min"]}),
             "synod_state_age_seconds": ([], {} if age_ms is None else {(): age_ms / 1000}),
             "synod_plain_connections": (
                 ["of"],

@@ -50,6 +50,8 @@ FAMILIES: Final[dict[str, tuple[Kind, str]]] = {
     "synod_watches": ("gauge", "Watches set by this replica's clients"),
     "synod_data_bytes": ("gauge", "Total size of all znode paths and values"),
     "synod_log_bytes": ("gauge", "Disk space used by this replica's log"),
+    "synod_disk_free_bytes": ("gauge", "Free space on the file system of this replica's data directory"),
+    "synod_disk_free_min_bytes": ("gauge", "Free space below which this replica warns of low disk space"),
     "synod_insecure": ("gauge", "1 if any machine that can reach this replica can read and change the cell"),
     "synod_certificate_expiry_timestamp_seconds": (
         "gauge",
