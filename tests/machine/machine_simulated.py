@@ -35,8 +35,10 @@ from synod.base import (
 from synod.core.replica import Departed, PaxosOptions, PeerHistory, Replica, ReplicaOptions, RolledBackDisk
 from synod.core.tree import Tree
 from synod.machine import Entry
-from synod.machine._steps import CellKey, Disk, Members, Report, Step, View, choose_step
+from synod.machine._one_cell import Lookout
+from synod.machine._steps import choose_step
 from synod.machine._survey import Absences
+from synod.machine._view import CellKey, Disk, Members, Report, Step, View
 from synod.server._operator import Operator, _require_generation
 from synod.server._page_actions import Refused
 from synod.server._status import replica_status
@@ -72,6 +74,7 @@ class Volume:
     origin: str | None = None
     contacts: tuple[Member, ...] = ()
     is_refused: bool = False
+    halted_by: str = ""
     boot: int = 0
     promised: Ballot = BALLOT_ZERO
     chosen_mark: int = 0
@@ -110,6 +113,7 @@ class Process:
         volume.boot += 1
         self.links: dict[int, tuple[Process, object]] = {}
         self.clients: dict[int, tuple[str, FrameSplitter]] = {}
+        self.callers: dict[str, int] = {}
         self.wakes_at = self.synced_at = 0
         self.replica = Replica(
             id=volume.id,
@@ -198,8 +202,11 @@ class Process:
             known |= {member.id: member.address for member in self.volume.contacts}
         for id_, address in known.items():
             other = world.reach(self.node, address[0])
-            if id_ not in (replica.id, *self.links) and other is not None and other.replica.id == id_:
-                self.greet(other)
+            if id_ not in (replica.id, *self.links) and other is not None:
+                if other.replica.id == id_:
+                    self.greet(other)
+                else:
+                    other.callers[self.node.entry.address("client")] = world.now
         self.later(DIAL, self.dial)
 
     def greet(self, other: Process) -> None:
@@ -208,6 +215,7 @@ class Process:
             try:
                 hellos.append((host, guest, host.replica.check_hello(guest.replica.hello(host.replica.id))))
             except RemoteProtocolError as refusal:
+                host.callers[guest.node.entry.address("client")] = now
                 if isinstance(refusal, RolledBackDisk):
                     guest.replica.disk_rolled_back(host.replica.id, str(refusal), now)
                 elif guest is self:
@@ -230,8 +238,18 @@ class Process:
         self.drain()
 
     def status(self) -> dict:
-        replica = self.replica
-        return {**replica_status(replica), "readable": replica.can_read, "abstaining": replica.paxos.abstaining}
+        replica, node = self.replica, self.node
+        listed = node.listed if self.world.is_secret_new and node.entry in node.listed else ()
+        return {
+            **replica_status(replica),
+            "readable": replica.can_read,
+            "abstaining": replica.paxos.abstaining,
+            "machine": {"creates_with": [entry.address("peer") for entry in listed]},
+            "rejected_callers": self.recent_callers(),
+        }
+
+    def recent_callers(self) -> list[str]:
+        return sorted(address for address, at in self.callers.items() if self.world.now < at + 10 * SECOND)
 
     def member_list(self) -> dict:
         host = SimpleNamespace(replica=self.replica, config=SimpleNamespace(election_timeout_ms=500))
@@ -275,20 +293,25 @@ class Node:
             process.hang_up(peer)
 
     def supervise(self) -> Pauses:
-        world, absences = self.world, Absences()
+        world, absences, lookout = self.world, Absences(), Lookout()
         while True:
-            view, leader = self.look(absences)
+            view, leader = self.look(absences, lookout.callers)
+            view = lookout.completed(view, world.now / SECOND)
             step = choose_step(view)
             yield world.delay()  # the view ages
             self.step = step
             world.counts[step.action] += 1
-            if step.is_ready and step.action == "serve":
+            is_first_cell = view.disk is not None and view.disk.cell.origin == f"{world.origin:016x}"
+            if step.is_ready and step.action == "serve" and is_first_cell and "does not vote yet" not in step.text:
                 named = [members.member(self.volume.id) for members in world.generations.values()]
                 assert any(m and (m.role, m.disk) == ("voter", self.volume.number) for m in named), (
                     "ready without a vote"
                 )
             if step.action == "wait":
                 self.stop_replica()
+            elif step.action == "halt":
+                self.stop_replica()
+                self.volume.halted_by = "a rival"
             elif step.action == "format":
                 members = tuple(Member(id_, entry.address("peer")) for id_, entry in enumerate(self.listed, 1))
                 self.format(Configuration(CELL_ID, members), step.id, 1, 0)
@@ -297,15 +320,21 @@ class Node:
             if step.action in ("serve", "promote"):
                 self.start_replica()
             yield 200 * MILLISECOND
+            due = world.now + 10 * SECOND
             while step.is_final and (self.process is not None or step.action == "wait"):
                 yield 500 * MILLISECOND
+                if self.process and (world.now >= due or lookout.sees_rival or self.process.recent_callers()):
+                    break
 
-    def look(self, absences: Absences) -> tuple[View, Process | None]:
+    def look(self, absences: Absences, callers: tuple[Entry, ...]) -> tuple[View, Process | None]:
         world = self.world
-        reached = {entry: world.reach(self, entry.host) for entry in {*self.listed, self.entry}}
+        reached = {entry: world.reach(self, entry.host) for entry in {*self.listed, *callers, self.entry}}
         statuses = {entry: process.status() for entry, process in sorted(reached.items()) if process is not None}
         members = leader = None
-        for entry, status in statuses.items():
+        disk = self.volume and self.volume.read(self.listed)
+        for entry, status in sorted(
+            statuses.items(), key=lambda item: Report.of(item[1]).preference(disk), reverse=True
+        ):
             member = reached[entry].replica.configuration.member(status["leader"])
             leader = world.reach(self, member.address[0]) if status["readable"] and member else None
             if leader is not None and leader.replica.role == "leader" and leader.replica.can_read:
@@ -327,6 +356,8 @@ class Node:
             reports=reports,
             members=members,
             no_new_cell="" if world.is_secret_new else "the deadline has passed",
+            is_before_deadline=world.is_secret_new,
+            halted_by=self.volume.halted_by if self.volume else "",
         ), leader
 
     def ask(self, leader: Process, step: Step, members: Members) -> Pauses:

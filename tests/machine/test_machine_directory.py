@@ -20,8 +20,8 @@ from synod.core.replica import PeerHistory
 from synod.core.storage import RealFileSystem, Store, StoreOptions, mark_rolled_back
 from synod.core.tree import Tree
 from synod.machine import DirectoryInUse, Entry, Machine, _directory, _machine
-from synod.machine._steps import CellKey, Members, Report, Seat
 from synod.machine._survey import Findings
+from synod.machine._view import CellKey, Members, Report, Seat
 from synod.tools.cli._backup_file import encode_backup
 
 KEYRING = Keyring((Secret.new(time.time()),))
@@ -39,7 +39,7 @@ class Cell:
         self.reports: dict[Entry, Report] = {}
         self.strangers: dict[Entry, str] = {}
 
-    def survey(self, _addresses) -> Findings:
+    def survey(self, *_: object, **__: object) -> Findings:
         return Findings(members=self.members, reports=dict(self.reports), strangers=self.strangers)
 
     def change(self, _leader: str, _action: str, request: dict) -> dict | str:

@@ -18,8 +18,8 @@ import pytest
 from _cells import FEW_SHARDS, clean_environment, contents, http, sentence, synod, wait_for
 from synod.certs import Keyring, Secret
 from synod.machine import Entry
-from synod.machine._steps import Members
 from synod.machine._survey import Surveyor
+from synod.machine._view import Members
 from synod.server import free_ports
 
 PATIENCE_S = 200.0

@@ -6,6 +6,7 @@ from collections import Counter
 
 import pytest
 
+from machine.machine_growth import grow
 from machine.machine_simulated import run
 
 
@@ -33,3 +34,16 @@ def test_machines_form_one_cell_and_keep_its_writes() -> None:
 def test_a_thousand_starts(first: int) -> None:
     """The same oracles hold for 1,000 starts in random order."""
     check(range(first, first + 100))
+
+
+@pytest.mark.slow
+def test_growth_with_old_lists_and_wipes_leaves_one_cell() -> None:
+    """Each growth meets each kind of deploy: see `machine_growth` for the oracles."""
+    assert set(sum(map(grow, range(15)), Counter())) == {"healed", "lost its majority", "met a second cell"}
+
+
+@pytest.mark.thorough
+@pytest.mark.parametrize("seed", range(15, 150))
+def test_many_growths(seed: int) -> None:
+    """The same oracles hold with other timings."""
+    grow(seed)

@@ -9,8 +9,9 @@ import pytest
 from synod.base import Configuration, Member
 from synod.certs import Secret
 from synod.machine import Entry, parse_list
-from synod.machine._steps import AWAY_S, CellKey, Disk, Members, Report, Seat, Step, View, choose_step
+from synod.machine._steps import AWAY_S, choose_step
 from synod.machine._survey import Absences
+from synod.machine._view import CellKey, Disk, Members, Report, Seat, Step, View
 from synod.server._operator import _require_generation
 from synod.server._page_actions import Refused
 

@@ -62,6 +62,7 @@ from ._errors import (
     refuse_without_checks,
 )
 from ._invariant import invariant
+from ._joining import MACHINE_VARIABLE, is_majority_of
 from ._mutex import call_locked
 from ._paths import (
     CALLERS_PATH,
@@ -106,6 +107,7 @@ __all__ = [
     "JOBS_PATH",
     "LEASE_MARK",
     "LOCK_MARK",
+    "MACHINE_VARIABLE",
     "MILLISECOND",
     "MOVE_LEVEL",
     "NAMING_LEVEL",
@@ -188,6 +190,7 @@ __all__ = [
     "is_host",
     "is_ip_address",
     "is_loopback",
+    "is_majority_of",
     "measure",
     "parse_address",
     "parse_toml",

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import logging
 import os
 import threading
@@ -12,20 +13,26 @@ from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any, Final
 
-from synod.base import ConfigError, SynodError, UserError
+from synod.base import MACHINE_VARIABLE, ConfigError, SynodError, UserError
 from synod.certs import Keyring, is_superseded
 from synod.processes import ChildProcess, stop_all
 
 from ._directory import DATA_DIR, SYNOD, Directory, child_environment, local_http, port_obstacle
 from ._list import Entry, find_self, parse_list
-from ._steps import Step, View, choose_step
+from ._one_cell import Lookout, rival_warning, rivals, short_list_warning
+from ._steps import CLOCK_BEHIND, choose_step
 from ._survey import Surveyor
+from ._view import Step, View, names
 
 logger = logging.getLogger("synod.machine")
 
 ROUND_S: Final = 0.1
 """Pause between two rounds. It grows to `ROUND_S_MAX` while the reason to wait stays the same."""
 ROUND_S_MAX: Final = 1.0
+
+WATCH_S: Final = 10.0
+"""Pause between the rounds of a machine that votes. In between, it only asks its own replica for rejected callers."""
+WARN_AGAIN_S: Final = 600.0
 
 PATIENCE_S: Final = 2.0
 """A reason to wait is logged when it has held for this long. Elections and restarts pass sooner."""
@@ -84,6 +91,8 @@ class Machine:
         purpose = [keyring.signer.cell_id, self.hosts, self._backup or ""]
         self._directory = Directory(self.data_dir, keyring, purpose)
         self._surveyor = Surveyor(keyring)
+        self._lookout = Lookout()
+        self._warned_at: dict[str, float] = {}
         self._me: Entry | None = None
         self._unresolved: list[Entry] = []
         self._replica: ChildProcess | None = None
@@ -162,6 +171,9 @@ class Machine:
         step = choose_step(view)
         if step.action == "wait":
             self._stop_replica()
+        elif step.action == "halt":
+            self._stop_replica()
+            self._directory.halt(names(sorted(rivals(view))))
         elif step.action == "serve":
             self._start_replica()
         elif step.action == "format":
@@ -170,6 +182,7 @@ class Machine:
             step = self._change_members(step, view, leader)
         if step.action == "serve" and step.is_ready:
             self._announce_new_cell()
+            self._warn(rival_warning(view), short_list_warning(view), self._restore_warning())
         self._say(step)
         if step.is_ready:
             self._retry_s = RETRY_S
@@ -177,11 +190,17 @@ class Machine:
         return step
 
     def _pause(self, step: Step) -> None:
-        """Wait for the next round. After a final step, that is when the replica has exited."""
+        """Wait for the next round. After a final step, that is when the replica has exited, or a rival may exist."""
         self._stopping.wait(min(max(ROUND_S, (time.monotonic() - self._waits_since) / 20), ROUND_S_MAX))
+        began = asked_at = time.monotonic()
         while step.is_final and not self._stopping.wait(ROUND_S_MAX if self._replica is None else 2 * ROUND_S):
             if self._unresolved or (self._replica is not None and not self._replica.is_running):
                 return
+            disk, now = self._directory.disk, time.monotonic()
+            if self._replica is not None and disk is not None and now >= asked_at + ROUND_S_MAX:
+                is_due, asked_at = now >= began + WATCH_S or self._lookout.sees_rival, now
+                if is_due or self._surveyor.has_callers(disk.entry, local_http(disk.entry)):
+                    return
 
     def _round_failed(self, failure: Exception) -> None:
         if isinstance(failure, ConfigError) and not self._settled.is_set():
@@ -203,11 +222,11 @@ class Machine:
     def _look(self) -> tuple[View, str]:
         """Return what this machine sees, and the leader's HTTP address."""
         directory, is_running = self._directory, self._replica is not None
-        addresses = {entry: entry.address("http") for entry in self._listed}
+        addresses = {entry: entry.address("http") for entry in (*self._listed, *self._lookout.callers)}
         running = directory.disk.entry if is_running and directory.disk is not None else None
         if running is not None:
             addresses[running] = local_http(running)
-        found = self._surveyor.survey(addresses)
+        found = self._surveyor.survey(addresses, directory.disk, is_patient=self._settled.is_set())
         own = None if running is None else found.reports.pop(running, None)
         if own is not None:
             directory.note(own)
@@ -224,10 +243,12 @@ class Machine:
             obstacle="" if is_running or self._me is None else port_obstacle(self._me),
             no_new_cell=_why_no_new_cell(self._keyring, time.time()),
             secret_id=self._keyring.signer.cell_id,
+            is_before_deadline=time.time() < _deadline(self._keyring),
+            halted_by=directory.halted_by(),
             fingerprint=self._keyring.signer.fingerprint,
             directory=str(self.data_dir),
         )
-        return view, found.leader
+        return self._lookout.completed(view, time.monotonic()), found.leader
 
     def _check_restore(self, view: View) -> None:
         """Refuse to start with `--restore` in a cell that would serve other data than was asked for.
@@ -262,9 +283,12 @@ class Machine:
         if not was_blank or disk is None or disk.generation > 0:
             return
         if disk.cell.restored_from:
-            logger.info(
-                "the cell was restored from %s. Later writes are missing, and their sequence numbers are issued again",
+            logger.warning(
+                "the cell was restored from %s. Later writes are missing, and their sequence numbers are issued again. "
+                "If --restore is left over from an earlier recovery, the cell has been rolled back: stop all machines, "
+                "and check why %s was empty.",
                 self._backup or "a backup",
+                self.data_dir,
             )
         else:
             logger.warning(
@@ -274,12 +298,30 @@ class Machine:
                 self.data_dir,
             )
 
+    def _restore_warning(self) -> str:
+        if self._backup is None or time.time() >= _deadline(self._keyring):
+            return ""
+        return (
+            "--restore is still set. Remove it now that the cell runs: if all machines start with empty directories "
+            f"before the secret's deadline, they roll the cell back to {self._backup}."
+        )
+
+    def _warn(self, *risks: str) -> None:
+        """Log the risks to a machine that serves, each at most once in `WARN_AGAIN_S`."""
+        now = time.monotonic()
+        self._warned_at = {risk: at for risk, at in self._warned_at.items() if now < at + WARN_AGAIN_S}
+        for risk in risks:
+            if risk and risk not in self._warned_at:
+                self._warned_at[risk] = now
+                logger.warning("%s", risk)
+
     def _say(self, step: Step) -> None:
         """Log a result or a mismatch immediately, and any other reason to wait when it persists."""
         now = time.monotonic()
         if step.text != self.waits_for:
             self.waits_for, self._waits_since = step.text, now
-            self._say_at = now if step.is_ready or step.is_mismatch or step.action == "format" else now + PATIENCE_S
+            is_urgent = step.is_ready or step.is_mismatch or step.action in ("format", "halt")
+            self._say_at = now if is_urgent else now + PATIENCE_S
         if now >= self._say_at:
             self._say_at = float("inf") if step.is_final else now + REPEAT_S
             logger.log(logging.INFO if step.is_final or step.action == "format" else logging.WARNING, "%s", step.text)
@@ -352,7 +394,10 @@ class Machine:
         if self._replica is None and time.monotonic() >= self._start_at and not self._stopping.is_set():
             config = str(self._directory.write_config())
             command = [*SYNOD, "serve", config, *(f"--set={each}" for each in self._settings)]
-            self._replica = ChildProcess(command, None, environment=child_environment())
+            listed = [] if self._me is None else [entry.address("peer") for entry in self._listed]
+            told = {"list": listed, "deadline": _deadline(self._keyring), "restores": self._backup is not None}
+            environment = child_environment() | {MACHINE_VARIABLE: json.dumps(told)}
+            self._replica = ChildProcess(command, None, environment=environment)
 
     def _stop_replica(self) -> None:
         if self._replica is not None:
@@ -390,6 +435,11 @@ class Machine:
         )
 
 
+def _deadline(keyring: Keyring) -> float:
+    """Return the time from which none of the secrets can create a cell, however a rotation ends."""
+    return max((secret.deadline for secret in keyring.secrets if secret.made < secret.deadline), default=0.0)
+
+
 def _why_no_new_cell(keyring: Keyring, now: float) -> str:
     """Return why the secret may not create a cell, as a part of a sentence; empty if it may."""
     secret = keyring.signer
@@ -398,7 +448,7 @@ def _why_no_new_cell(keyring: Keyring, now: float) -> str:
     if len(keyring.secrets) > 1:
         return "the secret is being rotated"
     if now < secret.made < secret.deadline:
-        return "this machine's clock is too far behind to check the secret's deadline"
+        return CLOCK_BEHIND
     return (
         f"this secret could begin a cell only until {datetime.fromtimestamp(secret.deadline, UTC):%Y-%m-%d %H:%M} UTC"
     )

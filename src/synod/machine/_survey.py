@@ -19,7 +19,7 @@ from synod.certs import Keyring, fingerprint_in
 from synod.processes import REQUEST_ERRORS, AdminClient, AdminResponse
 
 from ._list import Entry
-from ._steps import Members, Report, Seat
+from ._view import Disk, Members, Report, Seat
 
 ASK_S: Final = 3.0
 """Longest wait for a status. A machine that drops packets delays a round by this much, unless another one knows the leader."""
@@ -75,8 +75,14 @@ class Surveyor:
         self._fingerprint = keyring.signer.fingerprint
         self._absences = Absences()
 
-    def survey(self, addresses: Mapping[Entry, str]) -> Findings:
-        """Ask these HTTP addresses concurrently for their status, and then their leader for the members."""
+    def survey(self, addresses: Mapping[Entry, str], disk: Disk | None = None, *, is_patient: bool = False) -> Findings:
+        """Ask these HTTP addresses concurrently for their status, and then their leader for the members.
+
+        Args:
+            addresses: by machine.
+            disk: this machine's. It decides between the leaders of several cells.
+            is_patient: whether to wait for slow answers even when the leader is known.
+        """
         answers: queue.SimpleQueue[tuple[Entry, Document | Findings]] = queue.SimpleQueue()
 
         def ask(entry: Entry) -> None:
@@ -85,7 +91,7 @@ class Surveyor:
         for entry in addresses:  # daemons, because nothing can interrupt a name lookup
             threading.Thread(target=ask, args=(entry,), name="synod-survey", daemon=True).start()
         found = Findings(silent={entry: _no_response(entry) for entry in addresses})
-        leaders: list[str] = []
+        leaders: dict[str, Report] = {}
         until = time.monotonic() + ASK_S
         with contextlib.suppress(queue.Empty):
             for _ in addresses:
@@ -98,14 +104,19 @@ class Surveyor:
                 found.reports[entry] = Report.of(answer)
                 if answer["readable"]:
                     others = {peer["id"]: peer["http"] for peer in answer["peers"]}
-                    leaders.append(others.get(answer["leader"], addresses[entry]))
-                    until = min(until, time.monotonic() + STRAGGLERS_S)
-        for leader in filter(None, dict.fromkeys(leaders)):
+                    leaders[others.get(answer["leader"], addresses[entry])] = found.reports[entry]
+                    until = until if is_patient else min(until, time.monotonic() + STRAGGLERS_S)
+        for leader in sorted(filter(None, leaders), key=lambda at: leaders[at].preference(disk), reverse=True):
             found.members, found.leader = self._members(leader), leader
             if found.members is not None:
                 return found
         self._absences.seats((), time.monotonic())
         return found
+
+    def has_callers(self, entry: Entry, address: str) -> bool:
+        """Whether the replica at this HTTP address has recently rejected a replica with its cell's id."""
+        status = self._status(entry, address)
+        return not isinstance(status, Findings) and bool(Report.of(status).callers)
 
     def change(self, leader: str, action: str, request: Document) -> Document | str:
         """Ask for a change of the members. Returns the leader's answer, or why the change may not have been made."""

@@ -1,0 +1,44 @@
+"""What a replica's status says about its machine with `--join`, so that one secret does not run two cells."""
+
+from __future__ import annotations
+
+import json
+import os
+import time
+from typing import Final
+
+from synod.base import MACHINE_VARIABLE
+from synod.core.replica import Hello
+
+CALLER_S: Final = 10.0
+"""How long a rejected caller is reported. A replica that still runs calls about twice a second."""
+CALLERS_MAX: Final = 16
+
+
+def machine_status() -> dict[str, object] | None:
+    """Return what this machine would do with an empty disk; None if no supervisor has started the replica."""
+    if MACHINE_VARIABLE not in os.environ:
+        return None
+    told = json.loads(os.environ[MACHINE_VARIABLE])
+    listed = told["list"] if time.time() < told["deadline"] else []
+    return {"creates_with": listed, "restores": bool(listed) and told["restores"]}
+
+
+class RejectedCallers:
+    """The client addresses of the replicas whose hellos were recently rejected. They may be missing from the machine's list."""
+
+    def __init__(self, cell_id: str) -> None:
+        self._cell_id = bytes.fromhex(cell_id)
+        self._called_at: dict[str, float] = {}
+
+    def note(self, hello: Hello | None) -> None:
+        """Record a rejected hello, unless it is of another cell id, such as the one before a recovery."""
+        if hello is None or hello.cell_id != self._cell_id or not hello.client:
+            return
+        self._called_at[hello.client] = time.monotonic()
+        if len(self._called_at) > CALLERS_MAX:
+            del self._called_at[min(self._called_at, key=self._called_at.__getitem__)]
+
+    def recent(self) -> list[str]:
+        """Return the addresses, sorted."""
+        return sorted(address for address, at in self._called_at.items() if time.monotonic() < at + CALLER_S)
