@@ -28,6 +28,9 @@ spec:
           drop: [ALL]
       volumeMounts:
         - {name: login, mountPath: /login}
+        - {name: tmp, mountPath: /tmp}  # for `synod backup -`
   volumes:
     - name: login
       secret: {secretName: synod-admin, defaultMode: 0440}  # synod rejects world-readable credentials
+    - name: tmp
+      emptyDir: {}

@@ -15,6 +15,7 @@ x-shop: &shop
   user: "10001:10001"
   init: true
   read_only: true
+  tmpfs: ["/tmp:mode=1777"]  # for large request bodies and `synod backup -`
   cap_drop: [ALL]
   restart: unless-stopped
   stop_grace_period: 120s  # instances take up to 71 s to drain, and the replica waits up to 10 s until the cell can spare it

@@ -6,7 +6,7 @@
 apiVersion: v1
 kind: Service
 metadata:
-  name: shop  # gives the pods their names: shop-0.shop, and so on
+  name: shop-cell  # ends the pods' host names, so it must not be a top-level domain such as `shop` or `app`
 spec:
   clusterIP: None
   publishNotReadyAddresses: true  # the pods must find each other before they are ready
@@ -42,7 +42,7 @@ kind: StatefulSet
 metadata:
   name: shop
 spec:
-  serviceName: shop
+  serviceName: shop-cell
   replicas: 3  # at least as many as SYNOD_JOIN lists; further pods run instances, and no replica
   podManagementPolicy: Parallel  # no pod becomes ready alone
   minReadySeconds: 30  # DNS caches keep a pod's former address for this long
@@ -54,8 +54,8 @@ spec:
       labels:
         app: shop
     spec:
-      # Instances take up to 75 s to drain, and the replica waits up to 10 s until the cell can spare it.
-      terminationGracePeriodSeconds: 120
+      # The preStop hook waits up to 300 s, and `synod run` then needs up to 120 s.
+      terminationGracePeriodSeconds: 450
       automountServiceAccountToken: false
       securityContext:
         runAsNonRoot: true
@@ -63,19 +63,22 @@ spec:
         runAsGroup: 10001
         fsGroup: 10001
         seccompProfile: {type: RuntimeDefault}
-      affinity:
-        podAntiAffinity:  # two voters on one node would fail together; remove this to try it on a single node
-          requiredDuringSchedulingIgnoredDuringExecution:
-            - topologyKey: kubernetes.io/hostname
-              labelSelector:
-                matchLabels:
-                  app: shop
+      shareProcessNamespace: true  # the pause container becomes the init process, and reaps orphaned processes
+      # Two voters on one node would fail together. Other pods may run anywhere. Remove this to try it on a single node.
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          minDomains: 3  # the number of voters
+          whenUnsatisfiable: DoNotSchedule
+          labelSelector:
+            matchExpressions:
+              - {key: statefulset.kubernetes.io/pod-name, operator: In, values: [shop-0, shop-1, shop-2]}
       containers:
         - name: shop
           image: shop
           command: [synod, run, "shop:app", --host, 0.0.0.0, --linger, "5"]
           env:
-            - {name: SYNOD_JOIN, value: "shop-0.shop,shop-1.shop,shop-2.shop"}
+            - {name: SYNOD_JOIN, value: "shop-0.shop-cell,shop-1.shop-cell,shop-2.shop-cell"}
             - {name: SYNOD_SECRET_FILE, value: /etc/synod-secret/synod-secret}
             - {name: SYNOD_DATA_DIR, value: /var/lib/synod/data}
           ports:
@@ -83,12 +86,16 @@ spec:
             - {name: client, containerPort: 2181}
             - {name: peer, containerPort: 7101}
             - {name: admin, containerPort: 8101}
-          # Passes once the pod's replica votes, so a rolling update never stops two voters. There is no liveness
+          # First passes once the pod's replica votes. It says nothing about the other voters. There is no liveness
           # probe: the port stays closed while the pod waits for its peers, and `synod run` replaces hung instances.
           readinessProbe:
             httpGet: {path: /.synod/ready, port: http}
             periodSeconds: 2
             timeoutSeconds: 5
+          lifecycle:
+            preStop:  # Kubernetes may replace this pod while another voter is down
+              exec:
+                command: [synod, stoppable, --unless-down, --wait, "300"]
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -99,9 +106,12 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/synod}
             - {name: secret, mountPath: /etc/synod-secret}
+            - {name: tmp, mountPath: /tmp}  # for large request bodies and `synod backup -`
       volumes:
         - name: secret
           secret: {secretName: shop-synod, defaultMode: 0440}  # synod rejects a world-readable secret
+        - name: tmp
+          emptyDir: {}
   volumeClaimTemplates:
     - metadata:
         name: data

@@ -107,6 +107,13 @@ groups:
         annotations:
           summary: Replica {{ $labels.instance }} has stopped voting.
           description: Its disk is full, too slow or newly formatted. Run `synod doctor`.
+      - alert: SynodDiskSpaceLow
+        expr: synod_disk_free_bytes < synod_disk_free_min_bytes
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: Replica {{ $labels.instance }} has only {{ $value | humanize1024 }}B of free disk space.
+          description: Delete files outside its data directory, or enlarge the file system, before it stops voting.
       - alert: SynodEdgeSiteDisconnected
         expr: synod_state_age_seconds > 60
         labels: {severity: warning}

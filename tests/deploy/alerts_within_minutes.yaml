@@ -265,6 +265,19 @@ tests:
           - {labels: '{alertname="SynodInsecure", cell="prod", instance="a"}', value: 1}
           - {labels: '{alertname="SynodRejectedConnections", cell="prod", instance="a"}', value: 1}
 
+  - name: one disk is nearly full
+    interval: 1m
+    input_series:
+      - {series: 'synod_disk_free_bytes{job="synod", cell="prod", instance="a"}', values: 1000000x40}
+      - {series: 'synod_disk_free_min_bytes{job="synod", cell="prod", instance="a"}', values: 2000000x40}
+      - {series: 'synod_disk_free_bytes{job="synod", cell="prod", instance="b"}', values: 3000000x40}
+      - {series: 'synod_disk_free_min_bytes{job="synod", cell="prod", instance="b"}', values: 2000000x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="SynodDiskSpaceLow", cell="prod", instance="a"}', value: 1}
+
   - name: two cells have the same labels
     interval: 1m
     input_series:

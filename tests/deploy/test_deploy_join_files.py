@@ -19,6 +19,7 @@ from test_deploy_kubernetes import validate
 from _docs import page
 from synod.tools.cli._instance_process import DRAIN_S
 from synod.tools.cli._run import run_service
+from synod.tools.cli._stoppable import stoppable
 from synod.tools.cli._supervisor import KILL_AFTER_S
 
 FILES = Path(__file__).parents[2] / "deploy" / "join"
@@ -30,6 +31,7 @@ SET = STATEFUL_SET["spec"]
 POD = SET["template"]["spec"]
 (CONTAINER,) = POD["containers"]
 VARIABLES = {variable["name"]: variable["value"] for variable in CONTAINER["env"]}
+PRE_STOP = CONTAINER["lifecycle"]["preStop"]["exec"]["command"]
 
 REPLICA_STOP_S = 30
 """The replica's wait until the cell can spare it, and its own shutdown."""
@@ -45,7 +47,7 @@ def setting(name: str) -> str:
     [
         (shlex.split(setting("ExecStart")), int(setting("TimeoutStopSec"))),
         (COMPOSE["x-shop"]["entrypoint"], int(COMPOSE["x-shop"]["stop_grace_period"].removesuffix("s"))),
-        (CONTAINER["command"], POD["terminationGracePeriodSeconds"]),
+        (CONTAINER["command"], POD["terminationGracePeriodSeconds"] - int(PRE_STOP[-1])),
     ],
     ids=["systemd", "compose", "kubernetes"],
 )
@@ -55,6 +57,23 @@ def test_the_command_is_valid_and_has_time_to_stop(command: list[str], grace_s: 
     options = run_service.make_context("run", command[2:]).params
     assert (options["host"], options["port"]) == ("0.0.0.0", 8000)
     assert grace_s >= options["linger"] + 2 * DRAIN_S + KILL_AFTER_S + REPLICA_STOP_S
+
+
+@pytest.mark.parametrize("command", [shlex.split(setting("ExecStop")), PRE_STOP], ids=["systemd", "kubernetes"])
+def test_a_stop_waits_for_the_other_voters_as_long_as_the_manual_says(command: list[str]) -> None:
+    assert (Path(command[0]).name, command[1]) == ("synod", "stoppable")
+    options = stoppable.make_context("stoppable", command[2:]).params
+    assert options["unless_down"]
+    assert options["wait"] < int(setting("TimeoutStopSec"))
+    assert f"up to {options['wait']:g} s" in page("operations/containers")
+
+
+def test_the_containers_have_an_init_process_and_a_temporary_directory() -> None:
+    assert POD["shareProcessNamespace"]
+    assert {"name": "tmp", "emptyDir": {}} in POD["volumes"]
+    for service in COMPOSE["services"].values():
+        assert service["init"]
+        assert service["tmpfs"][0].startswith("/tmp:")
 
 
 @pytest.mark.parametrize("path", sorted(FILES.iterdir()), ids=lambda path: path.name)
@@ -102,10 +121,13 @@ def test_the_listed_pods_start_together_and_find_each_other_before_they_are_read
 
 
 def test_only_one_voter_is_stopped_at_a_time() -> None:
-    """Updates and evictions wait for the readiness that includes the vote, and no two pods share a node."""
+    """Updates and evictions wait for the readiness that includes the vote, and no two voters share a node."""
     labels = SET["template"]["metadata"]["labels"]
-    (apart,) = POD["affinity"]["podAntiAffinity"]["requiredDuringSchedulingIgnoredDuringExecution"]
-    for selector in (SET["selector"], BUDGET["spec"]["selector"], apart["labelSelector"]):
+    (apart,) = POD["topologySpreadConstraints"]
+    voters = [entry.partition(".")[0] for entry in VARIABLES["SYNOD_JOIN"].split(",")]
+    assert apart["labelSelector"]["matchExpressions"][0]["values"] == voters
+    assert (apart["maxSkew"], apart["minDomains"], apart["whenUnsatisfiable"]) == (1, len(voters), "DoNotSchedule")
+    for selector in (SET["selector"], BUDGET["spec"]["selector"]):
         assert selector["matchLabels"] == labels
     assert HEADLESS["spec"]["selector"] == PUBLIC["spec"]["selector"] == labels
     assert BUDGET["spec"]["maxUnavailable"] == 1
@@ -115,12 +137,13 @@ def test_only_one_voter_is_stopped_at_a_time() -> None:
 
 def test_the_pods_find_their_volume_and_their_secret() -> None:
     """The Secret has the name and the key of the command in the manual."""
-    (claim,), (secret,) = SET["volumeClaimTemplates"], POD["volumes"]
+    (claim,), (secret, _) = SET["volumeClaimTemplates"], POD["volumes"]
     mounts = {mount["name"]: Path(mount["mountPath"]) for mount in CONTAINER["volumeMounts"]}
     secret_file = Path(VARIABLES["SYNOD_SECRET_FILE"])
     assert mounts == {
         claim["metadata"]["name"]: Path(VARIABLES["SYNOD_DATA_DIR"]).parent,
         secret["name"]: secret_file.parent,
+        "tmp": Path("/tmp"),
     }
     created = f"kubectl create secret generic {secret['secret']['secretName']} --from-file={secret_file.name}\n"
     assert created in page("operations/containers")

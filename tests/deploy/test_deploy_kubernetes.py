@@ -40,8 +40,9 @@ def test_the_operators_pod_is_valid_and_finds_its_login():
     pod = yaml.safe_load((MANIFEST.parent / "kubernetes-admin.yaml").read_text())
     validate(pod)
     spec = pod["spec"]
-    (container,), (volume,) = spec["containers"], spec["volumes"]
-    (mount,), (variable,) = container["volumeMounts"], container["env"]
+    (container,), (volume, _) = spec["containers"], spec["volumes"]
+    (mount, temporary), (variable,) = container["volumeMounts"], container["env"]
+    assert temporary["mountPath"] == "/tmp"
     assert (container["image"], spec["securityContext"]) == (CONTAINER["image"], POD["securityContext"])
     assert container["securityContext"] == CONTAINER["securityContext"]
     assert variable == {"name": "SYNOD_CONFIG", "value": f"{mount['mountPath']}/client.toml"}

@@ -27,7 +27,7 @@ PODS = [f"synod-{number}.synod" for number in range(3)]
 HOSTS = [f"db{number}.example.com" for number in range(1, 5)]
 ALONE = "db5.example.com"
 SPARE = "db9.example.com"
-SHOP_PODS = [f"shop-{number}.shop" for number in range(3)]
+SHOP_PODS = [f"shop-{number}.shop-cell" for number in range(3)]
 SHOP_CONTAINERS = ["shop1", "shop2", "shop3"]
 SHOP_HOSTS = ["web1", "web2", "web3"]
 START_S = 90.0
@@ -375,6 +375,7 @@ def check_containers(
             wait_ready(name)
         assert ask(machines, names[0], "POST", "/items/a", "first") == "1"
         for name, volume in ((names[0], names[0]), (names[1], "empty")):
+            assert machines.on(name, "synod", "stoppable", "--wait=300").stdout.startswith("stoppable")
             machines.here("podman", "stop", "--time=120", name)
             assert machines.here("podman", "inspect", "--format={{.State.ExitCode}}", name).stdout == "0\n"
             machines.here("podman", "rm", name)
@@ -386,6 +387,7 @@ def check_containers(
         )
         members = [(member["role"], member["incarnation"]) for member in json.loads(listed)["members"]]
         assert members == [("voter", 1), ("voter", 2), ("voter", 1)]
+        machines.on(names[2], "sh", "-c", "synod backup - > /tmp/backup")
     finally:
         for name in names:
             print(name, machines.here("podman", "logs", name, check=False).stderr)
@@ -405,13 +407,14 @@ def test_the_pods_of_a_service_are_its_cell(machines: Machines, tmp_path: Path) 
     """They have the command, variables, user, volumes, Secret and probe of deploy/join/kubernetes.yaml."""
     *_, stateful_set = yaml.safe_load_all((ROOT / "deploy" / "join" / "kubernetes.yaml").read_text())
     pod = stateful_set["spec"]["template"]["spec"]
-    (container,), (volume,) = pod["containers"], pod["volumes"]
+    (container,), (volume, _) = pod["containers"], pod["volumes"]
     files = {"synod-secret": machines.here(*SYNOD, "secret").stdout}
     secret = projected(tmp_path / "secret", files, volume["secret"]["defaultMode"])
     options = with_application(tmp_path, container["command"], {v["name"]: v["value"] for v in container["env"]})
 
     def start(name: str, data: Path) -> None:
-        machines.start(name, "synod", *options, *options_of(pod, {"secret": secret, "data": claimed(data)}))
+        volumes = {"secret": secret, "data": claimed(data), "tmp": claimed(tmp_path / f"tmp-{name}")}
+        machines.start(name, "synod", *options, *options_of(pod, volumes))
 
     probe = container["readinessProbe"]["httpGet"]["path"]
     check_containers(machines, SHOP_PODS, tmp_path, start, lambda name: ask(machines, name, "GET", probe))
@@ -435,6 +438,7 @@ def test_the_containers_of_the_compose_file_are_a_cell(machines: Machines, tmp_p
             *(name, "synod", "--read-only", "--read-only-tmpfs=false", f"--user={service['user']}"),
             *with_application(tmp_path, service["entrypoint"], service["environment"]),
             *(f"--cap-drop={capability}" for capability in service["cap_drop"]),
+            *(f"--tmpfs={mount}" for mount in service["tmpfs"]),
             f"--volume={tmp_path / secret}:/run/secrets/{secret}:ro",
             f"--volume={data.name}:{volume.partition(':')[2]}",  # a named volume, which gets the image's owner
         )
@@ -475,6 +479,15 @@ def test_the_guide_leads_to_a_service_that_is_its_own_cell(machines: Machines, t
         wait_for(lambda: "all instances were restarted" in log(first), "the end of the reload", START_S)
         machines.on(first, "systemctl", "kill", "--signal=KILL", "shop")
         assert ask(machines, first, "POST", "/items/a", "second") == "2"
+
+        _, second, third = SHOP_HOSTS
+        machines.on(second, "systemctl", "stop", "shop")
+        machines.on(first, "systemctl", "stop", "--no-block", "shop")
+        wait_for(lambda: "waiting up to 300 s" in log(first), "a stop that waits", START_S)
+        assert ask(machines, third, "POST", "/items/a", "third") == "3"
+        machines.on(second, "systemctl", "start", "shop")
+        machines.on(first, "systemctl", "stop", "shop")
+        assert ask(machines, third, "POST", "/items/a", "fourth") == "4"
         assert (tmp_path / "synod-secret").read_text().strip() not in log(first)
     finally:
         print(log(first))

@@ -54,6 +54,13 @@ def test_each_query_of_the_dashboard_parses(tmp_path):
     assert f"{len(QUERIES)} rules found" in promtool("check", "rules", tmp_path / "rules.yaml")
 
 
+def test_a_certificate_from_a_secret_never_expires():
+    """It is valid until the year 9999. One from `synod init` is valid for ten years."""
+    (panel,) = (panel for panel in DASHBOARD["panels"] if panel["title"] == "Certificate expires in")
+    never, year_s = panel["fieldConfig"]["defaults"]["mappings"][0]["options"], 365 * 86_400
+    assert 10 * year_s < never["from"] < 8_000 * year_s < never["to"]
+
+
 def test_cells_are_never_mixed():
     """Each aggregation of a rule keeps the cell's labels, and each panel selects one cell."""
     for rule in RULES:

@@ -1,0 +1,44 @@
+"""`synod stoppable` for machines with `--join`, as the shipped unit and manifest run it."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+import pytest
+from test_machine_processes import Machines, machines  # noqa: F401 -- a fixture
+
+from _cells import synod, wait_for
+from synod.tools.cli import _stoppable
+
+
+def exit_code(cell: Machines, number: int, *options: str) -> int:
+    return synod("stoppable", *options, environment={"SYNOD_DATA_DIR": str(cell.path / f"data-{number}")}).returncode
+
+
+@pytest.mark.slow
+def test_a_stop_waits_only_while_it_would_end_the_majority(machines: Machines, monkeypatch) -> None:  # noqa: F811
+    machines.begin()
+    assert exit_code(machines, 0, "--wait=100") == 0
+    machines.stop(0)
+    assert exit_code(machines, 0) == 0
+
+    monkeypatch.setattr(_stoppable, "DOWN_S", 0)
+    wait_for(lambda: exit_code(machines, 1, "--unless-down") == 1, "a refusal to stop the second voter")
+
+    machines.running[2].kill()
+    assert exit_code(machines, 1, "--unless-down", "--wait=100") == 0
+    assert exit_code(machines, 1) == 1
+
+
+@pytest.mark.slow
+def test_the_only_voter_and_an_unlisted_machine_do_not_wait(machines: Machines) -> None:  # noqa: F811
+    for number in (0, 1):
+        machines.start(number, listed="0")
+    machines.ready(0, 1)
+    assert (exit_code(machines, 0), exit_code(machines, 1)) == (0, 0)
+
+
+@pytest.mark.parametrize("arguments", [(), (".",), ("missing",)])
+def test_a_wrong_directory_is_never_called_safe(tmp_path: Path, arguments: tuple[str, ...]) -> None:
+    done = synod("stoppable", *arguments, cwd=tmp_path)
+    assert (done.returncode, done.stdout) == (2, "")
