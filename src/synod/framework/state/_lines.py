@@ -14,6 +14,7 @@ import time
 from datetime import UTC, datetime
 from typing import Any, Final
 
+from synod._compression import packing_of
 from synod.base import UserError, counted
 
 from ._encoding import encode, to_text
@@ -67,6 +68,11 @@ def parse_lines(data: bytes, source: str, ttl_s: float | None = None, *, has_pat
             break
         if not (line := found[1].strip().lstrip("\ufeff")):  # files that were concatenated have several marks
             continue
+        if not rows and not problems and (line == "{" or (line.startswith("[") and not line.endswith("]"))):
+            raise UserError(
+                f"{source} has a value that continues after line {number}; {_SHAPE}. Nothing was imported. Convert "
+                f"indented JSON with: jq -c '{'.' if line == '{' else '.[]'}'"
+            )
         try:
             row = _row_of(line, expiry)
         except (ValueError, RecursionError, UserError) as error:
@@ -94,7 +100,8 @@ def _decoded(data: bytes, source: str) -> str:
         return data.decode(encoding)
     except UnicodeDecodeError as error:
         number = error.object[: error.start].decode(encoding, "replace").count("\n") + 1
-        problem = "is compressed" if data.startswith(b"\x1f\x8b") else f"is not valid {error.encoding} in line {number}"
+        packing = packing_of(data)
+        problem = f"is {packing.description}" if packing else f"is not valid {error.encoding} in line {number}"
         raise UserError(f"{source} {problem}. Nothing was imported. Save it as UTF-8 text.") from None
 
 

@@ -9,7 +9,7 @@ serve several commands:
     running a user's command    _guarded_command, _guard, _signals, _terminal, _time_limit, _executable
     `synod run`                 _supervisor, _instance, _instance_process, _watchdog, _heartbeat, _reload, _release
     `--join`                    _join
-    a replica's files           _data_dir, _backup_file, _restore_replica, _logins
+    a replica's files           _data_dir, _layouts, _backup_file, _restore_replica, _logins
 
 Commands must start quickly. A command that only talks to a cell must not import the code of a replica, so such imports are
 inside the functions that need them. `synod serve` does not even import click; see `_serve`.

@@ -1,4 +1,4 @@
-"""Open a backup from a file, a pipe or stdin, and verify its checksums and the digest of its state."""
+"""Open a backup from a file, a pipe or stdin, decompress it, and verify its checksums and the digest of its state."""
 
 from __future__ import annotations
 
@@ -11,6 +11,7 @@ from collections.abc import Iterator
 from datetime import UTC, datetime
 from typing import IO, TYPE_CHECKING, Final
 
+from synod._compression import HEAD_BYTES, packing_of, unpacked
 from synod.base import Corruption, NotApplied, UserError
 
 if TYPE_CHECKING:
@@ -93,7 +94,7 @@ def open_backup(
     called = called or name_of(path)
     with contextlib.ExitStack() as stack:
         with _explain_failures(called):
-            if _is_stream(path):
+            if part is None and _is_stream(path):
                 file = stack.enter_context(temporary_file())
                 _copy_stream(path, file, called)
             else:
@@ -151,10 +152,15 @@ def write_all(fd: int, data: bytes) -> None:
 
 
 def _is_stream(path: str) -> bool:
+    """Whether a backup can only be read from start to end: stdin, a pipe, or a compressed file."""
     if path == STREAM:
         return True
     try:
-        return stat.S_ISFIFO(os.stat(path).st_mode)  # noqa: PTH116
+        mode = os.stat(path).st_mode  # noqa: PTH116
+        if not stat.S_ISREG(mode):
+            return stat.S_ISFIFO(mode)
+        with open(path, "rb", buffering=0) as file:  # noqa: PTH123
+            return packing_of(os.pread(file.fileno(), HEAD_BYTES, 0)) is not None
     except OSError:
         return False  # opening it reports the reason
 
@@ -166,14 +172,15 @@ def _copy_stream(path: str, file: IO[bytes], called: str) -> None:
     if path == STREAM and sys.stdin.isatty():
         raise UserError("stdin is a terminal, not a backup. Pipe a backup into this command, or specify a file name.")
     with contextlib.nullcontext(sys.stdin.buffer) if path == STREAM else open(path, "rb") as stream:  # noqa: PTH123
-        header = BackupHeader.read(stream.read, called)
+        read = unpacked(stream.read, called)
+        header = BackupHeader.read(read, called)
         data, left = header.encode(), header.snapshot_bytes + 1
         while data:
             try:
                 write_all(file.fileno(), data)
             except OSError as failure:
                 raise no_temporary_space(failure) from failure
-            data = stream.read(min(left, PART_BYTES))
+            data = read(min(left, PART_BYTES))
             left -= len(data)
         if not left:
             raise Corruption(f"{called} is too long: more data follows the backup")

@@ -4,19 +4,20 @@ from __future__ import annotations
 
 import click
 
+from ._layouts import recording_at
 from ._options import Command, argument, json_option
 
 
 @click.command(cls=Command)
-@argument("file", "FILE", "a recording-*.synodrec file from a replica's data directory")
+@argument("file", "FILE", "a recording-*.synodrec file, or a data directory for its newest recording")
 @json_option
 def replay(file: str, as_json: bool) -> None:
     """Replay a replica's recording, and compare outputs.
 
-    To turn recording on, set `[recorder] bytes` in the replica's config.
+    To turn recording on, pass `--set recorder.bytes=1000000000` to `synod run`, `synod up` or `synod serve`.
 
     Example: synod replay synod-data/replica-1/data/recording-00000001.synodrec
     """
     from synod.server import replay_command
 
-    raise SystemExit(replay_command(file, json_output=as_json))
+    raise SystemExit(replay_command(recording_at(file), json_output=as_json))

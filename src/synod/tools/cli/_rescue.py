@@ -23,9 +23,7 @@ from synod.core.storage import IDENTITY, BackupHeader, RealFileSystem, Stored, r
 from synod.core.tree import Sink, Tree, UnknownCommand, parse_batch
 
 from ._backup_file import Damaged, encode_backup
-
-_LAYOUTS: Final = (".", "data", "replica/data", "replica-*/data")
-"""Where a replica's own directory is: in that of `synod serve`, next to its config, with `--join`, and with `synod up`."""
+from ._layouts import replicas_in
 
 _REPAIRS: Final = (". Replace the replica", "; it will be fetched")
 """How messages about damage begin their advice for a cell that has a majority. That advice is wrong here."""
@@ -138,9 +136,8 @@ def _without_supervisor(root: Path) -> Iterator[None]:
 
 
 def _replicas_in(root: Path) -> list[Path]:
-    for layout in _LAYOUTS:
-        if found := sorted(path.parent for path in root.glob(str(Path(layout, IDENTITY)))):
-            return found
+    if found := replicas_in(root):
+        return found
     raise UserError(
         f"{root} contains no replica's data, because it has no {IDENTITY}. Specify the `data_dir` of a replica's "
         "config, or the --data-dir of `synod up` or `synod run --join`. Check that the disk is mounted."

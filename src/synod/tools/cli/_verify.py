@@ -9,6 +9,7 @@ import click
 from synod.base import UserError, counted
 
 from ._backup_file import STREAM, Damaged, facts_of, name_of, open_backup, taken_at
+from ._layouts import replica_in
 from ._options import Command, argument, json_option
 from ._output import DONE, REFUSED, print_error, print_json
 
@@ -54,7 +55,7 @@ def _verify_directory(path: str, *, as_json: bool) -> int:
     from synod.core.storage import RealFileSystem, verify_directory
     from synod.core.tree import Summary, UnknownCommand, summarize
 
-    directory = str(Path(path) / "data") if (Path(path) / "synod.toml").exists() else path
+    directory = replica_in(path)
     try:
         found = verify_directory(RealFileSystem(read_only=True), directory, summarize)
     except UnknownCommand as newer:
