@@ -35,7 +35,7 @@ from synod.tools.cli._backup_file import Damaged, open_backup
 from synod.tools.zookeeper import _directory, convert, read_directory
 from synod.tools.zookeeper._database import Database
 from synod.tools.zookeeper._log import Transaction, apply, read_log
-from synod.tools.zookeeper._snapshot import read_snapshot
+from synod.tools.zookeeper._snapshot import empty_snapshot, read_snapshot
 
 REPORTED = json.loads((WRITTEN / "reported.json").read_text())
 MAPPED = {SASL[0].encode(): SASL[1].encode()}
@@ -523,3 +523,22 @@ def test_any_bytes_with_correct_checksums_are_refused_or_give_a_valid_state(exam
                 assert list(files.backup.parent.iterdir()) == []
 
     check()
+
+
+def test_logs_without_a_snapshot_are_imported_only_if_they_are_the_whole_history(files):
+    """ZooKeeper 3.4 writes no snapshot at first. The result equals that with the empty snapshot of later versions."""
+    first = [one._replace(zxid=number) for number, one in enumerate(records(files.logs[0]), 1)]
+    header = files.logs[0].read_bytes()[:16]
+    assert empty_snapshot().database.digest() == read_snapshot(files.snapshots[0]).database.digest()
+    files.keep_snapshots(1)
+    for path in files.logs:
+        path.unlink()
+    log = files.logs[0].with_name("log.1")
+    log.write_bytes(header + b"".join(map(record, first)))
+    expected = read_directory(files.data, files.log, check_digest=False).database.digest()
+    files.keep_snapshots(0)
+    assert read_directory(files.data, files.log, check_digest=False).database.digest() == expected
+    assert files.imported("--ignore-digest").znodes > 5
+    for name in ("log.2", "log.100000001"):
+        log = log.rename(log.with_name(name))
+        assert "not the whole history" in files.refused(UserError)

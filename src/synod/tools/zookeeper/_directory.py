@@ -23,7 +23,7 @@ from synod.base import Corruption, UserError
 from ._database import DIGEST_VERSION, ROOT, Database, parent_of
 from ._fields import damaged, shown
 from ._log import Torn, Transaction, apply, read_log
-from ._snapshot import read_snapshot
+from ._snapshot import empty_snapshot, read_snapshot
 
 COUNTER_BITS: Final = 32
 ZXID_MAX: Final = 1 << 61
@@ -79,8 +79,7 @@ def read_directory(
         directories = [_versioned(one) for one in (data_dir, log_dir or data_dir)]
         before = _files_in(directories)
         snapshots, logs = _numbered(_SNAPSHOT, before), _numbered(_LOG, before)
-        if not snapshots:
-            raise UserError(f"{data_dir} has no ZooKeeper snapshot. Specify the dataDir of zoo.cfg.")
+        start = snapshots[-1] if snapshots else _start_without_snapshot(data_dir, logs)
         for path in before:
             if not any(name.fullmatch(path.name) for name in (_SNAPSHOT, _LOG, _OTHER)):
                 raise Corruption(f"{damaged(str(path), 0, 'ZooKeeper has no file of this name')} Move the file away.")
@@ -91,12 +90,28 @@ def read_directory(
             )
         _refuse_open_logs([path for _, path in logs])
         try:
-            return _recover(snapshots[-1], logs, _epoch_in(directories[0]), check_digest=check_digest)
+            return _recover(start, logs, _epoch_in(directories[0]), check_digest=check_digest)
         finally:  # a running server also explains an error
             if _files_in(directories) != before:
                 raise UserError(f"the files in {data_dir} changed during the import. Stop ZooKeeper first.")
     except OSError as failure:
         raise UserError(f"{failure.filename or data_dir} cannot be read: {failure.strerror}.") from failure
+
+
+def _start_without_snapshot(data_dir: Path, logs: list[tuple[int, Path]]) -> tuple[int, Path]:
+    """Accept the whole history of a standalone server: ZooKeeper 3.4 may never have written a snapshot.
+
+    The logs of an ensemble's member are refused, because transactions that are missing at the end of an epoch leave no gap.
+    """
+    if not logs:
+        raise UserError(f"{data_dir} has no ZooKeeper snapshot. Specify the dataDir of zoo.cfg.")
+    if logs[0][0] != 1 or logs[-1][0] >> COUNTER_BITS:
+        raise UserError(
+            f"{data_dir} has no ZooKeeper snapshot, and the transaction logs are not the whole history of a standalone "
+            "server, which starts with log.1. If this is the dataLogDir of zoo.cfg, pass it as --log-dir, and specify "
+            f"the dataDir. Otherwise the snapshot is missing. {_OTHER_SERVER}"
+        )
+    return 0, logs[0][1]
 
 
 def _versioned(directory: Path) -> Path:
@@ -157,7 +172,7 @@ def _open_files(process: Path) -> list[tuple[Path, str]]:
 def _recover(newest: tuple[int, Path], logs: list[tuple[int, Path]], epoch: int, *, check_digest: bool) -> Recovered:
     start, path = newest
     try:
-        snapshot = read_snapshot(path)
+        snapshot = empty_snapshot() if _LOG.fullmatch(path.name) else read_snapshot(path)
     except Corruption as damage:
         raise Corruption(
             f"{damage} {_OTHER_SERVER} Or move this file away, to start from an older snapshot and its logs."

@@ -25,6 +25,7 @@ from ._fields import AclEntry, Fields, damaged
 
 _STAT: Final = struct.Struct(">qqqqiiiqq")
 _SESSION: Final = struct.Struct(">qi")
+_OPEN_ACL: Final = ((PERM_ALL, b"world", b"anyone"),)
 _OPEN_ACL_NUMBER: Final = -1
 
 _SEAL_BYTES: Final = 13
@@ -46,6 +47,14 @@ class Snapshot(NamedTuple):
     end_zxid: int
     digest: Digest | None
     digest_at: int
+
+
+def empty_snapshot() -> Snapshot:
+    """Return the state of a server before its first transaction."""
+    database = Database()
+    for path in (ROOT, b"/zookeeper", b"/zookeeper/quota"):
+        database.put(path, Node(b"", _OPEN_ACL, *_STAT.unpack(bytes(_STAT.size))))
+    return Snapshot(database, 0, None, 0)
 
 
 def read_snapshot(path: Path) -> Snapshot:
@@ -75,7 +84,7 @@ def _read_database(fields: Fields) -> Database:
     fields.header(b"ZKSN", "snapshot")
     for _ in range(fields.length()):
         database.sessions.add(_SESSION.unpack(fields.take(_SESSION.size))[0])
-    acls: dict[int, tuple[AclEntry, ...]] = {_OPEN_ACL_NUMBER: ((PERM_ALL, b"world", b"anyone"),)}
+    acls: dict[int, tuple[AclEntry, ...]] = {_OPEN_ACL_NUMBER: _OPEN_ACL}
     for _ in range(fields.length()):
         number = fields.int64()
         acls[number] = fields.acl()
