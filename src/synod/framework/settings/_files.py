@@ -5,6 +5,7 @@ from __future__ import annotations
 import codecs
 import datetime as dt
 import re
+import unicodedata
 from pathlib import PurePath
 from typing import Any, Final
 
@@ -53,10 +54,21 @@ def parse_file(data: bytes, name: str) -> dict[str, Any]:
         values = _PARSERS[form](text)
     except (ValueError, RecursionError) as error:
         why = "it is nested too deeply" if isinstance(error, RecursionError) else error
-        raise Invalid(f"{name} is not valid {form.upper()}: {why}. Nothing was published.") from None
+        raise Invalid(f"{name} is not valid {form.upper()}: {why}. Nothing was published.{_space_hint(text)}") from None
     if not isinstance(values, dict) or not values:
-        raise Invalid(f"{name} must contain a mapping of setting names to values. Nothing was published.")
+        raise Invalid(
+            f"{name} must contain a mapping of setting names to values. Nothing was published.{_space_hint(text)}"
+        )
     return values
+
+
+def _space_hint(text: str) -> str:
+    """Point to a character that only looks like a space. Parsers take it for text, and may blame a later line."""
+    found = re.search(r"[^\S\x00-\x7f]|\u200b", text)
+    if found is None:
+        return ""
+    line = text.count("\n", 0, found.start()) + 1
+    return f" Line {line} has the character {unicodedata.name(found[0], 'NEXT LINE')}, which is not an ordinary space."
 
 
 def _toml(text: str) -> object:
