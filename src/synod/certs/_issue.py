@@ -157,8 +157,15 @@ def checked_host(host: str, *, or_pattern: bool = False) -> str:
         return str(address)
     name = host.removeprefix("*.") if or_pattern else host
     if not _HOST.fullmatch(name) or name.replace(".", "").isdigit():
-        without = "commas" if "," in name else "the trailing dot" if name.endswith(".") else "a port"
-        raise UserError(
-            f"{host!r} is neither a host name nor an IP address. Nothing was issued. Give it without {without}"
-        )
+        raise UserError(f"{host!r} is neither a host name nor an IP address. Nothing was issued. {_host_advice(name)}")
     return host.lower()
+
+
+def _host_advice(name: str) -> str:
+    if "," in name:
+        return "Give it without commas"
+    if re.search(r":\d+$", name):
+        return "Give it without a port"
+    if invalid := re.search(r"[^A-Za-z0-9_.-]", name):
+        return f"A host name cannot contain {invalid[0]!r}"
+    return "Give it without the trailing dot" if name.endswith(".") else "Check each part between its dots"

@@ -5,6 +5,7 @@ This module does no I/O; the random generator is an argument.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from typing import Final
 
@@ -35,7 +36,7 @@ def split_chroot(hosts: str) -> tuple[str, str]:
         raise ConfigError(f"the addresses of a cell must be a single str, 'host:port,host:port', got {hosts!r}")
     if "://" in hosts:
         raise ConfigError(f"{hosts!r} is a URL. Write a cell's address as host:port, without a scheme.")
-    addresses, slash, rest = hosts.strip().partition("/")
+    addresses, slash, rest = _unquoted(hosts).partition("/")
     chroot = (slash + rest).removesuffix("/")
     if "," in chroot:
         raise ConfigError(f"{hosts!r}: write the chroot once, after the last address, as in a:2181,b:2181/team")
@@ -53,7 +54,7 @@ def split_chroot(hosts: str) -> tuple[str, str]:
 
 def is_local(hosts: str | None) -> bool:
     """Whether these addresses are the word `local`, with or without a chroot."""
-    return isinstance(hosts, str) and hosts.partition("/")[0].strip() == LOCAL
+    return isinstance(hosts, str) and _unquoted(hosts).partition("/")[0].strip() == LOCAL
 
 
 def parse_hosts(hosts: str) -> tuple[Address, ...]:
@@ -65,7 +66,7 @@ def parse_hosts(hosts: str) -> tuple[Address, ...]:
         ConfigError: it is empty or malformed.
     """
     listed, _ = split_chroot(hosts)
-    addresses = tuple(_parse_host(part.strip()) for part in listed.split(",") if part.strip())
+    addresses = tuple(_parse_host(_unquoted(part)) for part in listed.split(",") if part.strip())
     if not addresses:
         raise ConfigError(
             f"{hosts!r} contains no address. Expected host:port, or several addresses separated by commas."
@@ -86,7 +87,15 @@ def parse_one_host(text: str, source: str) -> Address:
     return address
 
 
+def _unquoted(text: str) -> str:
+    """Remove the quotes around a value, which `docker run --env-file` and some templates leave."""
+    quoted = re.fullmatch(r"""\s*(["'])([^"']*)\1\s*""", text)
+    return (quoted[2] if quoted else text).strip()
+
+
 def _parse_host(text: str) -> Address:
+    if re.search("[\"'\u2018\u2019\u201c\u201d]", text):
+        raise ConfigError(f"{text!r} is not a valid address, because it has a quote. Write a list as host,host,host.")
     if any(character.isspace() or character == ";" for character in text):
         raise ConfigError(
             f"{text!r} is not a valid address. Separate addresses with commas, as in host:port,host:port."

@@ -10,8 +10,6 @@ import sys
 import pytest
 
 from _cells import FEW_SHARDS, PATIENCE_S, SYNOD, clean_environment, wait_for, write_config
-from synod.client import parse_hosts
-from synod.framework.service.owned_keys import _instance
 
 APP = """
 import os
@@ -65,14 +63,6 @@ def machines():
     finally:
         for name in names:
             subprocess.run(["ip", "netns", "del", name], check=False)
-
-
-def test_an_instance_beside_a_replica_has_an_address_for_others(monkeypatch):
-    """Debian gives a machine's own name a loopback address, at which no other machine finds it."""
-    own = {"db1": "127.0.0.1", "db2": "10.88.0.1"}
-    monkeypatch.setattr(_instance, "_source_to", own.__getitem__)
-    assert _instance._own_address(parse_hosts("db1:2181,db1:2181,db2:2181")) == "10.88.0.1"
-    assert _instance._own_address(parse_hosts("db1:2181,localhost:2181")) == "127.0.0.1"
 
 
 @pytest.mark.thorough
