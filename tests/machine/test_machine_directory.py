@@ -17,12 +17,12 @@ from _cells import contents, synod
 from synod.base import Ballot, ConfigError, Configuration, DataDirError, Member, format_toml
 from synod.certs import Keyring, Secret
 from synod.core.replica import PeerHistory
+from synod.core.rescue import encode_backup
 from synod.core.storage import RealFileSystem, Store, StoreOptions, mark_rolled_back
 from synod.core.tree import Tree
 from synod.machine import DirectoryInUse, Entry, Machine, _directory, _machine
 from synod.machine._survey import Findings
 from synod.machine._view import CellKey, Members, Report, Seat
-from synod.tools.cli._backup_file import encode_backup
 
 KEYRING = Keyring((Secret.new(time.time()),))
 LIST = "127.0.0.1:4000,127.0.0.1:5000,127.0.0.1:6000"

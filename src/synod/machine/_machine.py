@@ -96,6 +96,7 @@ class Machine:
         self._me: Entry | None = None
         self._unresolved: list[Entry] = []
         self._replica: ChildProcess | None = None
+        self._lock: int | None = None  # the descriptor that locks the directory
         self._is_loaded = False  # whether `_directory.disk` is what the stopped replica has left
         self._was_blank = False  # whether the disk has been without data since the replica last voted
         self._retry_s = RETRY_S
@@ -117,7 +118,7 @@ class Machine:
             UserError: the directory cannot be written, or several entries of the list are this machine.
         """
         self._look_for_self()
-        lock = self._directory.lock()
+        lock = self._lock = self._directory.lock()
         self._thread = threading.Thread(target=self._run, args=(lock,), name="synod-machine", daemon=True)
         self._thread.start()
 
@@ -169,6 +170,12 @@ class Machine:
         view, leader = self._look()
         self._check_restore(view)
         step = choose_step(view)
+        if self._directory.loss and view.members is None:
+            step = Step(
+                "wait",
+                f"{self._directory.loss}. This machine creates no new cell, and rejoins when the other machines have a "
+                "majority. If their data is lost too, delete nothing, and follow docs/operations/recovery.md.",
+            )
         if step.action == "wait":
             self._stop_replica()
         elif step.action == "halt":
@@ -379,6 +386,8 @@ class Machine:
             self._replica, self._is_loaded = None, False
             self._start_at = time.monotonic() + self._back_off()
         if not self._is_loaded:
+            if self._lock is not None:
+                self._directory.renew_lock(self._lock)
             self._directory.load()
             self._is_loaded = True
             disk = self._directory.disk

@@ -1180,6 +1180,11 @@ class Paxos:
         return self._learner.mark < self._lost_upto
 
     @property
+    def entries(self) -> list[Entry]:
+        """The accepted entries that are in memory. They include all that the host has not received as chosen."""
+        return list(self._acceptor.entries.values())
+
+    @property
     def unknown(self) -> frozenset[Slot]:
         """Slots whose record is corrupted and not repaired yet."""
         return frozenset(self._acceptor.unknown)

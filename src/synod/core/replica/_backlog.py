@@ -63,6 +63,11 @@ class Backlog:
         return self._slots[0][0]
 
     @property
+    def entries(self) -> list[Entry]:
+        """All slots that wait."""
+        return [entry for entry, _ in self._slots]
+
+    @property
     def is_full(self) -> bool:
         """Whether this replica should take no more slots."""
         return self._bytes > self._bytes_max

@@ -16,7 +16,7 @@ from synod.base import Corruption, NotApplied, UserError
 
 if TYPE_CHECKING:
     from synod.core.storage import BackupHeader, BackupReader
-    from synod.core.tree import Summary, Tree
+    from synod.core.tree import Summary
 
 STREAM: Final = "-"
 """The file name that stands for stdin or stdout."""
@@ -38,28 +38,6 @@ def name_of(path: str) -> str:
 def taken_at(header: BackupHeader) -> datetime:
     """Return when a backup was taken, in UTC."""
     return datetime.fromtimestamp(header.taken_ms / 1000, UTC)
-
-
-def encode_backup(tree: Tree, *, cell_id: bytes, taken_ms: int) -> tuple[BackupHeader, list[bytes]]:
-    """Make a backup of a state that no running cell has; return its header, and the parts of its file."""
-    from synod.core.storage import BackupHeader, encode_snapshot
-    from synod.core.tree import summarize
-
-    tree.begin_snapshot()
-    chunks = list(iter(lambda: tree.snapshot_step(PART_BYTES), None))
-    snapshot = list(encode_snapshot(cell_id, tree.slot, chunks))
-    header = BackupHeader(
-        level=tree.feature_level,
-        cell_id=cell_id,
-        slot=tree.slot,
-        zxid=tree.zxid,
-        znodes=tree.znodes,
-        sessions=len(tree.sessions),
-        taken_ms=taken_ms,
-        digest=summarize(chunks).digest.to_bytes(16, "big"),
-        snapshot_bytes=sum(map(len, snapshot)),
-    )
-    return header, [header.encode(), *snapshot]
 
 
 def facts_of(header: BackupHeader, summary: Summary) -> dict[str, object]:

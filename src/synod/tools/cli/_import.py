@@ -12,7 +12,7 @@ import click
 
 from synod.base import Corruption, UserError, counted
 
-from ._backup_file import STREAM, Damaged, encode_backup, facts_of
+from ._backup_file import STREAM, Damaged, facts_of
 from ._backup_output import is_stdout, open_output, save
 from ._interrupts import raise_on_signals
 from ._options import Command, argument, flag, json_option, option
@@ -56,6 +56,7 @@ def import_(
 
     Example: synod import /var/lib/zookeeper zookeeper.synod
     """
+    from synod.core.rescue import encode_backup
     from synod.tools.zookeeper import convert, read_directory
 
     if as_json and is_stdout(file):

@@ -1,28 +1,24 @@
 """`synod backup --from-dir`: make a backup from the data directory of a stopped replica, without changing the directory.
 
-The state is the newest snapshot, plus every log entry after it up to the first gap. That includes the entries that the replica
-had accepted, but did not know to be chosen. A follower learns that a slot is chosen only from a later message, so the last
-acknowledged write is usually one of them. The others are writes whose clients got no response, and must expect either outcome.
-A new leader that heard only from this replica would propose the same entries.
-
-Entries after a gap are left out, so that the backup never has a write without the writes before it.
+`synod.core.rescue` explains which writes the backup has, and how survivors are ranked.
 """
 
 from __future__ import annotations
 
 import contextlib
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Iterator
 from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import Final, cast
+from typing import Final
 
-from synod.base import Corruption, DataDirError, UserError, counted, is_change
-from synod.core.storage import IDENTITY, BackupHeader, RealFileSystem, Stored, read_directory
-from synod.core.tree import Sink, Tree, UnknownCommand, parse_batch
+from synod.base import Corruption, DataDirError, UserError, counted
+from synod.core.rescue import Survivor, replay
+from synod.core.storage import IDENTITY, BackupHeader, RealFileSystem, Stored, find_rescued, read_directory
+from synod.core.tree import Tree, UnknownCommand
 
-from ._backup_file import Damaged, encode_backup
+from ._backup_file import Damaged, open_backup
 from ._layouts import replicas_in
 
 _REPAIRS: Final = (". Replace the replica", "; it will be fetched")
@@ -48,35 +44,12 @@ class Rescued:
 
 @dataclass(frozen=True, slots=True)
 class _Replayed:
-    """The state that one directory holds.
-
-    Args:
-        written_ms: the leader's wall clock at the last write; 0 if unknown.
-        unconfirmed: number of applied entries with writes that the replica did not know to be chosen.
-        after_gap: number of entries that were left out.
-    """
+    """The state that one directory holds. `replica` is None for a backup that a replica has saved from memory."""
 
     directory: Path
     cell_id: str
-    replica: int
-    tree: Tree
-    written_ms: int
-    unconfirmed: int
-    after_gap: int
-
-    @property
-    def position(self) -> tuple[int, int, int]:
-        """Orders the survivors of a cell. The leader comes first: a deposed one may have a long log that was never chosen."""
-        return (*self.tree.opening_ballot, self.tree.slot)
-
-
-class _NoClients:
-    """The `Sink` of a log that is applied outside a replica: no request is local, and every callback returns None."""
-
-    origin = boot = 0
-
-    def __getattr__(self, _name: str) -> Callable[..., None]:
-        return lambda *_: None
+    replica: int | None
+    state: Survivor
 
 
 def rescue(directory: str, *, target: str | None = None) -> Rescued:
@@ -98,13 +71,13 @@ def rescue(directory: str, *, target: str | None = None) -> Rescued:
     with _without_supervisor(root):
         for data in _replicas_in(root):
             try:
-                found = _replay(data, read_directory(RealFileSystem(read_only=True), str(data)))
+                found = _read(data)
             except UnknownCommand as newer:
                 raise UserError(f"{data} was written by a newer synod: {newer}. Use that version.") from newer
-            except Corruption as broken:
+            except (Corruption, Damaged) as broken:
                 damage.append(_without_repair(str(broken)))
                 continue
-            if found.tree.zxid > 1 and (newest is None or found.position > newest.position):
+            if found.state.tree.zxid > 1 and (newest is None or found.state.position > newest.state.position):
                 newest = found
     if newest is None and damage:
         raise Damaged(
@@ -150,6 +123,17 @@ def _without_repair(damage: str) -> str:
     return damage
 
 
+def _read(directory: Path) -> _Replayed:
+    """Read a directory. A backup that its replica has saved from memory is newer than any other file in it."""
+    rescued = find_rescued(directory)
+    if rescued is None:
+        return _replay(directory, read_directory(RealFileSystem(read_only=True), str(directory)))
+    position, path = rescued
+    with open_backup(str(path)) as (reader, _):
+        state = Survivor(Tree.restore(reader.chunks()), position, reader.header.taken_ms)
+        return _Replayed(directory, reader.header.cell_id.hex(), None, state)
+
+
 def _replay(directory: Path, stored: Stored) -> _Replayed:
     """Apply the log to the snapshot.
 
@@ -163,52 +147,42 @@ def _replay(directory: Path, stored: Stored) -> _Replayed:
         tree = Tree.restore(stored.chunks)
         if tree.slot != stored.snapshot_slot or not tree.configuration:
             raise Corruption(f"{directory}: the snapshot of slot {stored.snapshot_slot} holds another state")
-    written_ms = max(node.mtime for node in tree.nodes.values())
-    unconfirmed, sink = 0, cast("Sink", _NoClients())
-    for entry in stored.entries:
-        if entry.slot != tree.slot + 1:
-            break
-        zxid = tree.zxid
-        tree.apply(entry.slot, entry.value, sink)
-        if tree.zxid != zxid and not is_change(entry.value):
-            written_ms = parse_batch(entry.value).wall_ms
-            unconfirmed += entry.slot > stored.chosen_mark
-    after_gap = sum(entry.slot > tree.slot for entry in stored.entries)
-    return _Replayed(directory, first.cell_id, stored.identity.replica_id, tree, written_ms, unconfirmed, after_gap)
+    state = replay(tree, stored.entries, stored.chosen_mark)
+    return _Replayed(directory, first.cell_id, stored.identity.replica_id, state)
 
 
 def _as_backup(found: _Replayed, skipped: list[str]) -> Rescued:
     now_ms = int(time.time() * 1000)
-    taken_ms = min(found.written_ms or now_ms, now_ms)  # a time in the future would prevent every restore
-    header, parts = encode_backup(found.tree, cell_id=bytes.fromhex(found.cell_id), taken_ms=taken_ms)
+    header, parts = found.state.backup(found.cell_id, now_ms)
     facts: dict[str, object] = {
         "directory": str(found.directory),
         "replica": found.replica,
-        "position": list(found.position),
-        "last_write_ms": found.written_ms or None,
-        "unconfirmed_entries": found.unconfirmed,
-        "omitted_entries": found.after_gap,
+        "position": list(found.state.position),
+        "last_write_ms": found.state.written_ms or None,
+        "unconfirmed_entries": found.state.unconfirmed,
+        "omitted_entries": found.state.after_gap,
     }
     return Rescued(header, parts, _statement(found, skipped, now_ms), facts)
 
 
 def _statement(found: _Replayed, skipped: list[str], now_ms: int) -> str:
-    position, when = ".".join(map(str, found.position)), "an unknown time"
-    if found.written_ms:
-        when = f"{datetime.fromtimestamp(found.written_ms / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
+    position, when = ".".join(map(str, found.state.position)), "an unknown time"
+    if found.state.written_ms:
+        when = f"{datetime.fromtimestamp(found.state.written_ms / 1000, UTC):%Y-%m-%d %H:%M:%S} UTC"
+    source = "the data that was saved from memory" if found.replica is None else f"replica {found.replica}"
     lines = [
         *(f"Skipped a damaged replica: {damage}." for damage in skipped),
-        f"Read replica {found.replica} in {found.directory}: position {position}, last write at {when}.",
+        f"Read {source} in {found.directory}: position {position}, last write at {when}.",
         "Later writes are missing, if the cell acknowledged any while this replica was down or behind.",
     ]
-    if found.unconfirmed:
+    if found.state.unconfirmed:
         lines.append(
-            f"Included {counted(found.unconfirmed, 'log record')} that this replica did not know to be committed. "
+            f"Included {counted(found.state.unconfirmed, 'log record')} that this replica did not know to be committed. "
             "Their clients may not have received a response."
         )
-    if found.after_gap:
-        lines.append(f"Left out {counted(found.after_gap, 'log record')} after a gap in the log.")
-    if found.written_ms > now_ms:
+    if found.state.after_gap:
+        lines.append(f"Left out {counted(found.state.after_gap, 'log record')} after a gap in the log.")
+    if found.state.written_ms > now_ms:
         lines.append("This machine's clock is behind the last write. Correct the clocks before you restore.")
     lines.append("If other replicas have survived, read them too, and restore the one with the highest position.")
     return "\n".join(lines)

@@ -1,0 +1,60 @@
+"""Machines whose data directories are deleted while they run."""
+
+from __future__ import annotations
+
+import json
+import shutil
+
+import pytest
+from test_machine_processes import PATIENCE_S, Machines, machines  # noqa: F401 -- a fixture
+
+from _cells import synod, wait_for
+from synod.certs import Secret
+
+pytestmark = pytest.mark.slow
+
+
+def recover(cell: Machines, listed: str) -> None:
+    """Follow docs/operations/recovery.md."""
+    numbers, positions = [*map(int, listed)], {}
+    cell.stop(*numbers)
+    for number in numbers:
+        data, file = cell.path / f"data-{number}", str(cell.path / f"{number}.synod")
+        positions[file] = json.loads(synod("backup", "--from-dir", str(data), file, "--json").stdout)["position"]
+        data.rename(cell.path / f"aside-{number}")
+    derived = synod("secret", "--for-restore", environment={"SYNOD_SECRET": cell.secret.reveal()})
+    cell.secret = Secret.parse(derived.stdout.strip())
+    for number in numbers:
+        cell.start(number, "up", "--restore", max(positions, key=positions.__getitem__), listed=listed)
+    cell.ready(*numbers)
+
+
+def test_a_single_machine_waits_for_recovery(machines: Machines) -> None:  # noqa: F811
+    """Its secret may still create a cell. It creates none, not even after a restart."""
+    machines.start(0, listed="0")
+    machines.ready(0)
+    machines.command("create", "/kept", "value", done_if="exists")
+    shutil.rmtree(machines.path / "data-0")
+    machines.says(0, "creates no new cell")
+    assert "is in use" in synod("backup", "--from-dir", str(machines.path / "data-0"), str(machines.path / "f")).stderr
+    machines.stop(0)
+    machines.start(0, listed="0")
+    machines.says(0, "creates no new cell")
+    recover(machines, "0")
+    assert machines.command("get", "/kept") == "value\n"
+
+
+@pytest.mark.parametrize("lost", ["012", pytest.param("01", marks=pytest.mark.thorough)])
+def test_a_minority_is_replaced_and_a_majority_is_recovered(machines: Machines, lost: str) -> None:  # noqa: F811
+    """The replaced machine keeps the file that it has saved."""
+    machines.begin()
+    shutil.rmtree(machines.path / "data-0")
+    wait_for(lambda: machines.members().member(1).incarnation > 1, "the replacement", PATIENCE_S)
+    assert any(machines.path.glob("data-0/refused-*/data/rescued-*.synod"))
+    machines.command("set", "/kept", "later")
+    for number in lost:
+        shutil.rmtree(machines.path / f"data-{number}")
+    for number in lost:
+        machines.says(int(number), "creates no new cell")
+    recover(machines, "012")
+    assert machines.command("get", "/kept") == "later\n"
