@@ -121,6 +121,22 @@ def test_a_later_leader_outranks_a_longer_log(tmp_path: Path) -> None:
     assert rescue(str(tmp_path / "up")).facts["position"] == [2, 2, 3]
 
 
+def test_leftovers_of_a_deposed_leader_do_not_raise_its_position(tmp_path: Path) -> None:
+    """It has learned of its successor, but not of the successor's write in slot 4."""
+    shared = [entry(1), entry(2), entry(3, Ballot(2, 2), opens=True)]
+    survivor(tmp_path / "up/replica-1/data", [*map(entry, range(1, 7)), shared[2]], chosen=2)
+    survivor(tmp_path / "up/replica-2/data", [*shared, entry(4, Ballot(2, 2))], chosen=3)
+    assert rescue(str(tmp_path / "up")).facts["position"] == [2, 2, 4]
+
+
+def test_entries_after_a_doubtful_one_are_rescued_but_do_not_rank(tmp_path: Path) -> None:
+    """The replica has missed what the new leader proposed in slot 3, which may be another value."""
+    later = [entry(4, Ballot(3, 2), opens=True), entry(5, Ballot(3, 2))]
+    data = survivor(tmp_path / "data", [*map(entry, (1, 2, 3)), *later], chosen=2)
+    assert rescue(str(data)).facts["position"] == [1, 1, 3]
+    assert created(tree_in(data, tmp_path / "file")) == [2, 3, 4, 5]
+
+
 def test_a_damaged_directory_is_refused(tmp_path: Path) -> None:
     """Otherwise the backup would end silently at the damage. The usual advice, to replace the replica, is left out."""
     data = survivor(tmp_path / "up/replica-1/data", [entry(slot) for slot in (1, 2, 3, 4)])

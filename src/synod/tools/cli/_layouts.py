@@ -16,9 +16,13 @@ _CONFIGS: Final = ("replica.toml", "synod.toml", "replica/synod.toml", "replica-
 
 def replicas_in(root: Path) -> list[Path]:
     """Return the own directory of each replica in a data directory."""
-    from synod.core.storage import IDENTITY
+    from synod.core.storage import IDENTITY, find_rescued
 
-    return [path.parent for path in _first_matches(root, *(str(Path(layout, IDENTITY)) for layout in _DATA))]
+    for layout in _DATA:
+        directories = {path.parent for path in _first_matches(root, str(Path(layout, "*")))}
+        if found := sorted(data for data in directories if (data / IDENTITY).exists() or find_rescued(data)):
+            return found
+    return []
 
 
 def replica_in(directory: str) -> str:
