@@ -64,10 +64,12 @@ def instance(
     drain: float | None,
     log_level: str | None,
     access_log: bool | None,
+    root_path: str | None,
     fd: int,
 ) -> None:
     """Run one instance for `synod run`."""
     configure_instance(log_level, access_log=bool(access_log))
+    supervisor.root_path = root_path or ""
     raise SystemExit(run_instance(app, name, keys, factory=factory, socket_fd=fd, linger_s=linger, drain_s=drain))
 
 
@@ -255,7 +257,13 @@ class Instance(uvicorn.Server):
 def config_for(app: Any) -> uvicorn.Config:  # noqa: ANN401 -- any ASGI application
     """Return how uvicorn serves an instance. It leaves all loggers as they are."""
     return uvicorn.Config(
-        app, http=PublicProtocol, log_config=None, lifespan="on", timeout_keep_alive=KEPT_S, proxy_headers=True
+        app,
+        http=PublicProtocol,
+        log_config=None,
+        lifespan="on",
+        timeout_keep_alive=KEPT_S,
+        proxy_headers=True,
+        root_path=supervisor.root_path,
     )
 
 
@@ -279,7 +287,11 @@ def run_instance(
     if listening.family in (socket.AF_INET, socket.AF_INET6):
         supervisor.listening = listening.getsockname()[:2]
     gc.set_threshold(YOUNG_OBJECTS_MAX)  # before the import, so that the application can choose another value
-    app, service = load(target, name, keys, factory=factory)
+    try:
+        app, service = load(target, name, keys, factory=factory)
+    except Exception as error:
+        supervisor.tell("failed", reason=f"loading the application raised {type(error).__name__}")
+        raise
     enable_loggers_again()
     others = other_services(service)
     if drain_s is not None:
@@ -288,5 +300,9 @@ def run_instance(
     config = config_for(as_served(app, service, others))
     instance = Instance(service, config, listening, linger_s=linger_s, others=others, heartbeat=heartbeat)
     logging.getLogger("uvicorn.error").addFilter(instance.is_worth_logging)
-    instance.run(sockets=[listening])
+    try:
+        instance.run(sockets=[listening])
+    finally:
+        if not instance.started:
+            supervisor.tell("failed", reason="the application's lifespan failed, or it could not join the service")
     return 0 if instance.started else os.EX_SOFTWARE

@@ -52,6 +52,8 @@ class InstanceProcess:
         self.began = time.monotonic()
         self.is_ready = False
         self.is_stopping = False
+        self.failure: str | None = None
+        """Why it did not start, if that is known. Callers see this, so it never has the text of an exception."""
         self.drain_s = DRAIN_S
         """How long the instance waits for its requests in flight when it leaves. It reports that when it is ready."""
         self.run_s = 0.0
@@ -68,6 +70,13 @@ class InstanceProcess:
         """The process id."""
         assert self._process is not None
         return self._process.pid
+
+    @property
+    def exit_cause(self) -> str:
+        """The exit code or the signal with which the process has ended."""
+        assert self._process is not None
+        code = self._process.returncode or 0
+        return signal.Signals(-code).name if -code in set(signal.Signals) else f"exit code {code}"
 
     async def start(self) -> None:
         """Start the process.
@@ -114,6 +123,8 @@ class InstanceProcess:
                     self.drain_s, self.run_s = event.get("drain_s", DRAIN_S), event.get("run_s", 0.0)
                     self.is_ready = True
                     self.settled.set()
+                elif event["event"] == "failed":
+                    self.failure = event["reason"]
                 elif event["event"] == "left":
                     self.left.set()
         finally:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import contextlib
 import logging
+import math
 import os
 import signal
 import time
@@ -114,10 +115,12 @@ class Joined:
             self._catch_signals()  # an event loop has had them in between
             self.machine.stop()
 
-    def wait_for_signal(self) -> None:
-        """Return after SIGTERM or SIGINT. It polls, because a signal handler cannot safely set a `threading.Event`."""
-        while not self._signals:
+    def wait_for_signal(self, timeout_s: float = math.inf) -> bool:
+        """Return whether SIGTERM or SIGINT arrives in time. It polls: a signal handler cannot safely set an event."""
+        deadline = time.monotonic() + timeout_s
+        while not self._signals and time.monotonic() < deadline:
             time.sleep(_POLL_S)
+        return self._signals > 0
 
     def log_in_instances(self) -> str:
         """Give this process and its children a login that is not an operator's. Returns the cell's addresses."""

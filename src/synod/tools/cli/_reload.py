@@ -12,8 +12,9 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import importlib.util
-import socket
-from collections.abc import AsyncIterator, Iterable, Sequence
+import os
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final, NoReturn
 
@@ -22,17 +23,13 @@ import watchfiles
 from synod.base import UserError
 
 from ._run_logging import log
-from ._supervisor import Supervisor
+from ._supervisor import Supervisor, report_result
 
 PATTERNS: Final = ("*.py", ".env")
 """The files that are always watched. Databases, logs and uploads are not, since the application itself writes them."""
 
 _IGNORED_DIRECTORIES: Final = frozenset({"__pycache__", "node_modules", "site-packages"})
 _ENVIRONMENT_MARKERS: Final = ("pyvenv.cfg", "conda-meta")
-
-_FAILURE: Final = b"The application failed to start. See the output of `synod run`; it retries when you save a file.\n"
-_REQUEST_S: Final = 5.0
-"""Maximum time for a caller to read that message and close its connection."""
 
 
 class Sources:
@@ -41,20 +38,41 @@ class Sources:
     Args:
         directories: watched with their subdirectories, except hidden ones and virtualenvs.
         patterns: globs such as `*.html` for files to watch in addition to `PATTERNS`.
+        excluded: globs for files that never cause a reload.
     """
 
-    def __init__(self, directories: Sequence[Path], patterns: Iterable[str] = ()) -> None:
+    def __init__(self, directories: Sequence[Path], patterns: Iterable[str] = (), excluded: Iterable[str] = ()) -> None:
         self.directories = [directory.resolve() for directory in directories]
-        self._patterns = [*PATTERNS, *filter(None, patterns)]
+        self._patterns = _split(patterns)
+        self._excluded = _split(excluded)
+        self._base = Path.cwd()
 
     def includes(self, path: Path) -> bool:
         """Return whether a change of this file, or the arrival of this directory, causes a reload."""
         if path.name.startswith(".#"):  # a lock file of Emacs
             return False
-        if any(map(path.match, self._patterns)):
+        if any(self._matches(path, pattern) for pattern in self._excluded):
+            return False
+        if any(map(path.match, PATTERNS)) or any(self._matches(path, pattern) for pattern in self._patterns):
             return self._is_watched(path.parent)
         # A directory that is moved into place produces no events for its files.
-        return path not in self.directories and self._is_watched(path) and any(path.glob("*.py"))
+        return path not in self.directories and self._is_watched(path) and any(map(self.includes, path.glob("*.py")))
+
+    def unmatched(self) -> list[str]:
+        """Return the additional patterns that match no watched file."""
+        return [each for each in self._patterns if not any(self._matches(path, each) for path in self._files())]
+
+    def _files(self) -> Iterator[Path]:
+        for directory in self.directories:
+            for parent, children, names in os.walk(directory):
+                children[:] = [child for child in children if self._is_watched(Path(parent, child))]
+                yield from (Path(parent, name) for name in names)
+
+    def _matches(self, path: Path, pattern: str) -> bool:
+        """Return whether a pattern matches a file or one of its directories. A relative pattern matches at any depth."""
+        glob = Path(pattern)
+        names = path if glob.is_absolute() else Path(os.path.relpath(path, self._base))
+        return _starts_with(names.parts, ("**", *glob.parts)) or path.match(pattern)
 
     def _is_watched(self, directory: Path) -> bool:
         for each in (directory, *directory.parents):
@@ -91,6 +109,19 @@ class Sources:
             ) from error
 
 
+def _split(options: Iterable[str]) -> list[str]:
+    return [pattern.strip() for option in options for pattern in option.split(",") if pattern.strip()]
+
+
+def _starts_with(names: Sequence[str], globs: Sequence[str]) -> bool:
+    """Match the first components of a path. `**` stands for any number of them, unlike in `Path.match`."""
+    if not globs:
+        return True
+    if globs[0] == "**":
+        return any(_starts_with(names[skipped:], globs[1:]) for skipped in range(len(names) + 1))
+    return bool(names) and fnmatchcase(names[0], globs[0]) and _starts_with(names[1:], globs[1:])
+
+
 async def reload_on_changes(instances: Supervisor, sources: Sources) -> NoReturn:
     """Keep the instances on the current code until this task is cancelled. SIGHUP reloads as well."""
     changed: set[Path] = set()
@@ -100,6 +131,8 @@ async def reload_on_changes(instances: Supervisor, sources: Sources) -> NoReturn
             changed.update(paths)
             instances.restart_wanted.set()
 
+    for pattern in sources.unmatched():
+        log.warning("--reload-include %r matches no watched file yet; check the pattern and --reload-dir", pattern)
     log.info("watching %s for changes", ", ".join(map(str, sources.directories)))
     try:
         async with asyncio.TaskGroup() as tasks:
@@ -110,6 +143,7 @@ async def reload_on_changes(instances: Supervisor, sources: Sources) -> NoReturn
                 log.info("reloading: %s", _describe(changed))
                 serving.cancel()
                 await asyncio.wait([serving])
+                instances.unavailable.stop()
                 await instances.stop_all()
                 instances.restart_wanted.clear()
                 while changed:
@@ -119,29 +153,16 @@ async def reload_on_changes(instances: Supervisor, sources: Sources) -> NoReturn
 
 
 async def _serve(instances: Supervisor) -> None:
-    if not await instances.start_all():
+    requests = set(instances.requests)
+    is_started = await instances.start_all()
+    report_result(requests, None if is_started else instances.failure)
+    if not is_started:
         await instances.stop_all()
         if not instances.is_stopping:
             log.error("the application did not start: see the messages above; waiting for a file to change")
-            await _respond_with_failure(instances.public.dup())
-
-
-async def _respond_with_failure(listening: socket.socket) -> None:
-    """Respond with 503 until this task is cancelled. Callers would otherwise wait without any response."""
-
-    async def respond(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        head = (
-            b"HTTP/1.1 503 Service Unavailable\r\ncontent-type: text/plain\r\nconnection: close\r\ncontent-length: %d"
-        )
-        with contextlib.closing(writer), contextlib.suppress(OSError, asyncio.CancelledError):
-            async with asyncio.timeout(_REQUEST_S):
-                await reader.read(1)
-                writer.write(head % len(_FAILURE) + b"\r\n\r\n" + _FAILURE)
-                while await reader.read(1 << 16):  # closing with unread data would reset the connection
-                    pass
-
-    with contextlib.closing(await asyncio.start_server(respond, sock=listening, backlog=2048)):
-        await asyncio.Event().wait()
+            instances.unavailable.start(
+                "The application failed to start. See the output of `synod run`; it retries when you save a file."
+            )
 
 
 def _describe(changed: set[Path]) -> str:

@@ -13,6 +13,9 @@ A hung instance is killed, which leads to the last row; see `_watchdog`.
 
 The order in the last row matters: an instance's sessions must stay open as long as any of its processes is alive.
 
+If the first start fails, the supervisor exits, unless the machine runs a replica. The cell needs that replica's vote, so the
+supervisor then retries for as long as it takes, and responds with 503 while no instance is ready.
+
 When all instances shut down, the supervisor closes its own copy of the socket first. The port then refuses connections as soon as
 the last instance stops accepting them, while requests are still in flight. Otherwise the kernel would accept connections that no
 process serves.
@@ -35,13 +38,20 @@ from synod.base import UserError, counted
 
 from ._instance_process import InstanceProcess
 from ._release import Releases
+from ._reload_command import serve_reloads
 from ._run_logging import log
+from ._unavailable import UnavailableResponder
 from ._watchdog import Watchdog
 
 RESTART_DELAY_S: Final = 0.1
 """Delay before a dead instance is restarted. It doubles up to `RESTART_DELAY_S_MAX` while new instances keep crashing."""
 
 RESTART_DELAY_S_MAX: Final = 5.0
+
+CRASH_LOOP_DELAY_S: Final = 0.4
+"""The restart delay at the third crash in a row. Until then, callers wait for the next instance instead of getting 503."""
+
+MAINTENANCE: Final = "this machine is in maintenance mode (--instances 0)"
 
 HEALTHY_S: Final = 10.0
 """Uptime after which a crash no longer increases the restart delay."""
@@ -64,6 +74,7 @@ class SupervisorOptions:
     processes_max: int | None = None
     """How many instances can run at the same time, if the internal ports limit that."""
     is_reloading: bool = False
+    has_replica: bool = False
     end_sessions: Callable[[], None] | None = None
     """Ends the sessions of all dead processes, on a private cell whose sessions do not time out."""
 
@@ -74,8 +85,7 @@ class Supervisor:
     Args:
         arguments: for the hidden command `synod instance`, without the socket.
         options: the number of instances, and how they shut down.
-        host: the public address.
-        port: the public port; 0 for any free port.
+        public: the listening socket, from `listen`.
         releases: finds the code for each new instance.
         watchdog: kills instances that hang or start too slowly.
     """
@@ -85,12 +95,16 @@ class Supervisor:
         arguments: list[str],
         options: SupervisorOptions,
         *,
-        host: str,
-        port: int,
+        public: socket.socket,
         releases: Releases,
         watchdog: Watchdog,
     ) -> None:
-        self.public = _listen(host, port)
+        self.public = public
+        self.unavailable = UnavailableResponder(public)
+        self.failure = ""
+        """Why the latest instance failed, in words that any caller may read."""
+        self.requests: set[asyncio.Future[str | None]] = set()
+        """The results for which `synod reload` commands wait."""
         self.is_stopping = False
         self.restart_wanted = asyncio.Event()
         """Set by SIGHUP. Several signals during a restart mean one more restart."""
@@ -100,6 +114,7 @@ class Supervisor:
         self._arguments = ["-m", "synod", "instance", "--fd", str(self.public.fileno()), *arguments]
         self._running: list[InstanceProcess] = []
         self._tasks: set[asyncio.Task[Any]] = set()
+        self._start_results: asyncio.Queue[bool] | None = None  # while a restart waits for missing instances
         self._planned = 0  # instances that start after a pause
         self._is_filling = False  # whether missing instances are replaced
         self._is_announced = False
@@ -114,18 +129,21 @@ class Supervisor:
         host, port = self.public.getsockname()[:2]
         return f"http://[{host}]:{port}" if ":" in host else f"http://{host}:{port}"
 
-    async def run(self, manage: Callable[[Supervisor], Coroutine[Any, Any, int]]) -> int:
+    async def run(self, manage: Callable[[Supervisor], Coroutine[Any, Any, int]], reloads: socket.socket | None) -> int:
         """Run until SIGTERM or SIGINT, then end all instances; return the exit code.
 
         Args:
             manage: starts and restarts the instances until it is cancelled, or returns an exit code:
                 `restart_on_signal`, or `reload_on_changes` for development.
+            reloads: the socket to which `synod reload` connects.
         """
         loop = asyncio.get_running_loop()
         managing = asyncio.create_task(manage(self))
         for number in (signal.SIGTERM, signal.SIGINT):
             loop.add_signal_handler(number, self._signalled, managing)
         loop.add_signal_handler(signal.SIGHUP, self.restart_wanted.set)
+        if reloads is not None:
+            self._spawn(serve_reloads(reloads, self._restart_on_request))
         try:
             await asyncio.wait([managing])
             return 0 if managing.cancelled() else managing.result()
@@ -148,19 +166,36 @@ class Supervisor:
 
     async def start_all(self) -> bool:
         """Start the instances, and return whether all became ready. From then on, missing ones are replaced."""
+        if self._options.count == 0:
+            log.warning("%s, so %s responds with 503", MAINTENANCE, self.url)
+            self.unavailable.start(MAINTENANCE)
+            return True
         starts, _ = await asyncio.wait([self._spawn(self._start()) for _ in range(self._options.count)])
         if not all(start.result() for start in starts):
             return False
+        self._announce_start()
+        self._is_filling = True
+        self._fill()
+        return True
+
+    def _announce_start(self) -> None:
         if not self._is_announced:
             self._is_announced = True
             them = "it" if self._options.count == 1 else "them"
             _say(
                 f"{counted(self._options.count, 'instance')} at {self.url}; Ctrl-C stops {them}, SIGHUP restarts {them}"
             )
-        self._check_drain()
-        self._is_filling = True
-        self._fill()
-        return True
+            self._check_drain()
+
+    def _serving(self) -> list[InstanceProcess]:
+        return [each for each in self._running if each.is_ready and not each.is_stopping and not each.left.is_set()]
+
+    def _record_failure(self, failure: str) -> None:
+        """Remember why an instance failed. Tell callers too, if only the replica is left on this machine."""
+        self.failure = failure
+        if self._options.has_replica and not (self._serving() or self.is_stopping or self._options.is_reloading):
+            log.error("the application is not running: %s; retrying, while the replica keeps running", failure)
+            self.unavailable.start(f"the application is not running: {failure}. See the log of `synod run`.")
 
     async def _start(self) -> bool:
         """Start one instance, and return whether it became ready. Run this with `_spawn`: it must not be cancelled."""
@@ -173,6 +208,7 @@ class Supervisor:
             await process.start()
         except OSError as error:  # no memory, too many processes, or a release without its virtualenv
             log.error("cannot start an instance: %s", error)
+            self._record_failure(f"an instance could not be started ({error.strerror})")
             process.settled.set()
             process.left.set()
             self._remove(process)
@@ -184,6 +220,9 @@ class Supervisor:
         await process.settled.wait()
         if process.is_ready:
             log.info("instance %d is ready after %.1f s", process.pid, time.monotonic() - process.began)
+            self.unavailable.stop()
+        else:
+            self._record_failure(process.failure or f"an instance exited during its start ({process.exit_cause})")
         return process.is_ready
 
     def _check_drain(self) -> None:
@@ -203,10 +242,12 @@ class Supervisor:
         ending = asyncio.create_task(process.wait())
         await process.left.wait()
         if process.is_ready and not process.is_stopping and not self.is_stopping:
-            what = f"exited ({_cause(ending.result())})" if ending.done() else "was told to stop by another process"
+            what = f"exited ({process.exit_cause})" if ending.done() else "was told to stop by another process"
             log.warning("instance %d %s; starting another one", process.pid, what)
             if time.monotonic() - process.began > HEALTHY_S:
                 self._pause_s = RESTART_DELAY_S
+            elif ending.done() and self._pause_s >= CRASH_LOOP_DELAY_S:
+                self._record_failure(f"instances keep exiting soon after their start ({process.exit_cause})")
             self._fill()
         await ending
         await process.end_sessions(self._options.hosts)
@@ -237,7 +278,11 @@ class Supervisor:
         self._pause_s = min(self._pause_s * 2, RESTART_DELAY_S_MAX)
         self._planned -= 1
         if self._missing() > 0:
-            await self._start()
+            is_ready = await self._start()
+            if self._start_results is not None:
+                self._start_results.put_nowait(is_ready)
+            if len(self._serving()) >= self._options.count:
+                self._announce_start()
 
     def _spawn(self, work: Coroutine[Any, Any, Any]) -> asyncio.Task[Any]:
         task = asyncio.create_task(work)
@@ -248,10 +293,13 @@ class Supervisor:
     # -- restart --------------------------------------------------------------------------------------
 
     async def restart_on_signal(self) -> int:
-        """Start the instances, and restart them after each SIGHUP. Return the exit code 1 if the first start fails."""
+        """Start the instances, and restart them after each SIGHUP. Return only to give up, with the exit code."""
         if not await self.start_all():
             log.error("an instance did not start: see the messages above")
-            return 1
+            if not self._options.has_replica:
+                return 1
+            self._is_filling = True
+            self._fill()
         announcing: asyncio.Task[None] | None = None
         while True:
             await self.restart_wanted.wait()
@@ -265,14 +313,36 @@ class Supervisor:
                     "`synod run` with --chdir and a path through it",
                     link,
                 )
-            if await self._replace_all():
+            requests = set(self.requests)
+            if await self._replace_all() and await self._wait_for_missing():
                 self._check_drain()
                 log.info("the new instances are serving; waiting for the old ones to finish their requests")
                 self._unannounced += 1
-                announcing = self._spawn(self._announce_restart([each for each in self._running if each.is_stopping]))
+                old = [each for each in self._running if each.is_stopping]
+                announcing = self._spawn(self._announce_restart(old, self._serving(), requests))
             else:
-                self._unannounced = 0
-                _say("the restart failed")
+                self._announce_failure(requests, self.failure)
+
+    async def _restart_on_request(self) -> str | None:
+        """Restart the instances for `synod reload`. Return why that failed, or None."""
+        if self._options.count == 0:
+            return MAINTENANCE
+        result: asyncio.Future[str | None] = asyncio.get_running_loop().create_future()
+        self.requests.add(result)
+        result.add_done_callback(self.requests.discard)
+        self.restart_wanted.set()
+        return await result
+
+    async def _wait_for_missing(self) -> bool:
+        """Return whether the instances that `_fill` starts become ready: a broken release leaves none to replace."""
+        self._start_results = results = asyncio.Queue()
+        try:
+            for _ in range(self._options.count - len(self._serving())):
+                if not await results.get():
+                    return False
+            return True
+        finally:
+            self._start_results = None
 
     async def _replace_all(self) -> bool:
         """Replace the instances one by one, and return whether that was done. An old one leaves when the new one is ready."""
@@ -299,15 +369,27 @@ class Supervisor:
             log.info("all internal ports are in use; waiting for an old instance to exit")
             await asyncio.wait(exits, return_when=asyncio.FIRST_COMPLETED)
 
-    async def _announce_restart(self, old: list[InstanceProcess]) -> None:
+    async def _announce_restart(
+        self, old: list[InstanceProcess], new: list[InstanceProcess], requests: set[asyncio.Future[str | None]]
+    ) -> None:
         """Report the restart once no old code runs any more: a deploy script may then delete the old release."""
         for process in old:
             await process.ended.wait()
-        if not self.is_stopping:
-            log.info("the restart is complete")
-            for _ in range(self._unannounced):
-                _say("all instances were restarted")
-            self._unannounced = 0
+        if self.is_stopping:
+            return
+        if exited := [each for each in new if not each.is_alive]:
+            self._announce_failure(requests, f"a new instance exited soon after its start ({exited[0].exit_cause})")
+            return
+        log.info("the restart is complete")
+        for _ in range(self._unannounced):
+            _say("all instances were restarted")
+        self._unannounced = 0
+        report_result(requests, None)
+
+    def _announce_failure(self, requests: set[asyncio.Future[str | None]], failure: str) -> None:
+        self._unannounced = 0
+        _say("the restart failed")
+        report_result(requests, failure)
 
     # -- end ------------------------------------------------------------------------------------------
 
@@ -326,6 +408,7 @@ class Supervisor:
 
     def _leave(self) -> None:
         """Ask all instances to leave, and give the port up."""
+        self.unavailable.stop()
         self.is_stopping = True
         self.public.close()
         for process in self._running:
@@ -343,13 +426,20 @@ class Supervisor:
             await self._running[0].ended.wait()
 
 
+def report_result(requests: set[asyncio.Future[str | None]], failure: str | None) -> None:
+    """Respond to the `synod reload` commands that were waiting when a restart began."""
+    for request in requests:
+        if not request.done():
+            request.set_result(failure)
+
+
 def _kill_late(process: InstanceProcess, timeout_s: float) -> None:
     if process.is_alive:
         log.error("instance %d did not exit within %g s of being told to stop; killing it", process.pid, timeout_s)
         process.signal(signal.SIGKILL)
 
 
-def _listen(host: str, port: int) -> socket.socket:
+def listen(host: str, port: int) -> socket.socket:
     """Open the public port.
 
     Raises:
@@ -368,7 +458,3 @@ def _say(text: str) -> None:
     """Print a status line for which scripts may wait. The instances keep running if nothing reads it any more."""
     with contextlib.suppress(OSError):
         print(text, flush=True)
-
-
-def _cause(code: int) -> str:
-    return signal.Signals(-code).name if code < 0 else f"exit code {code}"

@@ -59,6 +59,7 @@ class Watchdog:
                     process.pid,
                     self._start_s,
                 )
+                process.failure = f"an instance was not ready after {self._start_s:g} s (--start)"
                 process.is_stopping = True
                 await _kill_with_stacks(process)
                 return

@@ -33,6 +33,8 @@ class Supervisor:
         self._has_ended = False
         self.listening: tuple[str, int] | None = None
         """The address of the public port that the supervisor has opened."""
+        self.root_path = ""
+        """The value of `synod run --root-path`."""
 
     @classmethod
     def of_environment(cls) -> Supervisor:
