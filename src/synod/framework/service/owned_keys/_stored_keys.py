@@ -181,7 +181,8 @@ class _Change:
         cure = (
             f"if no client sends such a key, accept the change with `synod rm {_path(self._name)}`"
             if can_accept
-            else f"stop all instances, and respell the stored keys: `{command} --export > FILE`, `{command} --delete "
+            else "stop all instances (with --join, use --instances 0), and respell the stored keys: "
+            f"`{command} --export > FILE`, `{command} --delete "
             f"--yes`, `{command} --import FILE --app MODULE:APP`"
         )
         return UserError(
