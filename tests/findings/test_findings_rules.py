@@ -138,6 +138,12 @@ CASES = {
     "healthy 0.2.0": (Cell().old(1, 2, 3).observed(), ""),
     "two voters": (Cell(2).observed(), "note two-voters"),
     "an observer": (Cell().seen(3, member_role="observer").observed(), "note two-voters"),
+    "a short list": (
+        Cell().all(machine={"creates_with": []}).one(1, machine={"creates_with": ["db1:7101"]}).observed(),
+        "warning list-outdated:1",
+    ),
+    "two cells": (Cell().all(uses_join=True, origin="01").one(3, origin="02").observed(), "critical two-cells"),
+    "--restore": (Cell().all(machine={"creates_with": [], "restores": True}).observed(), "note restore-left-over"),
     "a learner": (Cell(4).seen(4, member_role="learner").observed(), "warning replica-not-promoted:4"),
     "down": (Cell().down(3).observed(), "warning replica-down:3"),
     "down in 0.2.0": (Cell().down(3).old(1, 2, 3).observed(), "warning replica-down:3"),

@@ -10,6 +10,7 @@ from . import _applications, _disks, _network, _replicas, _upkeep
 from ._coverage import coverage
 from ._finding import LEVELS, Finding
 from ._jobs import job_findings
+from ._machines import machines
 from ._members import CellView
 from ._observations import Observations
 from ._services import service_findings
@@ -65,6 +66,7 @@ def diagnose(seen: Observations) -> Diagnosis:
     """Return what is wrong with a cell. The result depends on nothing but the observations."""
     cell = CellView.of(seen.probes)
     by_check = {name: [*rule(cell, seen)] for name, rule in CELL_RULES.items()}
+    by_check["replicas"][:0] = machines(cell, seen)
     by_check["access"] += coverage(seen)
     in_tree = [
         *_applications.locks(seen),

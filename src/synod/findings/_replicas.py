@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from ._finding import Finding, Sentence, quoted
+from ._machines import promotion_advice
 from ._members import CellView, Member, has_data, listed
 from ._network import REINSTALL
 from ._observations import Observations
@@ -191,9 +192,5 @@ def _not_in_step(member: Member, cell: CellView) -> Iterator[Finding]:
             "replica-not-promoted",
             subject,
             ["Replica {0} does not vote yet", member.name],
-            advice=[
-                ["Its machine promotes it automatically. If this lasts, read that machine's log."]
-                if cell.uses_join
-                else ["Run `synod member promote {0}`.", member.id]
-            ],
+            advice=[promotion_advice(cell) if cell.uses_join else ["Run `synod member promote {0}`.", member.id]],
         )

@@ -82,12 +82,12 @@ def short_list_warning(view: View) -> str:
     """Return why this voter's own list could split the cell; empty if it cannot."""
     if view.own is None or view.members is None or not view.own.creates_with:
         return ""
-    voters = sorted(member.address for member in view.members.voters)
-    if is_majority_of(view.own.creates_with, voters):
+    seats = sorted(member.address for member in view.members.seats)
+    if is_majority_of(view.own.creates_with, seats):
         return ""
     return (
-        f"this machine's list, {_joined(view.own.creates_with)}, lacks a majority of the voters, so it would create a "
-        f"second cell on empty disks. Restart this machine with a list of the voters, {_joined(tuple(voters))}, or "
+        f"this machine's list, {_joined(view.own.creates_with)}, lacks a majority of the members, so it would create a "
+        f"second cell on empty disks. Restart this machine with a list that has {_joined(tuple(seats))}, or "
         "finish shrinking the cell with `synod member remove`."
     )
 
