@@ -86,7 +86,7 @@ class Machine:
         self.waits_for = "the machine has not asked the others yet"
         self.data_dir = Path(data_dir or os.environ.get("SYNOD_DATA_DIR") or DATA_DIR).absolute()
         self._keyring = keyring
-        self._backup = None if restore is None else str(Path(restore).absolute())
+        self._backup = None if restore is None else "-" if restore == "-" else str(Path(restore).absolute())
         self._settings = settings
         purpose = [keyring.signer.cell_id, self.hosts, self._backup or ""]
         self._directory = Directory(self.data_dir, keyring, purpose)

@@ -22,6 +22,7 @@ from backup_files import CELL, CONFIGURATION, file_of
 
 from _cells import PATIENCE_S, SETTINGS, SYNOD, RealCell, clean_environment, contents, sentence, synod, wait_for
 from _forks import started
+from synod._compression import HEAD_BYTES
 from synod.base import OutcomeUnknown, UserError
 from synod.client import Unavailable
 from synod.core.tree import Tree
@@ -184,7 +185,7 @@ def test_an_endless_stream_is_not_read_to_its_end(first, monkeypatch):
     monkeypatch.setattr(sys, "stdin", Mock(isatty=lambda: False, buffer=stream))
     with pytest.raises((UserError, Damaged)), open_backup("-"):
         pass
-    assert stream.tell() < len(first) + 100
+    assert stream.tell() <= len(first) + HEAD_BYTES
 
 
 def test_a_pipe_becomes_a_file_for_as_long_as_it_is_needed(tmp_path):

@@ -18,6 +18,7 @@ def test_a_plan_is_printed_and_as_json_has_the_same_figures():
     said = synod(*typed)
     assert said.returncode == 0, said.stderr
     assert "46 seconds per year" in said.stdout
+    assert "compiled build" in said.stdout
     document = json.loads(synod(*typed, "--json").stdout)
     assert document["leader"] == "B"
     assert [site["write_ms"] for site in document["sites"]] == [20, 10, 46]

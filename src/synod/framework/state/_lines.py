@@ -68,7 +68,7 @@ def parse_lines(data: bytes, source: str, ttl_s: float | None = None, *, has_pat
             break
         if not (line := found[1].strip().lstrip("\ufeff")):  # files that were concatenated have several marks
             continue
-        if not rows and not problems and (line == "{" or (line.startswith("[") and not line.endswith("]"))):
+        if not rows and not problems and _opens_indented_json(line):
             raise UserError(
                 f"{source} has a value that continues after line {number}; {_SHAPE}. Nothing was imported. Convert "
                 f"indented JSON with: jq -c '{'.' if line == '{' else '.[]'}'"
@@ -92,6 +92,10 @@ def parse_lines(data: bytes, source: str, ttl_s: float | None = None, *, has_pat
         count = ("at least " if len(problems) == _PROBLEMS_MAX else "") + counted(len(problems), "invalid line")
         raise UserError(f"{source} has {count}. Nothing was imported.{listed}{more}")
     return rows
+
+
+def _opens_indented_json(line: str) -> bool:
+    return line == "{" or (line.startswith("[") and not line.endswith("]") and len(line) <= _LINE_CHARACTERS_MAX)
 
 
 def _decoded(data: bytes, source: str) -> str:

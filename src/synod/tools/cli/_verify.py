@@ -6,7 +6,8 @@ from pathlib import Path
 
 import click
 
-from synod.base import UserError, counted
+from synod._input import read_file
+from synod.base import UserError, counted, read_json
 
 from ._backup_file import STREAM, Damaged, facts_of, name_of, open_backup, taken_at
 from ._layouts import replica_in
@@ -85,7 +86,18 @@ def _verify_directory(path: str, *, as_json: bool) -> int:
             f"{counted(found.segments, 'log segment')}, "
             + (f"snapshots of the slots {', '.join(map(str, snapshots))}" if snapshots else "no snapshot")
         )
-    return _verdict(directory, facts, text, found.damage, as_json=as_json)
+    return _verdict(directory, facts, text, found.damage + _seat_damage(Path(path)), as_json=as_json)
+
+
+def _seat_damage(root: Path) -> list[str]:
+    """Check the one file outside the replica's own directory that a machine with `--join` cannot write again."""
+    seat = root / "replica" / "seat.json"
+    if seat.parent.is_dir() and (root / "lock").exists():
+        try:
+            read_json(read_file(seat))
+        except (OSError, ValueError):
+            return [f"{seat} is missing or corrupted"]
+    return []
 
 
 def _verdict(path: str, facts: dict[str, object], text: str, damage: list[str], *, as_json: bool) -> int:
