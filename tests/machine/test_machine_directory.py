@@ -220,8 +220,8 @@ def test_the_creation_of_an_empty_cell_is_a_warning(cell: Cell, tmp_path: Path, 
 
 
 def test_a_restore_is_confirmed(cell: Cell, tmp_path: Path, caplog) -> None:
-    """The line names the file, and replaces the warning about an empty cell."""
-    caplog.set_level(logging.INFO, "synod.machine")
+    """It is a warning, because a leftover option may have rolled the cell back. No empty cell is announced."""
+    caplog.set_level(logging.WARNING, "synod.machine")
     machine = one_round(tmp_path)
     disk = machine._directory.disk
     machine._backup, machine._directory.disk = (
@@ -230,6 +230,7 @@ def test_a_restore_is_confirmed(cell: Cell, tmp_path: Path, caplog) -> None:
     )
     vote(cell, machine)
     assert caplog.text.count("the cell was restored from /monday.synod") == 1
+    assert caplog.text.count("--restore is still set") == 1
     assert "empty cell" not in caplog.text
 
 
