@@ -95,7 +95,7 @@ async def take_pictures(url: str, directory: Path, stop_follower: Callable[[], N
         browser = await playwright.chromium.launch(executable_path="/usr/bin/chromium")
         page = await browser.new_page(device_scale_factor=1.5, locale="en-US", timezone_id="UTC")
         tabs = {
-            "overview": await screenshot(page, url, down_to=".sheet:has(.cols.lock)"),
+            "overview": await screenshot(page, url, down_to=".briefs"),
             "locks": await screenshot(page, f"{url}#locks", down_to=".sheet", opens="details.lock summary"),
             "services": await screenshot(page, f"{url}#services", down_to="main section"),
             "jobs": await screenshot(page, f"{url}#jobs", down_to="main .sheet", opens="details.job summary"),

@@ -83,6 +83,39 @@ async def test_a_key_is_looked_up_as_text(tmp_path):
             assert (await running.page(lookup(path, key)))["found"] is None
 
 
+async def listed(running, path: str, prefix: str = "") -> list[list[str]]:
+    """Return the keys on each page."""
+    pages, after = [], ""
+    while after is not None:
+        page = (await running.page("state?" + urlencode({"path": path, "prefix": prefix, "after": after})))["page"]
+        pages.append([row["key"] for row in page["keys"]])
+        after = page["next"]
+    return pages
+
+
+async def test_keys_are_listed_in_pages_and_by_prefix(tmp_path):
+    items, odd = [f"/items/{n:02}" for n in range(40)], ["", "..", ".a", "=", "a b&c=%2F", "库存"]
+    async with replica(tmp_path) as running, synod.connect(f"{running.hosts}/prod") as cell:
+        await stored(cell, "shop", dict.fromkeys(items + odd, '{"a":1}'))
+        assert await listed(running, "/prod/state/shop", "/items/") == [items[:20], items[20:]]
+        assert sorted(key for page in await listed(running, "/prod/state/shop") for key in page) == sorted(items + odd)
+        for prefix in (".", "=", "a b&c=%", "库", "%", "items"):
+            [page] = await listed(running, "/prod/state/shop", prefix)
+            assert set(page) == {key for key in odd if key.startswith(prefix)}
+        assert await listed(running, "/missing") == [[]]
+
+
+async def test_the_list_of_keys_respects_access_lists(tmp_path):
+    """An ACL hides a key, whether it is on the key, on its bucket or further up."""
+    async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
+        shop = (await stored(cell, "shop", dict.fromkeys(("open", "secret", "in bucket"), '{"a":1}'))).layout
+        payroll = (await stored(cell, "payroll", {"anna": '{"a":3}'})).layout
+        for path in (shop.key_path("secret"), shop.key_path("in bucket").rpartition("/")[0], payroll.root):
+            await cell.set_acl(path, HIDDEN)
+        assert await listed(running, "/state/shop") == [["open"]]
+        assert await listed(running, "/state/payroll") == [[]]
+
+
 async def test_access_lists_hold_for_state(tmp_path):
     """A key that the viewer may not read looks like a missing key. A service that it cannot find is not listed."""
     async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
@@ -120,7 +153,7 @@ async def test_a_quota_is_reported_from_80_percent_and_its_cure_works(tmp_path):
 
 
 async def test_the_work_of_the_dashboard_does_not_grow_with_the_keys(tmp_path, monkeypatch):
-    """Every tab but the Tree, and `synod locks --find`, run the same lines of code with 1 key and with 1,000 keys."""
+    """All but the Tree tab and the list of keys runs the same lines of code with 1 key and with 1,000 keys."""
     monkeypatch.setattr("synod.server.page._time_slice.SLICE_S", float("inf"))
     asked = [(name, {}) for name in ("now", "locks", "services", "jobs", "settings", "state")]
     asked += [("locks", {"find": "items"}), ("state", {"path": "/state/shop", "key": "missing"})]
@@ -174,7 +207,7 @@ def test_a_warning_leads_to_the_state_and_a_key_is_shown_as_text(tmp_path, brows
         page.get_by_role("link", name="Show").click()
         page.get_by_text("9 of 10").wait_for()
         page.get_by_role("searchbox").fill("/items/5")
-        page.get_by_text("This key has no state").wait_for()
+        page.get_by_text("No key that you may read matches.").wait_for()
         page.get_by_role("combobox").select_option("/state/shop")
         assert page.locator("pre").inner_text() == f'{{\n  "{markup}": {2**70}\n}}'
         assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), "nothing is wider than the screen"

@@ -6,7 +6,7 @@ import base64
 import hashlib
 import json
 import re
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -30,6 +30,8 @@ from ._losses import Losses
 from ._replicas import own_probe, replica_rows
 from ._result_cache import KEPT_S, ResultCache
 from ._state import state_of, state_usage
+from ._state_keys import KeyLister
+from ._summary import summarize
 from ._time_slice import TimeSlice
 
 DIRECTORY: Final = Path(__file__).parent / "files"
@@ -90,6 +92,7 @@ class DashboardState:
         self.callers = Callers(ask)
         self.locks = LockScanner()
         self.browser = TreeBrowser()
+        self.keys = KeyLister()
         self.results = ResultCache()
 
 
@@ -155,9 +158,8 @@ async def _answer(name: str, request: Request, view: AuthorizedView, shared: Das
     find, path, after = (request.query_params.get(key, "") for key in ("find", "path", "after"))
     if name == "tree":
         return await _tree(view, shared, find, path, after)
-    if name == "state" and "key" in request.query_params:
-        usage = await _list(name, view, shared)
-        return _write(usage.document | {"found": state_of(view, path, request.query_params["key"])})
+    if name == "state":
+        return await _state(view, shared, request.query_params)
     if name in MAKERS:
         encoded = await _list(name, view, shared)
         if name == "services":
@@ -188,6 +190,19 @@ async def _tree(
         return None if found is None else _write(found)
 
     return await shared.results.get(("tree", find, path, after, *view.key), make, KEPT_S if find else 0)
+
+
+async def _state(view: AuthorizedView, shared: DashboardState, query: Mapping[str, str]) -> EncodedDocument:
+    """Return the usage of all state. For the state at `path`, `key` adds one key's data, and `prefix` a page of keys."""
+    usage = await _list("state", view, shared)
+    path, prefix, after = (query.get(name, "") for name in ("path", "prefix", "after"))
+    more: Document = {}
+    if "key" in query:
+        more["found"] = state_of(view, path, query["key"])
+    if "prefix" in query:
+        make = partial(shared.keys.page, view, root=path, prefix=prefix, after=after)
+        more["page"] = await shared.results.get(("keys", path, prefix, after, *view.key), make, KEPT_S)
+    return _write(usage.document | more) if more else usage
 
 
 async def _list(name: str, view: AuthorizedView, shared: DashboardState) -> EncodedDocument:
@@ -282,6 +297,7 @@ async def _now(view: AuthorizedView, scan: LockScan, shared: DashboardState) -> 
     lists = {name: (await _list(name, view, shared)).document for name in ("services", "jobs", "state")}
     denied = ["locks"] * visible.is_partial + [name for name, one in lists.items() if one["is_partial"]]
     has_all_chroots = (await _chroots(view, shared)).is_complete
+    services, jobs = (_all_rows(name, lists[name]) for name in ("services", "jobs"))
     found = diagnose(
         Observations(
             view.wall_ms,
@@ -289,8 +305,8 @@ async def _now(view: AuthorizedView, scan: LockScan, shared: DashboardState) -> 
             observer=status["id"],
             deadlocks=[*deadlocks(view, visible)],
             waits=[*long_waits(view, visible)],
-            services=_all_rows("services", lists["services"]),
-            jobs=_all_rows("jobs", lists["jobs"]),
+            services=services,
+            jobs=jobs,
             state=lists["state"]["state"],
             chroot=text(view.chroot),
             is_chroot_missing=view.is_chroot_missing,
@@ -311,6 +327,7 @@ async def _now(view: AuthorizedView, scan: LockScan, shared: DashboardState) -> 
         "troubles": [one.document() for one in findings if one.level != "note"],
         "notes": [one.document() for one in findings if one.level == "note"],
         "replicas": replica_rows(found.cell, status),
+        "summary": summarize(services=services, jobs=jobs),
         "clients": status["connections"],
         "znodes": status["znodes"],
         "certificate_ms": tls["expires_ms"] if tls else None,

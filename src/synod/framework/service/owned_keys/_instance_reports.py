@@ -11,6 +11,8 @@ import contextlib
 import heapq
 import json
 import time
+from collections import deque
+from collections.abc import Callable
 from typing import Any, Final
 
 from synod.base import INSTANCE_REPORT_PREFIX, NoNode
@@ -27,8 +29,34 @@ KEY_CHARS_MAX: Final = 200
 PAUSE_S_MIN: Final = 1.0
 """Minimum pause between two reports, whatever the replica asks for."""
 
-FIRST_SAMPLE_S: Final = 0.5
-"""Time over which the first report measures the request rate."""
+SAMPLE_S: Final = 10.0
+"""Pause between two samples of the request counter."""
+
+SAMPLES: Final = 3
+"""Samples that are kept. The rate thus covers 20 to 30 s, which evens out a few requests per second."""
+
+
+class RequestRate:
+    """The recent rate of a counter. It is sampled without viewers too, so that the first report covers a whole window."""
+
+    def __init__(self, count: Callable[[], int]) -> None:
+        self._count = count
+        self._loop = asyncio.get_running_loop()
+        self._samples: deque[tuple[float, int]] = deque(maxlen=SAMPLES)
+        self._sample()
+
+    def _sample(self) -> None:
+        self._samples.append((self._loop.time(), self._count()))
+        self._timer = self._loop.call_later(SAMPLE_S, self._sample)
+
+    def per_second(self) -> float:
+        """Return the mean rate since the oldest sample."""
+        (then, before), now = self._samples[0], self._loop.time()
+        return round((self._count() - before) / (now - then), 1) if now > then else 0.0
+
+    def close(self) -> None:
+        """Stop sampling."""
+        self._timer.cancel()
 
 
 class Traffic:
@@ -55,17 +83,19 @@ class InstanceReports(Reports):
         super().__init__(cell, ownership.directory.service)
         self._ownership = ownership
         self._traffic = traffic
-        self._sample = (0.0, 0)  # a time of the event loop, and the number of requests until then
+        self._rate = RequestRate(lambda: traffic.begun + sum(queue.joined for queue in ownership.queues))
         self._written = (0, b"")  # the session that wrote the present report, and its value
+
+    async def close(self) -> None:
+        """Stop measuring and reporting."""
+        self._rate.close()
+        await super().close()
 
     def _pause_for(self, question: bytes) -> float | None:
         pause = number_in(question, "every_s")  # a replica of 0.2.0 asks only callers
         return max(pause, PAUSE_S_MIN) if pause > 0 else None
 
     async def _report(self) -> None:
-        if not self._own:
-            self._rate()
-            await asyncio.sleep(FIRST_SAMPLE_S)
         data = json.dumps(self._describe(), separators=(",", ":")).encode()
         written = (self._cell.session_id, data)
         if self._own and written == self._written:
@@ -84,19 +114,12 @@ class InstanceReports(Reports):
         await self._cell.create(self._own, data, ephemeral=True, acl=readers)
         self._written = written
 
-    def _rate(self) -> float:
-        """Return the requests per second that this instance has handled since the last call, without forwarded ones."""
-        (then, before), now = self._sample, asyncio.get_running_loop().time()
-        count = self._traffic.begun + sum(queue.joined for queue in self._ownership.queues)
-        self._sample = (now, count)
-        return round((count - before) / (now - then), 1) if now > then else 0.0
-
     def _describe(self) -> dict[str, Any]:
         keys = [busy for queue in self._ownership.queues for busy in queue.busy_keys()]
         oldest = heapq.nsmallest(REQUESTS_MAX, keys, key=lambda busy: busy.oldest.since)
         now = time.time()
         return {
-            "rate": self._rate(),
+            "rate": self._rate.per_second(),
             "running": self._traffic.begun - self._traffic.ended + sum(busy.running for busy in keys),
             "waiting": sum(busy.waiting for busy in keys),
             "keys": len(keys),

@@ -1,4 +1,4 @@
-/* The Overview tab: what is wrong and what to do, the last minutes, the replicas, and the longest waits. */
+/* The Overview tab: what is wrong and what to do, the last minutes, the replicas, services and jobs, and lock waits. */
 import { operate } from "./api.js";
 import { ask } from "./dialog.js";
 import { code, h, keep } from "./dom.js";
@@ -7,6 +7,7 @@ import { graphs, missingSamples } from "./graphs.js";
 import { t } from "./language.js";
 import { lockHead, lockRow } from "./locks.js";
 import { button, columns, heading, marked } from "./parts.js";
+import { summary } from "./summary.js";
 
 const NEVER_MS = Date.UTC(9999, 11, 31); // the expiry date of a certificate that never expires
 
@@ -166,7 +167,13 @@ export const overviewTab = {
     ];
     const [figures, updateGraphs] = graphs();
     const facts = h("p.under.small.quiet");
-    const noWaits = h("p.none", {}, t("No clients are waiting for a lock."));
+    const [applications, updateSummary] = summary();
+    const lockWaits = h(
+      "section",
+      { hidden: true },
+      h("h2", {}, t("Longest lock waits"), h("a", { href: "#locks" }, t("All locks"))),
+      h(".sheet", {}, lockHead(), waits),
+    );
     const lines = h("ul.sheet.events");
     const log = h("details.more", { hidden: true }, h("summary", {}, t("Recent log lines")), lines);
     const replicaHead = columns("replica", "replica", "role", "HTTP address", "lag", "clients", "version", "uptime");
@@ -175,12 +182,8 @@ export const overviewTab = {
       troubles,
       figures,
       h("section", {}, h("h2", {}, t("Replicas"), transfer), h(".sheet", {}, replicaHead, replicas), facts),
-      h(
-        "section",
-        {},
-        h("h2", {}, t("Longest lock waits"), h("a", { href: "#locks" }, t("All locks"))),
-        h(".sheet", {}, lockHead(), waits, noWaits),
-      ),
+      applications,
+      lockWaits,
       notes,
       log,
     );
@@ -197,6 +200,7 @@ export const overviewTab = {
         keep(list, findings, (one) => one.id, findingRow);
       }
       updateGraphs(cell);
+      updateSummary(cell);
       keep(
         replicas,
         cell.replicas.map((one) => replicaItem(one, cell)),
@@ -219,7 +223,7 @@ export const overviewTab = {
       const factsText = [t("The cell has {0} znodes.", counted(cell.znodes)), chroots, expiry].filter(Boolean).join(" ");
       if (facts.textContent !== factsText) facts.textContent = factsText;
       keep(waits, cell.locks, (lock) => lock.path, lockRow);
-      noWaits.hidden = cell.locks.length > 0;
+      lockWaits.hidden = !cell.locks.length;
       log.hidden = !cell.events.length;
       keep(lines, cell.events, (line) => line.at_ms + line.text, logLine);
     };

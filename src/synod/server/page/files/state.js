@@ -2,10 +2,61 @@
 import { code, h, keep } from "./dom.js";
 import { counted, pretty, since, sized } from "./format.js";
 import { t } from "./language.js";
-import { columns, heading, nothing, search } from "./parts.js";
+import { columns, heading, nothing } from "./parts.js";
 import { view } from "./view.js";
 
-let owner = ""; // the state in which a key is looked up
+const TYPING_MS = 300; // pause before a prefix is sent, because each prefix costs the replica a pass over the keys
+let owner = "", // the state whose keys are listed
+  chosen = null, // the key that was clicked
+  cursors = [], // where each page up to the present one starts, except the first page
+  typing;
+
+const turnTo = (pages) => {
+  [cursors, chosen] = [pages, null];
+  view.refresh();
+};
+
+const prefixField = () =>
+  h("input", {
+    type: "search",
+    id: "search",
+    placeholder: t("A key or its prefix, such as /items/"),
+    "aria-label": t("A key or its prefix, such as /items/"),
+    oninput: ({ target }) => {
+      clearTimeout(typing);
+      typing = setTimeout(() => {
+        if (!target.isConnected) return;
+        view.filter = target.value;
+        turnTo([]);
+      }, TYPING_MS);
+    },
+  });
+
+const keyRow = ({ key, changed_ms, isChosen }) => {
+  const onclick = () => {
+    chosen = key;
+    view.refresh();
+  };
+  return h(
+    ".row.key",
+    { "aria-current": isChosen && "true" },
+    h("button.link.cut", { type: "button", title: key, "data-key": "key", onclick }, code(key || '""')),
+    h("span.small.quiet", {}, t("{0} ago", since(changed_ms, true))),
+  );
+};
+
+const pager = ([pages, next]) => {
+  const turn = (text, disabled, to) =>
+    h("button", { type: "button", disabled, "data-key": text, onclick: () => turnTo(to) }, text);
+  return h(
+    ".pager",
+    {},
+    h("span.small.quiet", {}, t("Page {0}", pages.length + 1)),
+    turn(t("Previous"), !pages.length, pages.slice(0, -1)),
+    turn(t("Next"), !next, [...pages, next]),
+  );
+};
+
 const gauge = (name, used, limit, shown) =>
   h(
     "div.gauge" + (limit === null || used < 0.8 * limit ? "" : used < 0.99 * limit ? ".look" : ".act"),
@@ -25,8 +76,12 @@ const gauge = (name, used, limit, shown) =>
 
 export const stateTab = {
   name: "State",
-  ask: () => (view.filter && owner ? "?" + new URLSearchParams({ path: owner, key: view.filter }) : ""),
+  ask: () =>
+    owner &&
+    "?" + new URLSearchParams({ path: owner, prefix: view.filter, after: cursors.at(-1) ?? "", key: chosen ?? view.filter }),
   draw(main) {
+    [cursors, chosen] = [[], null];
+    const [keys, pages] = [h(".sheet"), h("div")];
     const rows = h("div"),
       note = h("p.none"),
       found = h(".sheet", { hidden: true, role: "status" });
@@ -34,15 +89,15 @@ export const stateTab = {
       "aria-label": t("service"),
       onchange: (e) => {
         owner = e.target.value;
-        view.refresh();
+        turnTo([]);
       },
     });
     const lookup = h(
       "section",
       { hidden: true },
-      h("h2", {}, t("Look up a key")),
-      h(".lookup", {}, choice, search("The whole key, such as /items/5")),
-      found,
+      h("h2", {}, t("Keys")),
+      h(".lookup", {}, choice, prefixField()),
+      h(".keys", {}, h("div", {}, keys, pages), found),
     );
     main.append(
       heading(t("State"), t("The data that services keep in the cell, and its limits.")),
@@ -80,8 +135,22 @@ export const stateTab = {
         (x) => x[0],
         ([path, name]) => h("option", { value: path }, name),
       );
-      if (!d.state.some((s) => s.path === owner)) owner = d.state[0]?.path ?? "";
+      if (!d.state.some((s) => s.path === owner)) {
+        owner = d.state[0]?.path ?? "";
+        if (owner) turnTo([]);
+      }
       if (choice.value !== owner) choice.value = owner;
+      const { keys: listed = [], next = null } = d.page ?? {};
+      keys.parentElement.hidden = !listed.length && !cursors.length;
+      keep(
+        keys,
+        listed.map((row) => ({ ...row, isChosen: row.key === (chosen ?? view.filter) })),
+        (row) => row.key,
+        keyRow,
+      );
+      keep(pages, next || cursors.length ? [[cursors, next]] : [], () => 0, pager);
+      const hint = listed.length ? t("Click a key to see its data.") : t("No key that you may read matches.");
+      const missing = t("This key has no state, or you do not have permission to read it.");
       found.hidden = d.found === undefined;
       keep(
         found,
@@ -90,11 +159,11 @@ export const stateTab = {
               ["about", d.found.znode, d.found.bytes, d.found.changed_ms],
               ["value", d.found.value],
             ]
-          : [["none"]],
+          : [["none", chosen === null ? hint : missing]],
         (x) => x[0],
         ([part, ...x]) =>
           part === "none"
-            ? h("p.none", {}, t("This key has no state, or you do not have permission to read it."))
+            ? h("p.none", {}, x[0])
             : part === "value"
               ? h("pre", { tabindex: "0" }, pretty({ value: x[0], hex: x[0] }))
               : h(

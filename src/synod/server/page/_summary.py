@@ -1,0 +1,39 @@
+"""The Overview's summary of services and jobs: a few rows of each list, those with problems first."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from ._authorized_view import Document
+
+ROWS_MAX: Final = 5
+
+_JOB_FIELDS: Final = ("app", "title", "chroot", "state", "condition", "began_ms")
+
+
+def summarize(*, services: list[Document], jobs: list[Document]) -> Document:
+    """Return the summary, given the rows of the Services tab and of the Jobs tab."""
+    return {"services": _first([*map(_service, services)]), "jobs": _first([*map(_job, jobs)])}
+
+
+def _first(rows: list[Document]) -> Document:
+    return {"count": len(rows), "rows": sorted(rows, key=lambda row: row["is_healthy"])[:ROWS_MAX]}
+
+
+def _service(service: Document) -> Document:
+    instances = service["instances"]
+    serving = sum(instance["health"] == "serving" for instance in instances)
+    return {
+        "name": service["name"],
+        "chroot": service.get("chroot"),
+        "instances": len(instances),
+        "serving": serving,
+        "is_down": service["is_down"],
+        "versions": sorted({instance["version"] for instance in instances if instance["version"]}),
+        "is_healthy": 0 < serving == len(instances) and not service["free"],
+    }
+
+
+def _job(job: Document) -> Document:
+    is_healthy = not job["condition"] and job["state"] not in ("failed", "interrupted")
+    return {field: job.get(field) for field in _JOB_FIELDS} | {"is_healthy": is_healthy}
