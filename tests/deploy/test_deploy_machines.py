@@ -477,6 +477,9 @@ def test_the_guide_leads_to_a_service_that_is_its_own_cell(machines: Machines, t
 
         machines.on(first, "systemctl", "reload", "shop")
         wait_for(lambda: "all instances were restarted" in log(first), "the end of the reload", START_S)
+        machines.on(first, "sed", "-i", "1i import missing", "/srv/shop/shop.py")
+        assert machines.on(first, "systemctl", "reload", "shop", check=False).returncode != 0
+        machines.on(first, "sed", "-i", "1d", "/srv/shop/shop.py")
         machines.on(first, "systemctl", "kill", "--signal=KILL", "shop")
         assert ask(machines, first, "POST", "/items/a", "second") == "2"
 
