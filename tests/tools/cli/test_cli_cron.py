@@ -123,12 +123,13 @@ def test_check_shows_the_next_run_and_warns_of_tz(run: Run, monkeypatch: pytest.
     assert run("cron", "--check", "--tz", "UTC", "0 3 * * *", "--", "true")[2] == ""
 
 
-def test_sighup_reloads_and_lets_commands_finish(run: Run, app: str, tmp_path: Path) -> None:
+@pytest.mark.parametrize("name", ["HUP", "USR2"])
+def test_sighup_reloads_and_lets_commands_finish(run: Run, app: str, tmp_path: Path, name: str) -> None:
     """The old command outlives the reload and gets no signal; the new one runs while it waits."""
     file, new, log = tmp_path / "crontab", tmp_path / "new", tmp_path / "log"
     new.write_text(f"@hourly echo new >> {log}\n")
     wait = f"for i in $(seq 600); do [ -s {log} ] && break; sleep 0.1; done"
-    file.write_text(f"@hourly mv {new} {file}; kill -HUP $PPID; {wait}; echo old >> {log}; kill $PPID\n")
+    file.write_text(f"@hourly mv {new} {file}; kill -{name} $PPID; {wait}; echo old >> {log}; kill $PPID\n")
     code, _, err = run("cron", "--file", str(file), "--app", app)
     assert (code, lines(log)[0], lines(log).count("old")) == (0, "new", 1)
     assert "reloaded the crontab, which has 1 job" in err
