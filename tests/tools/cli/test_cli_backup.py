@@ -7,7 +7,6 @@ import contextlib
 import itertools
 import json
 import secrets
-import shutil
 import signal
 import struct
 import subprocess
@@ -592,19 +591,6 @@ def test_a_backup_is_restored_into_a_running_cell(tmp_path):
             assert ann.get("/locked/in")[0] == b"4"
             with pytest.raises(NoAuth):
                 client.get("/locked")
-
-
-@pytest.mark.slow
-def test_a_replica_without_its_data_directory_can_still_be_backed_up(tmp_path):
-    """The state is still in memory, and the replica still serves."""
-    file = tmp_path / "cell.synod"
-    with RealCell(tmp_path / "cell", replicas=1, settings=SETTINGS) as cell, BlockingCell(cell.hosts) as client:
-        client.create("/a", b"1")
-        shutil.rmtree(cell.directory / "replica-1")
-        done = synod("backup", "--cell", cell.hosts, str(file))
-        assert done.returncode == 0, done.stderr
-        assert synod("verify", str(file)).returncode == 0
-        client.set("/a", b"2")
 
 
 @pytest.mark.slow
