@@ -126,8 +126,8 @@ def current_warnings(
     if had_directory and not has_directory(config):
         yield (
             f"{config.data_dir} was deleted while this replica was running, so its data will be lost when it stops. "
-            f"Run `synod member replace {config.id}` while the other replicas still have their data. With --join, "
-            "restart this machine instead"
+            f"Take a backup with `synod backup` first. Run `synod member replace {config.id}` while the other replicas "
+            "still have their data"
         )
     if config.exposed:
         yield f"insecure = true: anyone who can reach {config.exposed} can read and change this cell"
