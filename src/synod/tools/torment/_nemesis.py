@@ -21,6 +21,7 @@ from typing import Final
 from synod.base import UserError
 
 from ._history import History
+from ._majority import Outages
 from ._network import CLIENTS, Link, Network
 from ._operator import MemberChanger
 from ._plan import FAULTS, Planned
@@ -137,6 +138,8 @@ class Nemesis:
         self._plan = plan
         self._scratch = scratch
         self._operator = MemberChanger(replicas)
+        self._outages = Outages()
+        self._had_majority: bool | None = None
         self._changing = asyncio.Lock()
         # The first fault of each class. It waits for its turn, so that short runs include it too.
         self._first = set({planned.fault: planned for planned in reversed(plan)}.values())
@@ -182,6 +185,7 @@ class Nemesis:
                     group.create_task(self._fault(planned))
         finally:
             watching.cancel()
+        self._record_majority()
 
     async def heal(self) -> None:
         """End all faults, and start all replicas."""
@@ -196,14 +200,23 @@ class Nemesis:
                 self._replicas.resume(i)
             elif i not in self._operator.lost:
                 self._start(i)
+        self._record_majority()
         if not await self._operator.settle(SETTLED_S):
             self._history.event("stuck", what="the change of the cell's members", seconds=SETTLED_S)
 
     async def _watch(self) -> None:
-        """Record replicas that end by themselves, and start them again."""
+        """Record replicas that end by themselves, and start them again. Also record when a majority is available."""
         while True:
             self._record_ends()
+            self._record_majority()
             await asyncio.sleep(0.05)
+
+    def _record_majority(self) -> None:
+        running = {i for i in self._replicas.ids if self._replicas.running(i)} - self._operator.lost
+        available = self._outages.leave_majority(voters=self._operator.voters, running=running)
+        if available != self._had_majority:
+            self._had_majority = available
+            self._history.event("majority", available=available)
 
     def _record_ends(self) -> None:
         for i, code in self._replicas.ended().items():
@@ -294,7 +307,8 @@ class Nemesis:
             i, leads = target
             self._record(planned, replica=i, leads=leads)
             begin(i)
-            await asyncio.sleep(planned.lasts)
+            with self._outages.of(i):
+                await asyncio.sleep(planned.lasts)
             end(i)
             return True
 
@@ -403,7 +417,8 @@ class Nemesis:
         self._record(planned, drop=planned.drop, **what)
         self._network.cut(links, drop=planned.drop and planned.strength < 0.5)
         try:
-            await asyncio.sleep(planned.lasts)
+            with self._outages.of(*links):
+                await asyncio.sleep(planned.lasts)
         finally:
             self._network.mend(links, drop=planned.drop)
         return True
@@ -551,7 +566,8 @@ class Nemesis:
             i, leads = target
             self._record(planned, replica=i, leads=leads, ms=round(seconds * 1000))
             notes = self._trace(i, SYNCS, f"delay_enter={round(seconds * 1e6)}")
-            await asyncio.sleep(planned.lasts)
+            with self._outages.of(i) if planned.fault == "disk-hang" else contextlib.nullcontext():
+                await asyncio.sleep(planned.lasts)
             await self._untrace(i)
             return _injected(notes) > 0
 
@@ -565,7 +581,8 @@ class Nemesis:
                 if await self._replicas.status(i) is None or not self._replicas.fill_disk(i):
                     return False
                 self._record(planned, replica=i, leads=leads)
-                await asyncio.sleep(planned.lasts)
+                with self._outages.of(i):
+                    await asyncio.sleep(planned.lasts)
                 status = await self._replicas.status(i)
                 self._history.event("was-full", replica=i, abstained=None if status is None else status["abstaining"])
             finally:

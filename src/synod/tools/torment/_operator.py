@@ -27,6 +27,8 @@ class MemberChanger:
 
     def __init__(self, replicas: Replicas) -> None:
         self.goal = set(replicas.ids)
+        self.voters = set(replicas.ids)
+        """The voters that a leader last reported."""
         self.lost: set[int] = set()
         self.gone: set[int] = set()
         """Replicas whose removal or replacement was requested and that have not joined again since; they may end at any time."""
@@ -44,6 +46,7 @@ class MemberChanger:
         while True:
             members = await self._replicas.members()
             if members is not None:
+                self.voters = {i for i, member in members.items() if member["role"] == "voter"}
                 step = self._next(members)
                 if step is None:
                     return True

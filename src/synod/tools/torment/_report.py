@@ -9,6 +9,7 @@ from typing import Any
 
 from ._checker import Verdict
 from ._history import Record, Recorded
+from ._majority import majority_periods_us
 
 
 def figures(records: list[Record]) -> dict[str, Any]:
@@ -38,6 +39,7 @@ def figures(records: list[Record]) -> dict[str, Any]:
     )
     about = records[0]
     elections: Record = next((record for record in records if record.get("event") == "elections"), {})
+    majority = majority_periods_us(records, start_us=gap_at, end_us=gap_at + gap)
     return {
         "seed": about["seed"],
         "seconds": about["seconds"],
@@ -56,6 +58,7 @@ def figures(records: list[Record]) -> dict[str, Any]:
         "unanswered": len(calls) - sum(outcomes.values()),
         "longest_gap_ms": round(gap / 1000),
         "longest_gap_at_s": round(gap_at / 1e6, 3),
+        "longest_gap_majority_ms": None if majority is None else [round(period / 1000) for period in majority],
     }
 
 
@@ -115,4 +118,9 @@ def _lines(found: dict[str, Any]) -> list[str]:
     lines.append(
         f"longest gap {found['longest_gap_ms']} ms without any response, from {found['longest_gap_at_s']:.3f} s"
     )
+    if (majority := found["longest_gap_majority_ms"]) is not None:
+        lines.append(
+            f"            the faults left a majority for {sum(majority)} ms of that gap, and for at most "
+            f"{max(majority, default=0)} ms at a time"
+        )
     return lines
