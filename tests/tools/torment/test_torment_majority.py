@@ -51,6 +51,21 @@ def test_the_history_records_the_loss_and_return_of_the_majority(fault: str) -> 
     assert recorded == [True, False, True]
 
 
+@pytest.mark.parametrize("responds", [True, False])
+def test_a_restarted_replica_counts_once_it_responds(responds: bool) -> None:
+    """On a busy machine, a process can take longer to start than the next fault takes to arrive."""
+    pids = {1: 101, 2: 102}
+    replicas = Mock(ids=[1, 2, 3], running=pids.__contains__, pid=pids.get, ended=dict)
+    replicas.status = AsyncMock(return_value={} if responds else None)
+    history = Mock()
+    plan = [Planned(at=0, fault="answers", lasts=0.2, target="any", pick=0, strength=0, drop=False)]
+    nemesis = Nemesis(replicas, Mock(), history, plan, Path())
+    pids[2] = 103
+    asyncio.run(nemesis.run())
+    recorded = [call.kwargs["available"] for call in history.event.call_args_list if call.args == ("majority",)]
+    assert recorded == ([False, True] if responds else [False])
+
+
 def history_with_a_gap(changes: dict[int, bool]) -> list[Record]:
     """Return a history without a response from second 10 to second 53."""
     about = {"seed": 1, "seconds": 60, "replicas": 3, "network": "proxy", "faults": [], "missing": {}}

@@ -1,8 +1,8 @@
 """Tracks whether the injected faults leave a majority, so that the report can explain a gap between responses.
 
-Faults overlap on purpose, and often no cell could respond. The measure depends on what was injected, and not on the replicas'
-health, so that a cell that is stuck cannot excuse itself. A replica counts from the start of its process, and lossy links and slow
-disks count as working.
+Faults overlap on purpose, and often no cell could respond. A process counts once it has responded to one status request, because
+on a busy machine the next fault often kills it before it has started. From then on only injected faults count, so that a cell that
+is stuck cannot excuse itself. Lossy links and slow disks count as working.
 """
 
 from __future__ import annotations

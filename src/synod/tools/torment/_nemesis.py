@@ -139,6 +139,7 @@ class Nemesis:
         self._scratch = scratch
         self._operator = MemberChanger(replicas)
         self._outages = Outages()
+        self._started_pids = {i: replicas.pid(i) for i in replicas.ids}  # processes that have finished starting
         self._had_majority: bool | None = None
         self._changing = asyncio.Lock()
         # The first fault of each class. It waits for its turn, so that short runs include it too.
@@ -178,6 +179,7 @@ class Nemesis:
         """Inject the planned faults, and wait until the last one has ended."""
         began = time.monotonic()
         watching = asyncio.create_task(self._watch())
+        watching_starts = asyncio.create_task(self._watch_starts())
         try:
             async with asyncio.TaskGroup() as group:
                 for planned in self._plan:
@@ -185,6 +187,7 @@ class Nemesis:
                     group.create_task(self._fault(planned))
         finally:
             watching.cancel()
+            watching_starts.cancel()
         self._record_majority()
 
     async def heal(self) -> None:
@@ -200,6 +203,7 @@ class Nemesis:
                 self._replicas.resume(i)
             elif i not in self._operator.lost:
                 self._start(i)
+        self._started_pids = self._running_pids()  # no fault interrupts a start any more
         self._record_majority()
         if not await self._operator.settle(SETTLED_S):
             self._history.event("stuck", what="the change of the cell's members", seconds=SETTLED_S)
@@ -211,8 +215,22 @@ class Nemesis:
             self._record_majority()
             await asyncio.sleep(0.05)
 
+    async def _watch_starts(self) -> None:
+        """Notice when a new process first responds."""
+
+        async def check(i: int, pid: int) -> None:
+            if await self._replicas.status(i) is not None:
+                self._started_pids[i] = pid
+
+        while True:
+            starting = self._running_pids().items() - self._started_pids.items()
+            await asyncio.gather(asyncio.sleep(0.1), *(check(i, pid) for i, pid in starting))
+
+    def _running_pids(self) -> dict[int, int]:
+        return {i: self._replicas.pid(i) for i in self._replicas.ids if self._replicas.running(i)}
+
     def _record_majority(self) -> None:
-        running = {i for i in self._replicas.ids if self._replicas.running(i)} - self._operator.lost
+        running = {i for i, _ in self._running_pids().items() & self._started_pids.items()} - self._operator.lost
         available = self._outages.leave_majority(voters=self._operator.voters, running=running)
         if available != self._had_majority:
             self._had_majority = available
