@@ -158,6 +158,12 @@ class Store:
             lost_upto=lost_upto,
         )
 
+    def take_recovered(self) -> Recovered:
+        """Return `recovered`, and keep it without its entries, which are as large as the log since the snapshot."""
+        recovered = self.recovered
+        self.recovered = replace(recovered, entries=())
+        return recovered
+
     def snapshot_unusable(self, why: str) -> None:
         """Treat the latest snapshot as damaged: its checksums fit, but its content is not a valid state.
 
