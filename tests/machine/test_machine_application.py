@@ -100,6 +100,14 @@ def test_a_member_outlives_a_busy_port_and_a_start_that_hangs(shop: Shop) -> Non
     shop.cell.stop(0)
 
 
+def test_a_replica_imports_no_file_of_the_application(shop: Shop) -> None:
+    """A release may add a module with the name of a library."""
+    (shop.cell.path / "release").mkdir()
+    (shop.cell.path / "release/click.py").write_text("raise SystemExit(7)")
+    shop.start("--chdir=release")
+    shop.responds(503, "exit code 7")
+
+
 def test_a_crash_loop_is_reported(shop: Shop) -> None:
     shop.deploy(APP.replace('"http":', '"http":\n        os._exit(7)'))
     shop.start("--key=/items/{sku}")
@@ -113,8 +121,11 @@ def test_state_is_changed_in_maintenance_mode(shop: Shop) -> None:
     assert "maintenance" in shop.reload()[1]
     export = shop.cell.path / "shop.jsonl"
     export.write_text('{"key":"/items/5","state":{"stock":3}}\n')
-    for words in (["--import", str(export)], ["--delete", "--yes"], ["--import", str(export)]):
-        shop.cell.command("state", "shop", *words)
+    backup = str(shop.cell.path / "monday.synod")
+    shop.cell.command("state", "shop", "--import", str(export))
+    shop.cell.command("backup", backup)
+    shop.cell.command("state", "shop", "--delete", "--yes")
+    shop.cell.command("restore", backup, "--cell", shop.cell.list("0"), "--below", "/state/shop", "--force")
     shop.cell.stop(0)
     shop.deploy(STATEFUL)
     shop.start()

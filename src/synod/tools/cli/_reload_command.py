@@ -1,6 +1,6 @@
 """`synod reload`: a rolling restart that, unlike SIGHUP, tells the caller whether it has worked.
 
-`synod run` listens on a Unix socket that is named after its process id. A connection is the request. The response is one
+`synod run` listens on a Unix socket that is named after its process id. The request is `reload`. The response is one
 line of JSON, whose `failure` is null or the reason. On Linux, the socket is abstract, so it needs no writable directory,
 and both sides check the other's credentials. On macOS, it is a file in the user's private temporary directory.
 """
@@ -17,6 +17,7 @@ import sys
 import tempfile
 from collections.abc import Awaitable, Callable, Iterator
 from pathlib import Path
+from typing import Final
 
 import click
 
@@ -25,6 +26,8 @@ from synod.base import UserError
 from ._options import Command, Seconds, argument, option
 from ._output import print_error
 from ._run_logging import log
+
+_REQUEST: Final = b"reload\n"
 
 
 @click.command("reload", cls=Command)
@@ -46,13 +49,14 @@ def reload_service(pid: int, timeout: float) -> None:
                 "process id. If the process runs synod 0.3.0 or earlier, send it SIGHUP instead."
             )
         try:
+            connection.sendall(_REQUEST)
             with connection.makefile("rb") as stream:
                 failure = json.loads(stream.readline())["failure"]
         except TimeoutError:
             print_error(f"the restart has not finished after {timeout:g} s, and continues. See the log of `synod run`.")
             raise SystemExit(1) from None
         except (OSError, ValueError):
-            failure = "`synod run` has stopped"
+            failure = "`synod run` has stopped, or belongs to another user"
     if failure is not None:
         print_error(f"the restart failed: {failure}. See the log of `synod run`.")
         raise SystemExit(1)
@@ -83,15 +87,22 @@ def reload_socket() -> Iterator[socket.socket | None]:
 
 async def serve_reloads(listening: socket.socket, restart: Callable[[], Awaitable[str | None]]) -> None:
     """Call `restart` for each request, until this task is cancelled. `restart` returns why it failed, or None."""
+    loop = asyncio.get_running_loop()
 
-    async def respond(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with contextlib.closing(writer), contextlib.suppress(OSError, asyncio.CancelledError):
-            is_allowed = _peer(writer.get_extra_info("socket"))[1] in (0, os.geteuid(), None)
-            failure = await restart() if is_allowed else "only root and the user of `synod run` may restart it"
-            writer.write(json.dumps({"failure": failure}).encode() + b"\n")
+    async def respond(connection: socket.socket) -> None:
+        with connection, contextlib.suppress(OSError):
+            is_allowed = _peer(connection)[1] in (0, os.geteuid(), None)
+            if is_allowed and await loop.sock_recv(connection, len(_REQUEST)) == _REQUEST:
+                await loop.sock_sendall(connection, json.dumps({"failure": await restart()}).encode() + b"\n")
 
-    with contextlib.closing(await asyncio.start_unix_server(respond, sock=listening)):
-        await asyncio.Event().wait()
+    # asyncio's servers call `listen` again. After `fork_if_init`, that would change the process id that callers see.
+    listening.setblocking(False)
+    async with asyncio.TaskGroup() as responses:
+        while True:
+            try:
+                responses.create_task(respond((await loop.sock_accept(listening))[0]))
+            except OSError:  # too many open files
+                await asyncio.sleep(1)
 
 
 def _address(pid: int) -> str:
