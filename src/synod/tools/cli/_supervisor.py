@@ -335,7 +335,7 @@ class Supervisor:
 
     async def _wait_for_missing(self) -> bool:
         """Return whether the instances that `_fill` starts become ready: a broken release leaves none to replace."""
-        self._start_results = results = asyncio.Queue()
+        self._start_results = results = asyncio.Queue[bool]()
         try:
             for _ in range(self._options.count - len(self._serving())):
                 if not await results.get():
