@@ -77,7 +77,7 @@ def test_a_busy_replica_stops_and_saves_every_acknowledged_write(tmp_path: Path,
         def write() -> None:
             with contextlib.suppress(SynodError):
                 while True:
-                    acknowledged.append(client.create(f"/{len(acknowledged)}", timeout=5))
+                    acknowledged.append(client.create(f"/{len(acknowledged)}"))
 
         writer = threading.Thread(target=write, daemon=True)
         writer.start()

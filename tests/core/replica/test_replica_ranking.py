@@ -49,7 +49,7 @@ def lead(rng: random.Random, disks: list[Disk], round_: int) -> dict[int, bytes]
 
 def test_the_highest_position_has_every_acknowledged_write() -> None:
     """All three disks are read after each ballot."""
-    for seed in range(150):
+    for seed in (*range(150), 1065):  # the last one has a takeover after a value that was not chosen
         rng, disks, acknowledged = random.Random(seed), [Disk(), Disk(), Disk()], {}
         for round_ in range(1, 7):
             acknowledged |= lead(rng, disks, round_)
