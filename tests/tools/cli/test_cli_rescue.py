@@ -30,6 +30,7 @@ from _forks import started
 from releases import RELEASES, unpacked
 from synod.base import SECOND, Ballot, Configuration, Entry, Member, UserError
 from synod.certs import Bundle, _bundle
+from synod.core.rescue import _NoClients, replay
 from synod.core.storage import Identity, RealFileSystem, Store, StoreOptions, format_directory, mark_rolled_back
 from synod.core.tree import Tree, encode_batch, encode_create_session, encode_group, encode_opening, encode_slice
 from synod.server import free_ports
@@ -135,6 +136,16 @@ def test_entries_after_a_doubtful_one_are_rescued_but_do_not_rank(tmp_path: Path
     data = survivor(tmp_path / "data", [*map(entry, (1, 2, 3)), *later], chosen=2)
     assert rescue(str(data)).facts["position"] == [1, 1, 3]
     assert created(tree_in(data, tmp_path / "file")) == [2, 3, 4, 5]
+
+
+def test_a_tree_is_rescued_in_the_middle_of_a_slot() -> None:
+    """A replica applies a large slot over several turns, and may lose its directory in between."""
+    entries = [entry(1), entry(2), entry(3, Ballot(2, 2), opens=True)]
+    paused = replay(Tree(configuration=CONFIGURATION.encode()), entries[:2], 2).tree
+    paused.begin_snapshot()
+    assert not paused.apply(3, entries[2].value, _NoClients(), 0)
+    whole = replay(Tree(configuration=CONFIGURATION.encode()), entries, 3)
+    assert replay(paused, entries, 3).backup(CELL, 0) == whole.backup(CELL, 0)
 
 
 def test_a_damaged_directory_is_refused(tmp_path: Path) -> None:
