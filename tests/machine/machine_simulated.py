@@ -211,6 +211,8 @@ class Process:
 
     def greet(self, other: Process) -> None:
         now, hellos = self.world.now, []
+        if other.replica.configuration.member(self.replica.id) is None:
+            other.callers[self.node.entry.address("client")] = now
         for host, guest in ((other, self), (self, other)):
             try:
                 hellos.append((host, guest, host.replica.check_hello(guest.replica.hello(host.replica.id))))
@@ -245,7 +247,7 @@ class Process:
             "readable": replica.can_read,
             "abstaining": replica.paxos.abstaining,
             "machine": {"creates_with": [entry.address("peer") for entry in listed]},
-            "rejected_callers": self.recent_callers(),
+            "unknown_callers": self.recent_callers(),
         }
 
     def recent_callers(self) -> list[str]:

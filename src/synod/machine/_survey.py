@@ -114,7 +114,7 @@ class Surveyor:
         return found
 
     def has_callers(self, entry: Entry, address: str) -> bool:
-        """Whether the replica at this HTTP address has recently rejected a replica with its cell's id."""
+        """Whether the replica at this HTTP address reports any `Report.callers`."""
         status = self._status(entry, address)
         return not isinstance(status, Findings) and bool(Report.of(status).callers)
 

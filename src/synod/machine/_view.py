@@ -60,7 +60,7 @@ class Report:
         learners: how many of its `members` do not vote.
         creates_with: the peer addresses with which its machine would create a cell on an empty disk. Empty if the machine
             would create none, and None if its version does not say.
-        callers: the machines whose replicas have this cell's id, and were recently rejected.
+        callers: the machines whose replicas have this cell's id, and were recently rejected or unknown when they called.
     """
 
     cell: CellKey
@@ -100,7 +100,7 @@ class Report:
             is_learner=lacks_vote[0],
             learners=sum(lacks_vote),
             creates_with=None if machine is None else tuple(machine["creates_with"]),
-            callers=tuple(Entry(*parse_address(address)) for address in status.get("rejected_callers", ())),
+            callers=tuple(Entry(*parse_address(address)) for address in status.get("unknown_callers", ())),
         )
 
 

@@ -11,7 +11,7 @@ from synod.base import MACHINE_VARIABLE
 from synod.core.replica import Hello
 
 CALLER_S: Final = 10.0
-"""How long a rejected caller is reported. A replica that still runs calls about twice a second."""
+"""How long a caller is reported. A replica that still runs calls about twice a second."""
 CALLERS_MAX: Final = 16
 
 
@@ -24,15 +24,15 @@ def machine_status() -> dict[str, object] | None:
     return {"creates_with": listed, "restores": bool(listed) and told["restores"]}
 
 
-class RejectedCallers:
-    """The client addresses of the replicas whose hellos were recently rejected. They may be missing from the machine's list."""
+class UnknownCallers:
+    """The client addresses of the replicas that recently called, and were rejected or are no known members."""
 
     def __init__(self, cell_id: str) -> None:
         self._cell_id = bytes.fromhex(cell_id)
         self._called_at: dict[str, float] = {}
 
     def note(self, hello: Hello | None) -> None:
-        """Record a rejected hello, unless it is of another cell id, such as the one before a recovery."""
+        """Record a hello, unless it is of another cell id, such as the one before a recovery."""
         if hello is None or hello.cell_id != self._cell_id or not hello.client:
             return
         self._called_at[hello.client] = time.monotonic()

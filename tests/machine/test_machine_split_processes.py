@@ -1,0 +1,119 @@
+"""A cell of real processes grows from one machine, which then loses its disk."""
+
+from __future__ import annotations
+
+import signal
+import subprocess
+import time
+from functools import partial
+from pathlib import Path
+
+import pytest
+
+from _cells import clean_environment, synod, wait_for
+from machine.test_machine_processes import PATIENCE_S, Machines, machines
+
+__all__ = ["machines"]
+
+
+def grow(machines: Machines) -> None:
+    machines.start(0, listed="0")
+    machines.ready(0)
+    for number in (1, 2):
+        machines.start(number)
+    machines.ready(1, 2)
+    machines.says(1, "serves, but does not vote yet")
+    machines.command("create", "/kept", "value", done_if="exists")
+
+
+def hurry(machines: Machines, *numbers: int) -> None:
+    """Stop machines without their wait for a majority."""
+    for number in numbers:
+        machines.running[number].send_signal(signal.SIGINT)
+    machines.stop(*numbers)
+
+
+@pytest.mark.slow
+def test_a_second_cell_from_a_rolled_back_list_halts(machines: Machines) -> None:
+    """New machines vote after the deploy. The second cell stays halted and keeps its data, and its machine then rejoins."""
+    grow(machines)
+    said = synod("doctor", cell=machines.list(), environment={"SYNOD_SECRET": machines.secret.reveal()}).stdout
+    assert "list-outdated" in said
+    hurry(machines, 0)
+    machines.start(0)
+    machines.members()
+    hurry(machines, 0, 1, 2)
+    directory = machines.path / "data-0"
+    directory.rename(machines.path / "lost")
+    machines.start(0, listed="0")
+    machines.ready(0)
+    for number in (1, 2):
+        machines.start(number)
+    for _ in ("when the cells meet", "after a restart"):
+        machines.says(0, "has halted its replica")
+        machines.stop(0)
+        assert (directory / "halted").exists()
+        machines.start(0, listed="0")
+    machines.ready(1, 2)
+    machines.says(0, "has halted its replica")
+    machines.stop(0)
+    assert synod("backup", "--from-dir", str(directory), str(machines.path / "second.synod")).returncode == 0
+    directory.rename(machines.path / "aside")
+    machines.start(0)
+    machines.ready(0)
+    assert "value" in machines.command("get", "/kept")
+
+
+@pytest.mark.thorough
+def test_a_learner_has_the_data_when_the_only_voter_is_lost(machines: Machines) -> None:
+    """The other learner keeps calling the recovered cell of one machine, and does not stop it."""
+    grow(machines)
+    login = {"SYNOD_SECRET": machines.secret.reveal()}
+    assert synod("get", "/kept", cell=machines.list("1"), environment=login).returncode == 0
+    machines.stop(0, wipe=True)
+    machines.says(1, "had no vote yet")
+    machines.stop(1)
+    rescued = str(machines.path / "rescued.synod")
+    assert synod("backup", "--from-dir", str(machines.path / "data-1"), rescued).returncode == 0
+    machines.secret = machines.secret.for_restore(time.time())
+    machines.start(0, "up", "--restore", rescued, listed="0")
+    machines.says(0, "--restore is still set")
+    machines.says(2, "has been restored as a new cell")
+    assert "value" in machines.command("get", "/kept")
+
+
+@pytest.mark.thorough
+@pytest.mark.timeout(600)
+def test_a_machine_of_version_0_3_0_holds_back_votes_and_pauses_the_cell(machines: Machines, monkeypatch) -> None:
+    """It reports no list, and never halts. Once upgraded and emptied, it finds the cell even with its short list."""
+    (machines.path / "old").mkdir()
+    subprocess.run(
+        ["tar", "xf", Path(__file__).parents[1] / "releases" / "synod-0.3.0.tar.xz"],
+        cwd=machines.path / "old",
+        check=True,
+    )
+
+    def start_old() -> None:
+        with monkeypatch.context() as patch:
+            old = partial(clean_environment, PYTHONPATH=str(machines.path / "old"))
+            patch.setattr("machine.test_machine_processes.clean_environment", old)
+            machines.start(0, listed="0")
+        machines.ready(0)
+        for number in (1, 2):
+            machines.start(number)
+
+    start_old()
+    machines.says(1, "and with synod 0.4.0 or later")
+    hurry(machines, 0)
+    machines.start(0)
+    machines.members()
+    hurry(machines, 0, 1, 2)
+    (machines.path / "data-0").rename(machines.path / "lost")
+    start_old()
+    logs = [machines.path / f"{number}.log" for number in (1, 2)]
+    wait_for(lambda: any("keeps serving at" in log.read_text() for log in logs), "the pause", PATIENCE_S)
+    machines.stop(0, wipe=True)
+    machines.command("create", "/resumed", "value", done_if="exists")
+    machines.start(0, "up", "--set", "timing.first_wait_ms=30000", listed="0")
+    machines.says(0, "lacks a majority of the members")
+    assert machines.members().member(1).incarnation > 1
