@@ -306,6 +306,13 @@ def yield_processor() -> None:
         _os.sched_yield()
 
 
+def return_free_memory() -> None:
+    """Have glibc return freed memory to the system. By itself, it returns only what is at the end of its heap."""
+    malloc_trim = _from_libc("malloc_trim")
+    if malloc_trim is not None:
+        malloc_trim(0)
+
+
 def _from_libc(name: str) -> Any:  # noqa: ANN401 -- a C function
     ctypes = _module("ctypes")
     return getattr(ctypes.CDLL(None), name, None) if ctypes and IS_POSIX else None
