@@ -19,23 +19,23 @@ class StateReader:
     """
 
     def __init__(self, located: LocatedStore) -> None:
-        self._located = located
+        self.located = located
 
     async def read(self, key: str) -> bytes:
         """Return the current state of a key."""
-        if not await self._located.check():
+        if not await self.located.check():
             return EMPTY
-        state = await self._located.store.read(key)
-        await self._located.check()
+        state = await self.located.store.read(key)
+        await self.located.check()
         return state
 
     async def pages(self, prefix: str = "") -> AsyncIterator[list[tuple[str, bytes]]]:
         """Yield the keys with their states."""
-        if await self._located.check():
-            async for page in self._located.store.pages(prefix):
+        if await self.located.check():
+            async for page in self.located.store.pages(prefix):
                 yield page
-            await self._located.check()
+            await self.located.check()
 
     async def close(self) -> None:
         """Close the store's connections."""
-        await self._located.store.close()
+        await self.located.store.close()

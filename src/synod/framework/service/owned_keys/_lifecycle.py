@@ -147,6 +147,7 @@ class InstanceLifecycle:
         """Start handing the keys off while still serving requests."""
         self.is_leaving, self._closed_on = True, asyncio.get_running_loop()
         if self.instance is not None:
+            self.instance.end_watches()
             await self.instance.ownership.drain()
 
     async def close(self) -> None:
