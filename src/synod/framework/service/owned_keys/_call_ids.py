@@ -5,7 +5,7 @@
     Call-Order         NUMBER or NUMBER!                   see `CallOrder`
 
 Arguments and credentials are not part of the idempotency key, because a timestamp or a refreshed token would then apply the
-call again. Start with `CallIds.take`. `_stored_call` is the owner's side.
+call again. Start with `CallIds.take`. `_stored_result` is the owner's side.
 """
 
 from __future__ import annotations

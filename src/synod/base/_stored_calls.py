@@ -1,0 +1,103 @@
+"""The record of a stored call, which services write and which the dashboard and the command line read.
+
+    name    DUE-ID
+    value   {"to":"expire/s1","arguments":{...}}, and after a failure also "failures" and "error"
+
+DUE has 13 digits, in milliseconds since 1970, so names sort by time. ID has 32 hex digits, of which the first two are the
+bucket of the sender's key. A call keeps its ID for life, and is stored under one name at a time. This format must never change.
+"""
+
+from __future__ import annotations
+
+import json
+import re
+from typing import Any, Final, NamedTuple
+
+_NAME: Final = re.compile(r"[0-9]{13}-[0-9a-f]{32}")
+
+_BACKOFF_S_MAX: Final = 600
+_ERROR_CHARACTERS_MAX: Final = 300
+
+
+class CallFields(NamedTuple):
+    """The value of a stored call.
+
+    Attributes:
+        to: the function's name and the parameters of its key, separated by slashes.
+        arguments: by name, as JSON data.
+        failures: the number of attempts that have failed.
+        error: of the latest of them.
+    """
+
+    to: str
+    arguments: dict[str, Any]
+    failures: int = 0
+    error: str = ""
+
+    @property
+    def function(self) -> str:
+        """The name of the function."""
+        return self.to.partition("/")[0]
+
+    def encoded(self) -> bytes:
+        """Return the value to store. Raise `ValueError` if a number is not finite."""
+        members: dict[str, Any] = {"to": self.to, "arguments": self.arguments}
+        if self.failures:
+            members.update(failures=self.failures, error=self.error)
+        text = json.dumps(members, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+        return text.encode("utf-8", "backslashreplace")  # which is JSON's own escape for a lone surrogate
+
+
+class StoredCall(NamedTuple):
+    """A call of a keyed function that has been sent and has not succeeded yet."""
+
+    name: str
+    value: bytes = b""
+
+    @staticmethod
+    def is_name(name: str) -> bool:
+        """Return whether a text has the form DUE-ID."""
+        return _NAME.fullmatch(name) is not None
+
+    @staticmethod
+    def name_of(due_ms: int, call_id: str = "") -> str:
+        """Return a name. Without an ID, it sorts before all calls that are due at that time."""
+        return f"{due_ms:013d}-{call_id}"
+
+    @property
+    def due_ms(self) -> int:
+        """The time of the next attempt."""
+        return int(self.name[:13])
+
+    @property
+    def id(self) -> str:
+        """What identifies the call in all of its attempts."""
+        return self.name[14:]
+
+    @property
+    def bucket(self) -> str:
+        """The bucket of the sender's key."""
+        return self.name[14:16]
+
+    def fields(self) -> CallFields | None:
+        """Decode the value. Return None if something else has written it."""
+        try:
+            members = json.loads(self.value, parse_constant=int)  # `int` rejects NaN and Infinity
+            found = members["to"], members["arguments"], members.get("failures", 0), members.get("error", "")
+        except (ValueError, TypeError, KeyError, RecursionError):
+            return None
+        is_valid = [type(part) for part in found] == [str, dict, int, str] and found[2] >= 0
+        return CallFields(*found) if is_valid else None
+
+    def due_at(self, due_ms: int) -> StoredCall:
+        """Return the same call with another time. Its name always differs, so that it can replace this one."""
+        return StoredCall(self.name_of(due_ms + (due_ms == self.due_ms), self.id), self.value)
+
+    def postponed(self, error: str, now_ms: int) -> StoredCall:
+        """Return what replaces this call after a failed attempt."""
+        fields = self.fields()
+        if fields is None:
+            return self.due_at(now_ms + 1000 * _BACKOFF_S_MAX)
+        failed = CallFields(fields.to, fields.arguments, fields.failures + 1, error[:_ERROR_CHARACTERS_MAX])
+        backoff_s = min(1 << min(fields.failures, 30), _BACKOFF_S_MAX)
+        return StoredCall(self.name, failed.encoded()).due_at(now_ms + 1000 * backoff_s)

@@ -1,0 +1,96 @@
+"""Decides which stored calls an instance delivers next, so that a slow function or a busy key delays only its own calls."""
+
+from __future__ import annotations
+
+import heapq
+from collections import defaultdict, deque
+from typing import Final, NamedTuple
+
+from synod.base import StoredCall
+
+QUEUED_MAX: Final = 250_000
+"""Maximum number of calls that an instance keeps track of, which is the cell's default quota. A name does not tell its function,
+so with fewer, one function's backlog would hide the calls of the others."""
+
+VALUE_BYTES_MAX: Final = 8 << 20
+"""Maximum size of their values. The other values are read again at their turn."""
+
+PER_FUNCTION: Final = 32
+PER_KEY: Final = 4
+"""Maximum numbers of deliveries in flight: for a function, and for a function and a key."""
+
+
+class Queued(NamedTuple):
+    """A call in memory. Its value is empty if there was no space for it."""
+
+    name: str
+    to: str
+    value: bytes
+
+
+class _Function:
+    """The due calls of one function."""
+
+    def __init__(self) -> None:
+        self.ready: deque[Queued] = deque()
+        self.in_flight: list[str] = []  # the `to` of each delivery
+        self.blocked: defaultdict[str, deque[Queued]] = defaultdict(deque)  # by `PER_KEY`
+
+
+class CallQueue:
+    """The calls that wait for their time or their turn, or are in flight."""
+
+    def __init__(self) -> None:
+        self._names: set[str] = set()
+        self._value_bytes = 0
+        self._timers: list[Queued] = []  # a heap
+        self._functions: defaultdict[str, _Function] = defaultdict(_Function)
+
+    def __contains__(self, name: str) -> bool:
+        return name in self._names
+
+    @property
+    def next_due_ms(self) -> int | None:
+        """The earliest time that a call waits for."""
+        return StoredCall(self._timers[0].name).due_ms if self._timers else None
+
+    def add(self, call: StoredCall) -> None:
+        """Add a call, unless it is known or the queue is full."""
+        if call.name in self._names or len(self._names) >= QUEUED_MAX:
+            return
+        fields = call.fields()
+        value = call.value if self._value_bytes + len(call.value) <= VALUE_BYTES_MAX else b""
+        self._names.add(call.name)
+        self._value_bytes += len(value)
+        heapq.heappush(self._timers, Queued(call.name, fields.to if fields else "", value))
+
+    def take(self, now_ms: int) -> list[Queued]:
+        """Return the calls to deliver now. Each counts as in flight until `finish`."""
+        end = StoredCall.name_of(now_ms + 1)
+        while self._timers and self._timers[0].name < end:
+            queued = heapq.heappop(self._timers)
+            self._function_of(queued).ready.append(queued)
+        taken = []
+        for function in self._functions.values():
+            while function.ready and len(function.in_flight) < PER_FUNCTION:
+                queued = function.ready.popleft()
+                if function.in_flight.count(queued.to) < PER_KEY:
+                    function.in_flight.append(queued.to)
+                    taken.append(queued)
+                else:
+                    function.blocked[queued.to].append(queued)
+        return taken
+
+    def finish(self, queued: Queued) -> None:
+        """Forget a call whose delivery has ended."""
+        self._names.remove(queued.name)
+        self._value_bytes -= len(queued.value)
+        function = self._function_of(queued)
+        function.in_flight.remove(queued.to)
+        if blocked := function.blocked.get(queued.to):
+            function.ready.append(blocked.popleft())
+            if not blocked:
+                del function.blocked[queued.to]
+
+    def _function_of(self, queued: Queued) -> _Function:
+        return self._functions[queued.to.partition("/")[0]]

@@ -1,0 +1,85 @@
+"""`Service.run_calls`: runs stored calls early, as if time were passing. No clock is changed.
+
+Calls run in rounds, in the order of an imagined time. A call that appears during a round counts its delay from that round, so
+a function that sends itself every minute runs five times in 300 seconds.
+"""
+
+from __future__ import annotations
+
+from typing import Final, NamedTuple
+
+from synod.base import StoredCall, SynodError, UserError
+from synod.client import rng_here
+
+from ._outbox import PAGE_CALLS, Outbox
+
+ATTEMPTS: Final = 3
+CHAIN_MAX: Final = 1000
+
+_ROUND_MS: Final = 100
+"""Calls that are due so close together run in random order."""
+
+
+class _Planned(NamedTuple):
+    after_ms: int  # in imagined time
+    depth: int  # the length of the chain that led to the call
+    call: StoredCall
+
+
+async def run_calls(outbox: Outbox, within_s: float) -> int:
+    """Run the calls that are due within so many seconds, and return their number."""
+    plan: dict[str, _Planned] = {}
+    errors: dict[str, SynodError] = {}
+    count = after_ms = depth = empty_rounds = 0
+    async with outbox.paused():
+        while empty_rounds < 2:  # one listing can miss a chain that another instance is delivering
+            plan = await _updated(outbox, plan, after_ms=after_ms, depth=depth)
+            due = [each for each in plan.values() if each.after_ms <= 1000 * within_s and each.call.id not in errors]
+            empty_rounds = 0 if due else empty_rounds + 1
+            if not due:
+                continue
+            after_ms = min(each.after_ms for each in due)
+            due = [each for each in due if each.after_ms < after_ms + _ROUND_MS]
+            depth = 1 + max(each.depth for each in due)
+            if depth > CHAIN_MAX:
+                raise UserError(
+                    f"run_calls has stopped after a chain of {CHAIN_MAX:,} calls, each sent by the one before it. Pass "
+                    "a smaller within_s, or give a function that sends itself a delay."
+                )
+            rng_here().shuffle(due)
+            for each in due:
+                if (error := await _attempt(outbox, each.call)) is not None:
+                    errors[each.call.id] = error
+            count += len(due)
+    if errors:
+        raise next(iter(errors.values()))
+    return count
+
+
+async def _updated(outbox: Outbox, plan: dict[str, _Planned], *, after_ms: int, depth: int) -> dict[str, _Planned]:
+    """Return the plan for the calls that are stored now. A call that has failed before is due at once."""
+    now_ms = outbox.clock.wall_ms() + 1  # due times are rounded up
+    names = await outbox.calls.names()
+    new = [name for name in names if name not in plan]
+    plan = {name: plan[name] for name in names if name in plan}
+    for first in range(0, len(new), PAGE_CALLS):
+        for call in await outbox.calls.read(new[first : first + PAGE_CALLS]):
+            fields = call.fields()
+            is_due = (fields and fields.failures) or call.due_ms <= outbox.clock.wall_ms()
+            plan[call.name] = _Planned(after_ms + (0 if is_due else call.due_ms - now_ms), depth, call)
+    return plan
+
+
+async def _attempt(outbox: Outbox, call: StoredCall) -> SynodError | None:
+    """Deliver a call, and return the last error if every attempt has failed."""
+    for _ in range(ATTEMPTS):
+        try:
+            await outbox.deliver(call)
+        except SynodError as error:
+            failure = error
+        else:
+            return None
+    await outbox.postpone(call, failure)
+    if fields := call.fields():
+        failure.add_note(f"The stored call to {fields.to} failed {ATTEMPTS} times, and remains stored.")
+    return failure
