@@ -4,15 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 from collections.abc import Awaitable, Callable
-from typing import Generic, Self, TypeVar, cast
+from typing import Final, Generic, Self, TypeVar, cast
 
 from synod.base import SynodError
+from synod.framework.shards import Run, run_if_any
 from synod.framework.state import Subscription, as_model
 
 from ._stateful import on_loop
 
 T = TypeVar("T")
+
+_log = logging.getLogger("synod.state")
+
+HELD_S: Final = 1.0
+"""How long a write may wait for a change of its own key before a warning."""
 
 
 class StateWatch(Generic[T]):
@@ -30,6 +37,7 @@ class StateWatch(Generic[T]):
         self._seen: bytes | None = None  # kept on the caller's side, so a value lost between two loops comes again
         self._step = asyncio.Lock()
         self._is_closed = False
+        self._warning: asyncio.TimerHandle | None = None
 
     def __aiter__(self) -> Self:
         return self
@@ -41,11 +49,15 @@ class StateWatch(Generic[T]):
             subscription = self._subscription
             if subscription is None or self._is_closed or subscription.has_ended:
                 raise StopAsyncIteration
+            if self._warning is None and self._seen is not None and (run := run_if_any()) is not None:
+                self._warning = asyncio.get_running_loop().call_later(HELD_S, _warn_if_held, run, subscription)
             try:
                 self._seen = await on_loop(subscription.watchers.loop, subscription.next_state(self._seen))
             except SynodError:
                 self._seen = None  # a caller that continues learns of the recovery, even if the state is the same
                 raise
+            if self._warning is not None:
+                self._warning.cancel()
             if self._seen is None:
                 raise StopAsyncIteration
             state = json.loads(self._seen)
@@ -61,3 +73,13 @@ class StateWatch(Generic[T]):
     def __del__(self) -> None:
         if self._subscription is not None:
             self._subscription.close()
+
+
+def _warn_if_held(run: Run, subscription: Subscription) -> None:
+    """Warn, but do not raise: the watcher may be a task that the write has started and does not wait for."""
+    if not run.loss and not subscription.has_ended and run.service + subscription.key in run.chain:
+        _log.warning(
+            "a write is watching the key that it holds: %.100r. Other writes cannot change the key until this write "
+            "ends. Call app.watch in a GET route or a WebSocket instead.",
+            subscription.key,
+        )
