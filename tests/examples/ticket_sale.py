@@ -1,0 +1,70 @@
+"""What the tests of examples/tickets share: the running sale, and a mail server."""
+
+from __future__ import annotations
+
+import contextlib
+import email
+import re
+import socketserver
+import threading
+from pathlib import Path
+
+from _cells import PATIENCE_S, SYNOD, clean_environment, free_ports, wait_for
+from _forks import started
+
+FOLDER = Path(__file__).parents[2] / "examples" / "tickets"
+
+
+@contextlib.contextmanager
+def sale(tmp_path, **variables):
+    """Run two instances under `synod run`, and yield the URL and their process IDs."""
+    (port,) = free_ports(1)
+    log = tmp_path / "log"
+    command = [*SYNOD, "run", "tickets:app", "--instances", "2", "--port", str(port), "--linger", "0"]
+    (tmp_path / "tickets.py").write_bytes((FOLDER / "tickets.py").read_bytes())
+    (tmp_path / "index.html").write_bytes((FOLDER / "index.html").read_bytes())
+    environment = clean_environment(**{"DATABASE_URL": "", **variables})
+    with log.open("wb") as output, started(command, cwd=tmp_path, env=environment, stdout=output, stderr=output) as run:
+        try:
+            wait_for(lambda: "Ctrl-C" in log.read_text() or run.poll() is not None, "the instances", 2 * PATIENCE_S)
+            first, second = map(int, re.findall(r"instance (\d+) is ready", log.read_text()))
+            yield f"http://127.0.0.1:{port}/", (first, second)
+        finally:
+            run.terminate()
+            print(log.read_text())
+        assert run.wait(PATIENCE_S) == 0
+
+
+class _SmtpSession(socketserver.StreamRequestHandler):
+    def handle(self):
+        with contextlib.suppress(ConnectionError):  # the instance was killed
+            self.wfile.write(b"421 try later\r\n" if self.server.is_down else b"220 ready\r\n")
+            for line in self.rfile:
+                command = line.strip().upper()
+                if command == b"DATA":
+                    self.wfile.write(b"354 continue\r\n")
+                    self._receive()
+                self.wfile.write(b"221 bye\r\n" if command == b"QUIT" else b"250 ok\r\n")
+
+    def _receive(self):
+        text = b""
+        for line in self.rfile:
+            if line == b".\r\n":
+                message = email.message_from_bytes(text)
+                show, seat = re.fullmatch(r"Your ticket for (.+), seat (\d+)", message["Subject"]).groups()
+                self.server.tickets[message["Message-ID"]] = (show, seat, message["To"].partition("@")[0])
+                return
+            text += line
+
+
+@contextlib.contextmanager
+def mail_server():
+    """Yield a server whose `tickets` maps each Message-ID to (show, seat, user). It rejects mail while `is_down`."""
+    with socketserver.ThreadingTCPServer(("127.0.0.1", 0), _SmtpSession) as server:
+        server.tickets, server.is_down = {}, False
+        server.address = f"127.0.0.1:{server.server_address[1]}"
+        threading.Thread(target=server.serve_forever, args=(0.05,)).start()
+        try:
+            yield server
+        finally:
+            server.shutdown()
