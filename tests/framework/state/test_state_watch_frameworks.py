@@ -126,6 +126,8 @@ def test_a_test_client_watches_through_a_websocket(guide, has_lifespan):
                 assert socket.receive_json().get("stock", 0) == stock - 1
                 client.post("/items/a")
                 assert socket.receive_json() == {"stock": stock}
+                if not has_lifespan:
+                    socket.portal.call(guide["app"].close)
 
 
 @pytest.mark.slow
