@@ -11,18 +11,20 @@ Each change has the same steps, so that it can be interrupted anywhere and then 
 from __future__ import annotations
 
 import asyncio
+import contextlib
 import time
-from collections.abc import Sequence
+from collections.abc import AsyncIterator, Sequence
 from typing import Final, NamedTuple
 
-from synod.base import STATE_PATH, NoNode, QuotaExceeded, UserError, counted
+from synod.base import STATE_PATH, NoNode, QuotaExceeded, StoredCall, UserError, counted
 from synod.client import Cell
 
+from ._calls import CallTable
 from ._cell_rows import CellRows
 from ._location import CELL, POSTGRESQL, Location, Locator
 from ._postgres_pool import Database
 from ._postgres_tables import PostgresRows
-from ._rows import KEYS, KINDS, PAGE_ROWS, RESPONSES, Kind, Row, Rows
+from ._rows import CALLS, KEYS, KINDS, PAGE_ROWS, RESPONSES, Kind, Row, Rows
 from ._shapes import recorded_shapes
 
 _IMPORT: Final = "--import"
@@ -31,7 +33,17 @@ MOVE: Final = "--move-to"
 _LIMIT_OPTIONS: Final[dict[Kind, tuple[str, str]]] = {
     KEYS: ("--limit-keys", "--limit-bytes"),
     RESPONSES: ("--limit-responses", "--limit-response-bytes"),
+    CALLS: ("--limit-calls", "--limit-call-bytes"),
 }
+
+
+class ImportedCalls(NamedTuple):
+    """How many calls of an import had each outcome, and how many `others` are pending that the input lacks."""
+
+    created: int
+    unchanged: int
+    skipped: int
+    others: int
 
 
 class Imported(NamedTuple):
@@ -41,6 +53,7 @@ class Imported(NamedTuple):
     replaced: int
     unchanged: int
     expired: int
+    calls: ImportedCalls
 
 
 async def state_names(cell: Cell) -> list[str]:
@@ -126,12 +139,26 @@ class StateAdmin:
             raise UserError(f"the state of {self.name} is in {location}. Nothing was changed. Add --database URL.")
         return self._in_database
 
-    async def import_rows(self, given: Sequence[Row], *, overwrite: bool) -> Imported:
-        """Add keys, and keep all others.
+    @contextlib.asynccontextmanager
+    async def changing_calls(self) -> AsyncIterator[CallTable]:
+        """Yield the calls, and keep away the commands that copy them: a move could bring back a dropped call."""
+        await self.locate()
+        async with self.locator.shared():
+            self.locator.check_finished(location := await self.locate())
+            yield (await self.rows(location)).calls
+
+    async def import_rows(
+        self, given: Sequence[Row], calls: Sequence[StoredCall] = (), *, overwrite: bool, adds_calls: bool | None = None
+    ) -> Imported:
+        """Add keys and calls, and keep all others.
+
+        A call whose ID is pending stays as it is. Any other call may have been applied, which leaves no trace. So
+        `adds_calls` must say whether to add such calls, unless the state is unused.
 
         Raises:
-            UserError: a key exists with another state, and `overwrite` is False; or instances are running.
-            QuotaExceeded: the keys would not fit.
+            UserError: a key exists with another state, and `overwrite` is False; a call may have been applied; or
+                instances are running.
+            QuotaExceeded: the keys or calls would not fit.
         """
         now = time.time()
         wanted = {row.key: row for row in given if row.expires_at is None or row.expires_at > now}
@@ -156,29 +183,55 @@ class StateAdmin:
                     f"{self.name} already has a different state for {counted(len(replaced), 'key')} of the input, "
                     f"such as {replaced[0].key!r}. Nothing was imported. To replace them, add --overwrite."
                 )
+            new_calls, call_counts = await self._choose_calls(rows, location, calls, adds_calls=adds_calls)
+            if new_calls:
+                await rows.calls.prepare()
             if rows is self.in_cell:
-                await self._check_import_fits(wanted, replaced)
+                await self._check_import_fits(KEYS, list(wanted.values()), replaced)
+                await self._check_import_fits(CALLS, new_calls, [])
             await self.locator.record(location._replace(unfinished=_IMPORT))
             # Keys that shrink go first, so that the quota is not exceeded on the way.
             sizes = {old.key: len(old.value) for old in replaced}
             ordered = sorted(wanted.values(), key=lambda row: len(row.value) > sizes.get(row.key, 0))
-            for start in range(0, len(ordered), PAGE_ROWS):
-                await rows.put(KEYS, ordered[start : start + PAGE_ROWS])
+            for kind, added in ((KEYS, ordered), (CALLS, new_calls)):
+                for start in range(0, len(added), PAGE_ROWS):
+                    await rows.put(kind, added[start : start + PAGE_ROWS])
+            if calls:  # last, so that an interrupted import does not make the state count as used
+                await self.locator.mark_calls(has_calls=True)
             await self.locator.record(location._replace(unfinished=""))
-        return Imported(len(wanted) - len(replaced), len(replaced), unchanged, expired)
+        return Imported(len(wanted) - len(replaced), len(replaced), unchanged, expired, call_counts)
+
+    async def _choose_calls(
+        self, rows: Rows, location: Location, calls: Sequence[StoredCall], *, adds_calls: bool | None
+    ) -> tuple[list[Row], ImportedCalls]:
+        pending = {StoredCall(name).id for name in await rows.calls.names()}
+        missing = [call for call in calls if call.id not in pending]
+        if missing and adds_calls is None and await self._is_used(rows, location):
+            raise UserError(
+                f"{self.name} lacks {counted(len(missing), 'call')} of the input, such as {missing[0].id}. A call that "
+                "has run since the export would be applied twice. Nothing was imported. Add `--missing-calls skip` if "
+                "they have run, or `--missing-calls add` if not. To return to the export, --delete the state first."
+            )
+        new = [] if adds_calls is False else [Row(*call) for call in missing]
+        unchanged = len(calls) - len(missing)
+        return new, ImportedCalls(len(new), unchanged, len(missing) - len(new), len(pending) - unchanged)
+
+    async def _is_used(self, rows: Rows, location: Location) -> bool:
+        """Return whether calls may have left effects. Keys can have them without a marker, as in a rebuilt cell."""
+        return await self.locator.has_had_calls() or (not location.unfinished and (await rows.usage(KEYS)).entries > 0)
 
     async def _new_location(self) -> Location:
         rows = self._in_database
         return Location(CELL) if rows is None else Location(POSTGRESQL, rows.database.address, await rows.ensure_id())
 
-    async def _check_import_fits(self, wanted: dict[str, Row], replaced: list[Row]) -> None:
+    async def _check_import_fits(self, kind: Kind, wanted: list[Row], replaced: list[Row]) -> None:
         await self.in_cell.prepare()
-        usage = await self.in_cell.usage(KEYS)
-        added = sum(self.in_cell.counted_size(KEYS, row) for row in wanted.values())
-        removed = sum(self.in_cell.counted_size(KEYS, row) for row in replaced)
+        usage = await self.in_cell.usage(kind)
+        added = sum(self.in_cell.counted_size(kind, row) for row in wanted)
+        removed = sum(self.in_cell.counted_size(kind, row) for row in replaced)
         if wanted:
             await self.check_fits(
-                KEYS, entries=usage.entries + len(wanted) - len(replaced), size=usage.size + added - removed
+                kind, entries=usage.entries + len(wanted) - len(replaced), size=usage.size + added - removed
             )
 
     async def check_fits(self, kind: Kind, *, entries: int, size: int) -> None:
@@ -193,7 +246,7 @@ class StateAdmin:
                 )
 
     async def move(self, store: str) -> int | None:
-        """Move the keys and stored responses. After an interruption, either store completes or undoes the move.
+        """Move the keys, responses and calls. After an interruption, either store completes or undoes the move.
 
         Returns:
             The number of keys in the store afterward, or None if the state was already there.
@@ -210,7 +263,11 @@ class StateAdmin:
             if location.store == store and not location.unfinished:
                 return None
             target: Rows = self.in_cell if store == CELL else database
+            source: Rows = database if store == CELL else self.in_cell
             if location.store != store:
+                if await source.calls.names(limit=1):
+                    await target.calls.prepare()
+                    await self.locator.mark_calls(has_calls=True)
                 location = await (self._before_move_to_cell if store == CELL else self._before_move_to_database)(
                     location, database
                 )
@@ -218,7 +275,7 @@ class StateAdmin:
             await self.locator.record(location)
             if location.store != store:
                 await database.set_open(is_open=False)
-                await _copy(database if store == CELL else self.in_cell, target)
+                await _copy(source, target)
                 await self.locator.record(location := location._replace(store=store))
             if store == POSTGRESQL:
                 await self.in_cell.clear()
@@ -238,16 +295,18 @@ class StateAdmin:
     async def _before_move_to_database(self, location: Location, database: PostgresRows) -> Location:
         await database.check_durability()
         state_id = await database.ensure_id()
-        if state_id != location.state_id and (keys := (await database.usage(KEYS)).entries):
+        keys, calls = (await database.usage(KEYS)).entries, (await database.usage(CALLS)).entries
+        if state_id != location.state_id and (keys or calls):
+            found = counted(keys, "key") if keys else counted(calls, "call")
             raise UserError(
-                f"PostgreSQL at {database.database.address} already has {counted(keys, 'key')} of {database.name}, "
+                f"PostgreSQL at {database.database.address} already has {found} of {database.name}, "
                 "from another cell or an earlier move. Nothing was changed. Use another database. Or, if those keys "
                 f"are the current ones, delete the cell's with `synod state {self.name} --delete`."
             )
         return Location(CELL, database.database.address, state_id)
 
     async def delete(self) -> None:
-        """Delete the keys, the stored responses and the limits."""
+        """Delete the keys, the stored responses, the calls and the limits."""
         await self.locate()
         async with self.locator.exclusive():
             location, database = await self.locate(), self._in_database
@@ -277,4 +336,5 @@ async def _copy(source: Rows, target: Rows) -> None:
     await target.clear()  # what an interrupted move has left
     for kind in KINDS:
         async for page in source.pages(kind):
-            await target.put(kind, page)
+            if page:
+                await target.put(kind, page)

@@ -4,19 +4,22 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import itertools
 import secrets
 import time
 from collections.abc import AsyncIterator, Sequence
 from typing import Final
 
-from synod.base import NoAuth, NodeExists, NoNode, NotApplied, NotEmpty, Unimplemented, UserError
+from synod.base import NoAuth, NodeExists, NoNode, NotApplied, NotEmpty, StoredCall, Unimplemented, UserError
 from synod.wire import CREATE_TTL, Change, Check, Create, Delete
 
+from ._calls import CallTable
+from ._cell_calls import CALL_BYTES_DEFAULT
 from ._cell_store import CellStore
 from ._layout import ID_DIGITS, Layout, StateValue
 from ._location import Locator
 from ._quotas import COUNT_DEFAULT, KEY_BYTES_DEFAULT, RESPONSE_BYTES_DEFAULT, Quotas, Usage
-from ._rows import KEYS, PAGE_ROWS, RESPONSES, Kind, Row
+from ._rows import CALLS, KEYS, PAGE_ROWS, RESPONSES, Kind, Row
 from ._store import EMPTY, RESPONSE_KEPT_S
 
 _TRANSACTION_BYTES: Final = 512 << 10
@@ -30,11 +33,15 @@ _NO_EXPIRY: Final = (
     "extendedTypesEnabled=true, and run the command again."
 )
 
-_BYTES_DEFAULT: Final[dict[Kind, int]] = {KEYS: KEY_BYTES_DEFAULT, RESPONSES: RESPONSE_BYTES_DEFAULT}
+_BYTES_DEFAULT: Final[dict[Kind, int]] = {
+    KEYS: KEY_BYTES_DEFAULT,
+    RESPONSES: RESPONSE_BYTES_DEFAULT,
+    CALLS: CALL_BYTES_DEFAULT,
+}
 
 
 class CellRows:
-    """All keys and stored responses of one service or system in the cell.
+    """All keys, stored responses and calls of one service or system in the cell.
 
     Args:
         locator: of the state. Rows can be changed only within its `exclusive`.
@@ -46,8 +53,17 @@ class CellRows:
         self._fence = Check(locator.command_path)
         self._layout = layout = locator.layout
         self._quotas = Quotas(locator.cell)
-        self.directories: dict[Kind, list[str]] = {KEYS: [layout.keys], RESPONSES: [layout.answers, layout.retries]}
+        self.directories: dict[Kind, list[str]] = {
+            KEYS: [layout.keys],
+            RESPONSES: [layout.answers, layout.retries],
+            CALLS: [layout.calls],
+        }
         """The first of each has the quota."""
+
+    @property
+    def calls(self) -> CallTable:
+        """The stored calls, as instances use them."""
+        return CellStore(self._cell, self._layout.name).calls
 
     def kind_at(self, path: str) -> Kind | None:
         """Return the kind of rows that a directory, a bucket or a row's znode holds."""
@@ -82,6 +98,8 @@ class CellRows:
 
     async def set_limits(self, kind: Kind, *, entries_max: int | None, size_max: int | None) -> None:
         """Change the limits that are not None."""
+        if kind == CALLS:
+            await self.calls.prepare()
         directory, usage = self.directories[kind][0], await self.usage(kind)
         entries_max = entries_max or usage.entries_max or COUNT_DEFAULT
         size_max = size_max or usage.size_max or _BYTES_DEFAULT[kind]
@@ -118,7 +136,7 @@ class CellRows:
             await self._replace(batch)
 
     async def clear(self, below: str = "") -> None:
-        """Delete all keys and responses, or those at and below a znode. The limits remain."""
+        """Delete all rows, or those at and below a znode. The limits remain."""
         for kind in self.directories:
             async for paths in self._paths(kind):
                 if chosen := [path for path in paths if f"{path}/".startswith(f"{below}/")]:
@@ -127,7 +145,7 @@ class CellRows:
     async def drop(self) -> None:
         """Delete all rows, their directories and their limits."""
         await self.clear()
-        for directory in (*self.directories[KEYS], *self.directories[RESPONSES]):
+        for directory in itertools.chain(*self.directories.values()):
             with contextlib.suppress(NotApplied):  # only an administrator may; the limits then apply to a new state
                 await self._quotas.remove(directory)
             if await self._cell.exists(directory):  # atomically, because `prepare` expects all buckets or none
@@ -161,6 +179,9 @@ class CellRows:
             data, stat = await self._cell.get(path)
         except NoNode:
             return None
+        if kind == CALLS:
+            name = path.rpartition("/")[2]
+            return Row(name, data) if StoredCall.is_name(name) else None
         if kind == RESPONSES:
             key = path.removeprefix(f"{self._layout.root}/")
             return Row(key, data[ID_DIGITS:], _expiry(stat.mtime, RESPONSE_KEPT_S))
@@ -169,6 +190,8 @@ class CellRows:
         return None if value.state == EMPTY else Row(Layout.key_of(path.rpartition("/")[2]), value.state, expires_at)
 
     def _znode(self, kind: Kind, row: Row) -> Create:
+        if kind == CALLS:
+            return Create(self._layout.call_path(row.key), row.value)
         write = secrets.token_hex(ID_DIGITS // 2).encode()
         ttl_ms = None if row.expires_at is None else max(round((row.expires_at - time.time()) * 1000), 1)
         if kind == KEYS:

@@ -19,7 +19,7 @@ import contextlib
 from collections.abc import Mapping
 from typing import Final
 
-from synod.base import STATE_PATH, NoAuth, UserError
+from synod.base import STATE_PATH, NoAuth, StoredCall, UserError
 from synod.client import Cell
 from synod.wire import ACL
 
@@ -27,7 +27,7 @@ from ._admin import MOVE, StateAdmin
 from ._layout import BUCKETS, ID_DIGITS
 from ._location import CELL, RESTORE, Location
 from ._quotas import Quotas
-from ._rows import KEYS, KINDS, Kind
+from ._rows import CALLS, KEYS, KINDS, RESPONSES, Kind
 from ._store import RESPONSE_KEPT_S
 
 _LAST_BUCKET: Final = f"keys/{BUCKETS[-1]}"
@@ -115,10 +115,12 @@ class StateRestore:
             why = "the cell lacks the rest of the state"
         elif kind not in (None, KEYS):
             why = f"the stored {kind} must match the keys"
-        elif kind == KEYS and (newer := await self._kind_with_newer_rows()):
+        elif kind == KEYS and await self._have_calls_changed():
+            why = "stored calls were sent or applied since the backup, and might not match the restored keys"
+        elif kind == KEYS and await self._has_newer_responses():
             # A response does not name its key. Keeping it could confirm an undone write, and deleting it repeat one.
             why = (
-                f"the cell has stored {newer} that are newer than the backup, and might not match the restored keys "
+                "the cell has stored responses that are newer than the backup, and might not match the restored keys "
                 f"(responses expire about {RESPONSE_KEPT_S / 60:g} minutes after the service has stopped)"
             )
         else:
@@ -128,12 +130,17 @@ class StateRestore:
             f"pass --below {self.root}."
         )
 
-    async def _kind_with_newer_rows(self) -> Kind | None:
-        for kind in (kind for kind in KINDS if kind != KEYS):
-            async for page in self.rows.pages(kind):
-                if any(self._saved.get(f"{self.root}/{row.key}", b"")[ID_DIGITS:] != row.value for row in page):
-                    return kind
-        return None
+    async def _has_newer_responses(self) -> bool:
+        async for page in self.rows.pages(RESPONSES):
+            if any(self._saved.get(f"{self.root}/{row.key}", b"")[ID_DIGITS:] != row.value for row in page):
+                return True
+        return False
+
+    async def _have_calls_changed(self) -> bool:
+        """Return whether other calls are pending than in the backup. A postponed call is still the same call."""
+        names = [path.rpartition("/")[2] for path in self._saved if self.rows.kind_at(path) == CALLS]
+        saved = {StoredCall(name).id for name in names if StoredCall.is_name(name)}
+        return saved != {StoredCall(row.key).id async for page in self.rows.pages(CALLS) for row in page}
 
     async def mark(self, acl: tuple[ACL, ...]) -> None:
         """Record the restore as unfinished. `acl` is for the location's znode, if that is missing."""
@@ -142,6 +149,8 @@ class StateRestore:
     async def clear(self) -> None:
         """Delete the rows. Missing limits are taken from the backup now, because a large directory cannot get any."""
         await self.rows.clear(self._below)
+        if self.locator.marker_path in self._saved:
+            await self.locator.mark_calls(has_calls=True)
         for kind in KINDS if self._below == self.root else ():
             directory, sizes = self.rows.directories[kind][0], self._sizes(kind, self._saved)
             limits = self._quotas.limits_in(self._saved, directory)

@@ -1,27 +1,29 @@
-"""Keys and stored responses in bulk, independent of the store: what `synod state` exports, imports and moves."""
+"""Keys, stored responses and calls in bulk, independent of the store: what `synod state` exports, imports and moves."""
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Sequence
 from typing import Final, Literal, NamedTuple, Protocol
 
+from ._calls import CallTable
 from ._quotas import Usage
 
-Kind = Literal["keys", "responses"]
+Kind = Literal["keys", "responses", "calls"]
 KEYS: Final = "keys"
 RESPONSES: Final = "responses"
-KINDS: Final[tuple[Kind, ...]] = (KEYS, RESPONSES)
+CALLS: Final = "calls"
+KINDS: Final[tuple[Kind, ...]] = (KEYS, RESPONSES, CALLS)
 
 PAGE_ROWS: Final = 200
 """Maximum number of rows that are read or written together: 13 MB if all states have the maximum size."""
 
 
 class Row(NamedTuple):
-    """A key with its state, or a stored response.
+    """A key with its state, a stored response or a stored call.
 
     Attributes:
-        key: the key; for a response, the path of its znode below the service's root.
-        value: the encoded state or response.
+        key: the key; for a response, the path of its znode below the service's root; for a call, its name.
+        value: the encoded state, response or call.
         expires_at: in seconds since 1970, or None.
     """
 
@@ -32,6 +34,11 @@ class Row(NamedTuple):
 
 class Rows(Protocol):
     """All rows of one service or system in one store."""
+
+    @property
+    def calls(self) -> CallTable:
+        """The stored calls, as instances use them. Call its `prepare` before you put any."""
+        ...
 
     async def usage(self, kind: Kind) -> Usage:
         """Return how much is stored, and the limits."""
@@ -50,5 +57,5 @@ class Rows(Protocol):
         ...
 
     async def clear(self) -> None:
-        """Delete all keys and responses."""
+        """Delete all rows."""
         ...

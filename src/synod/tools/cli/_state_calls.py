@@ -1,0 +1,75 @@
+"""`synod state NAME --calls`, `--retry` and `--drop`. They print no arguments of calls, which may be confidential."""
+
+from __future__ import annotations
+
+import bisect
+import time
+from typing import Any, Final
+
+from synod.base import CallFields, StoredCall, printable, shortened
+from synod.framework.state import StateAdmin, all_calls, drop_call, retry_call
+from synod.scheduling import CALL_OVERDUE_MS
+
+from ._text import format_duration, format_table
+
+SHOWN_MAX: Final = 20
+"""For each status, so that many failing calls do not hide the overdue calls."""
+
+_TARGET_CHARACTERS_MAX: Final = 80
+_DAMAGED: Final = CallFields("?", {}, 1, "this record was not written by synod")
+
+
+async def show_calls(admin: StateAdmin) -> tuple[object, str]:
+    """Count all calls, and list the earliest of each status."""
+    rows = await admin.rows(await admin.locate())
+    now_ms = int(time.time() * 1000)
+    counts = dict.fromkeys(("pending", "overdue", "failing"), 0)
+    earliest: dict[str, list[dict[str, Any]]] = {"failing": [], "overdue": [], "pending": []}
+    async for stored in all_calls(rows.calls):
+        call, is_overdue = _described(stored), now_ms - stored.due_ms > CALL_OVERDUE_MS
+        counts["pending"] += 1
+        counts["overdue"] += is_overdue
+        counts["failing"] += call["failures"] > 0
+        call["status"] = status = "failing" if call["failures"] else "overdue" if is_overdue else "pending"
+        bisect.insort(earliest[status], call, key=lambda call: call["due_ms"])
+        del earliest[status][SHOWN_MAX:]
+    shown = [call for calls in earliest.values() for call in calls]
+    lines = [f"{printable(admin.name)}: " + ", ".join(f"{count:,} {status}" for status, count in counts.items())]
+    if shown:
+        header = ("ID", "status", "due", "to", "failures", "error")
+        lines += format_table([header, *(_row(call, now_ms) for call in shown)])
+    if omitted := counts["pending"] - len(shown):
+        lines.append(f"... and {omitted:,} more. --export prints all calls.")
+    if shown and not await admin.locator.instances():
+        lines.append("No instance is running, so no call is delivered.")
+    return {"name": admin.name, **counts, "calls": shown, "omitted": omitted}, "\n".join(lines)
+
+
+async def retry(admin: StateAdmin, call_id: str) -> tuple[object, str]:
+    """Make a call due now."""
+    async with admin.changing_calls() as table:
+        call = _described(await retry_call(table, call_id))
+    when = "at the next scan, within 10 s" if await admin.locator.instances() else "when an instance starts"
+    return {"retried": call_id, "to": call["to"]}, f"the call to {_target(call)} is due now, and is found {when}"
+
+
+async def drop(admin: StateAdmin, call_id: str) -> tuple[object, str]:
+    """Delete a call."""
+    async with admin.changing_calls() as table:
+        call = _described(await drop_call(table, call_id))
+    return {"dropped": call_id, "to": call["to"]}, f"dropped the call to {_target(call)}"
+
+
+def _described(call: StoredCall) -> dict[str, Any]:
+    to, _, failures, error = call.fields() or _DAMAGED
+    return {"id": call.id, "due_ms": call.due_ms, "to": shortened(to), "failures": failures, "error": shortened(error)}
+
+
+def _target(call: dict[str, Any]) -> str:
+    return printable(shortened(call["to"], _TARGET_CHARACTERS_MAX))
+
+
+def _row(call: dict[str, Any], now_ms: int) -> tuple[str, ...]:
+    duration = format_duration(abs(call["due_ms"] - now_ms) / 1000)
+    due = f"in {duration}" if call["due_ms"] > now_ms else f"{duration} ago"
+    return call["id"], call["status"], due, _target(call), f"{call['failures']:,}", printable(call["error"])
