@@ -23,3 +23,17 @@ def test_help_and_an_explicit_cell_work_without_a_usable_default(variable, error
         assert runner.invoke(root, [*words, "--help"]).exit_code == 0, words
     assert "noport" in runner.invoke(root, ["jobs", "history", "report", "--cell", "127.0.0.1:noport"]).output
     assert error in runner.invoke(root, ["jobs"]).output
+
+
+@pytest.mark.parametrize("variable", ["SYNOD_SECRET", "SYNOD_CELL", "SYNOD_CONFIG"])
+def test_commands_that_read_only_files_need_no_cell(variable, tmp_path):
+    """During a recovery, a machine's environment has a secret without a cell, or a login that was deleted."""
+    value = CliRunner().invoke(root, ["secret"]).stdout.strip() if variable == "SYNOD_SECRET" else "local"
+    runner = CliRunner(env={"SYNOD_CELL": None, variable: value})
+    source, target = str(tmp_path / "missing"), str(tmp_path / "new")
+    for words in (
+        ["backup", target, "--from-dir", source],
+        ["verify", source],
+        ["restore", source, "--data-dir", target],
+    ):
+        assert source in runner.invoke(root, words).output, words
