@@ -133,3 +133,14 @@ def test_state_is_changed_in_maintenance_mode(shop: Shop) -> None:
     login = {"SYNOD_SECRET": shop.cell.secret.reveal()}
     refused = synod("state", "shop", "--delete", "--yes", cell=shop.cell.list("0"), environment=login)
     assert "--instances 0" in refused.stderr
+
+
+def test_instances_start_after_their_login_was_deleted(shop: Shop) -> None:
+    """The login is in the data directory, so it is lost with the replica's data."""
+    shop.deploy(STATEFUL)
+    shop.start()
+    shop.responds(200)
+    login = shop.cell.path / "data-0/client.toml"
+    login.unlink()
+    wait_for(login.exists, "the new login", PATIENCE_S)
+    assert shop.reload() == (0, "")

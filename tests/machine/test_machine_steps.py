@@ -268,3 +268,8 @@ def test_the_leader_refuses_a_request_for_another_generation() -> None:
     _require_generation({"generation": 5}, present)
     with pytest.raises(Refused, match="generation 4"):
         _require_generation({"generation": 4}, present)
+
+
+def test_a_wiped_machine_that_lists_only_itself_is_told_to_use_the_full_list() -> None:
+    """The cell has grown, and its members have rejected the disk. The firewall is not at fault."""
+    assert waits(step("c", disk=replace(DISK, has_data=False, is_refused=True)), "with the full list")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import logging
 import os
@@ -14,7 +15,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from synod.base import MACHINE_VARIABLE, ConfigError, SynodError, UserError
-from synod.certs import Keyring, is_superseded
+from synod.certs import Keyring, is_superseded, write_file
 from synod.processes import ChildProcess, stop_all
 
 from ._directory import DATA_DIR, SYNOD, Directory, child_environment, local_http, port_obstacle
@@ -93,6 +94,7 @@ class Machine:
         self._surveyor = Surveyor(keyring)
         self._lookout = Lookout()
         self._warned_at: dict[str, float] = {}
+        self._login: tuple[Path, str] | None = None
         self._me: Entry | None = None
         self._unresolved: list[Entry] = []
         self._replica: ChildProcess | None = None
@@ -132,6 +134,13 @@ class Machine:
         if self._failure is not None:
             raise self._failure
         return is_settled
+
+    def keep_login(self, contents: str) -> Path:
+        """Write the instances' login to the data directory, now and whenever it is deleted. Returns its path."""
+        path = self.data_dir / "client.toml"
+        write_file(path, contents)
+        self._login = path, contents
+        return path
 
     def hurry(self) -> None:
         """Let `stop` end the replica even if the cell needs it. A signal handler may call this."""
@@ -199,8 +208,10 @@ class Machine:
     def _pause(self, step: Step) -> None:
         """Wait for the next round. After a final step, that is when the replica has exited, or a rival may exist."""
         self._stopping.wait(min(max(ROUND_S, (time.monotonic() - self._waits_since) / 20), ROUND_S_MAX))
+        self._renew_login()
         began = asked_at = time.monotonic()
         while step.is_final and not self._stopping.wait(ROUND_S_MAX if self._replica is None else 2 * ROUND_S):
+            self._renew_login()
             if self._unresolved or (self._replica is not None and not self._replica.is_running):
                 return
             disk, now = self._directory.disk, time.monotonic()
@@ -208,6 +219,16 @@ class Machine:
                 is_due, asked_at = now >= began + WATCH_S or self._lookout.sees_rival, now
                 if is_due or self._surveyor.has_callers(disk.entry, local_http(disk.entry)):
                     return
+
+    def _renew_login(self) -> None:
+        """Write the login again if it is gone: no instance could start, although the replica has been replaced."""
+        if self._login is None or self._lock is None:
+            return
+        path, contents = self._login
+        with contextlib.suppress(OSError, SynodError):  # this is retried, and an instance reports the missing file
+            if not path.exists():
+                self._directory.renew_lock(self._lock)
+                write_file(path, contents)
 
     def _round_failed(self, failure: Exception) -> None:
         if isinstance(failure, ConfigError) and not self._settled.is_set():

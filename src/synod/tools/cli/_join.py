@@ -124,16 +124,14 @@ class Joined:
 
     def log_in_instances(self) -> str:
         """Give this process and its children a login that is not an operator's. Returns the cell's addresses."""
-        from synod.certs import write_file
         from synod.client import split_chroot
         from synod.machine import without_port
 
         hosts = self.machine.hosts + (split_chroot(self._join)[1] or split_chroot(os.environ.get("SYNOD_CELL", ""))[1])
         if not os.environ.get("SYNOD_CONFIG"):  # otherwise the user has chosen a login, perhaps with fewer rights
-            login, path = self._keyring.issue_instances(), self.machine.data_dir / "client.toml"
+            login = self._keyring.issue_instances()
             document = {"cell": hosts, "ca": self._keyring.authorities, "cert": login.cert, "key": login.key}
-            write_file(path, format_toml(document))
-            os.environ["SYNOD_CONFIG"] = str(path)
+            os.environ["SYNOD_CONFIG"] = str(self.machine.keep_login(format_toml(document)))
         if self.machine.own_client is not None:
             os.environ["SYNOD_PREFER"] = self.machine.own_client
         if "SYNOD_HOST" in os.environ:
