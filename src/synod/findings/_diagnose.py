@@ -7,6 +7,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from . import _applications, _disks, _network, _replicas, _upkeep
+from ._calls import call_findings
 from ._coverage import coverage
 from ._finding import LEVELS, Finding
 from ._jobs import job_findings
@@ -73,6 +74,7 @@ def diagnose(seen: Observations) -> Diagnosis:
         *service_findings(seen.services, seen.now_ms),
         *job_findings(seen.jobs, seen.now_ms),
         *_applications.state(seen),
+        *call_findings(seen.calls),
         *seen.reported,
     ]
     for name, beginnings in TREE_CHECKS.items():

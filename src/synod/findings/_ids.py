@@ -12,7 +12,8 @@ job-interrupted job-more job-no-process job-overdue job-pause-ignored job-paused
 lock-wait login-expiring login-rejected login-required majority-lost mixed-versions no-leader no-response not-a-member
 not-a-replica peer-port-blocked peer-rejected plaintext read-only replica-behind replica-down replica-hung
 replica-not-promoted replica-not-ready restore-left-over service-down service-draining service-mixed-versions
-service-port-blocked service-stalled state-limit tls-failed two-cells two-voters unknown-host wrong-cell
+service-port-blocked service-stalled state-calls-failing state-calls-overdue state-limit tls-failed
+two-cells two-voters unknown-host wrong-cell
 """
 
 IDS: Final = frozenset(_LISTED.split())

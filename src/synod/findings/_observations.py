@@ -62,6 +62,7 @@ class Observations:
         services: as the dashboard lists them.
         jobs: as the dashboard lists them.
         state: the usage and limits of each service's state, as the dashboard lists them.
+        calls: each service's stored calls, as the dashboard lists them.
         reported: what a replica has diagnosed. The command does not read the tree, and takes the findings about it from here.
         why_no_tree: why the observer has not seen the tree; empty if it has.
         chroot: to which the checks of the tree are limited; empty for the whole tree.
@@ -84,6 +85,7 @@ class Observations:
     services: Sequence[Document] = ()
     jobs: Sequence[Document] = ()
     state: Sequence[Document] = ()
+    calls: Sequence[Document] = ()
     reported: Sequence[Finding] = ()
     why_no_tree: str = ""
     chroot: str = ""

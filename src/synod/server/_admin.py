@@ -22,11 +22,11 @@ from uvicorn import Config as UvicornConfig
 from uvicorn import Server
 
 from synod import __version__
-from synod.server.page import AuthorizedView, DashboardState, LogEvents, page_routes
+from synod.server.page import AuthorizedView, DashboardState, LogEvents, calls_list, page_routes
 
 from ._callers import ask_callers
 from ._counters import read_counters
-from ._https import AuthMiddleware, Https, view_of
+from ._https import AuthMiddleware, Https, metrics_view_of, view_of
 from ._metrics import FAMILIES, Histogram
 from ._operator import is_from_here, names_this_replica, operator_routes
 from ._peer_survey import PeerSurvey
@@ -42,8 +42,9 @@ _FAMILIES = {"gauge": GaugeMetricFamily, "counter": CounterMetricFamily}
 class _Collector(Collector):
     """Collects all metrics at the moment of the scrape. `FAMILIES` has their names and types."""
 
-    def __init__(self, host: Host) -> None:
+    def __init__(self, host: Host, calls: list[dict[str, Any]]) -> None:
         self._host = host
+        self._calls = calls
 
     def collect(self) -> Iterable[Metric]:
         """Yield each family with its samples."""
@@ -87,6 +88,9 @@ class _Collector(Collector):
             "synod_stalls": (["what"], {(what,): count for what, count in measures.stalls.items()}),
             "synod_refusals": (["what"], {(what,): count for what, count in measures.refusals.items()}),
         }
+        for count in ("pending", "overdue", "failing"):
+            by_service: dict[tuple[str, ...], float] = {(row["name"], row["chroot"]): row[count] for row in self._calls}
+            labelled[f"synod_calls_{count}"] = (["service", "chroot"], by_service)
         plain: dict[str, object] = {
             "synod_leader": status["role"] == "leader",
             "synod_voter": self._host.replica.id in self._host.replica.configuration.voters,
@@ -179,9 +183,7 @@ def admin_server(
         ends: closed when the replica has stopped.
         edit: see `PageActions`.
     """
-    registry = CollectorRegistry()
-    registry.register(_Collector(host))
-    ProcessCollector(registry=registry)
+    process = ProcessCollector(registry=None)
 
     async def healthz(_: Request) -> Response:
         return PlainTextResponse("ok\n")
@@ -195,7 +197,11 @@ def admin_server(
     async def stoppable(request: Request) -> Response:
         return _stoppable(host, request)
 
-    async def metrics(_: Request) -> Response:
+    async def metrics(request: Request) -> Response:
+        calls = await calls_list(metrics_view_of(host, request.scope, time.time_ns() // 1_000_000), shared)
+        registry = CollectorRegistry()
+        registry.register(_Collector(host, calls.document["calls"]))
+        registry.register(process)
         return Response(generate_latest(registry), media_type=CONTENT_TYPE_LATEST)
 
     async def status(_: Request) -> Response:

@@ -20,8 +20,11 @@ from synod.wire import (
     Create,
     Delete,
     FrameSplitter,
+    Multi,
+    MultiResult,
     SetData,
     decode_reply,
+    decode_reply_body,
     encode_connect_request,
     frame,
     framed,
@@ -34,7 +37,7 @@ if TYPE_CHECKING:
 
     from ._host import Host
 
-Request = Create | Delete | SetData
+Request = Create | Delete | SetData | Multi
 
 ANSWER_S: Final = 10.0
 SESSION_MS: Final = 4_000
@@ -99,7 +102,7 @@ async def send_as_operator(host: Host, *requests: Request) -> None:
         return
     transport, client = _Memory(), ClientConnection(host)
     client.connection_made(transport)
-    path = requests[0].path
+    path = _path_of(requests[0])
     try:
         async with asyncio.timeout(ANSWER_S):
             host.grant_operator_rights(client)
@@ -108,12 +111,12 @@ async def send_as_operator(host: Host, *requests: Request) -> None:
                 raise NotApplied("this replica is not serving clients right now. Nothing was changed")
             error: SynodError | None = None
             for xid, request in enumerate(requests, 1):
-                path = request.path
+                path = _path_of(request)
                 client.data_received(frame(xid, request.op, request.encode()))
                 answer = await transport.frames.get()
                 if not answer:
                     raise OutcomeUnknown(f"the connection was lost. Check whether {path} was changed")
-                if code := decode_reply(answer)[0].err:
+                if code := _error_code(request, answer):
                     error = error_for_code(
                         code,
                         f"another client modified {path} first, so your change was not applied. Reload it and try "
@@ -128,6 +131,18 @@ async def send_as_operator(host: Host, *requests: Request) -> None:
         client.connection_lost(None)
     if error is not None:
         raise error
+
+
+def _path_of(request: Request) -> str:
+    return (request.changes[0] if isinstance(request, Multi) else request).path
+
+
+def _error_code(request: Request, answer: bytes) -> int:
+    """Return 0 for success. A failed transaction has its error in the results, instead of in the header."""
+    header, reader = decode_reply(answer)
+    body = None if header.err else decode_reply_body(request.op, reader)
+    results = body if isinstance(body, tuple) else ()
+    return header.err or next((result.err for result in results if isinstance(result, MultiResult) and result.err), 0)
 
 
 async def connect_in_process(host: Host, make_protocol: Callable[[], asyncio.Protocol]) -> None:

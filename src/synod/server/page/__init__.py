@@ -14,7 +14,7 @@ from ._events import LogEvents
 from ._history import Counters, Durations
 from ._jobs import job_document, job_named
 from ._locks import holder_named
-from ._routes import PAGE_PATHS, DashboardState, page_routes
+from ._routes import PAGE_PATHS, DashboardState, calls_list, page_routes
 
 __all__ = [
     "CALLERS",
@@ -25,6 +25,7 @@ __all__ = [
     "DashboardState",
     "Durations",
     "LogEvents",
+    "calls_list",
     "drain_requests",
     "entries_of",
     "guard_of",

@@ -32,7 +32,7 @@ LISTS: Final[dict[str, Callable[[AuthorizedView, TimeSlice], Awaitable[list[Docu
 _LIST_OF: Final = {SERVICES: "services", SHARDS: "services", JOBS: "jobs", SETTINGS: "settings"}
 _DIRECTORIES: Final = tuple(_LIST_OF)
 
-_NO_CHROOTS: Final = re.compile(rb"/zookeeper|.*/(?:shards/[^/]+/owners|state/[^/]+/(?:keys|answers))", re.DOTALL)
+_NO_CHROOTS: Final = re.compile(rb"/zookeeper|.*/(?:shards/[^/]+/owners|state/[^/]+/(?:keys|answers|calls))", re.DOTALL)
 """synod's own large directories."""
 
 

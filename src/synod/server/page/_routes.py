@@ -21,6 +21,7 @@ from synod.findings import Observations, diagnose
 from ._authorized_view import AuthorizedView, Document, text
 from ._browse import TreeBrowser
 from ._callers import Ask, Callers
+from ._calls import stored_calls
 from ._chroots import LISTS, Chroots, find_chroots, nested
 from ._events import LogEvents
 from ._history import History
@@ -43,7 +44,7 @@ FILES: Final = {
 }
 
 MAKERS: Final = {**LISTS, "state": state_usage}
-DATA: Final = ("now", "locks", "tree", *MAKERS)
+DATA: Final = ("now", "locks", "tree", "calls", *MAKERS)
 
 PAGE_PATHS: Final = frozenset({*FILES, *(f"/page/{name}" for name in DATA)})
 """The paths that any login may ask for."""
@@ -160,6 +161,8 @@ async def _answer(name: str, request: Request, view: AuthorizedView, shared: Das
         return await _tree(view, shared, find, path, after)
     if name == "state":
         return await _state(view, shared, request.query_params)
+    if name == "calls":
+        return await calls_list(view, shared)
     if name in MAKERS:
         encoded = await _list(name, view, shared)
         if name == "services":
@@ -217,6 +220,17 @@ async def _list(name: str, view: AuthorizedView, shared: DashboardState) -> Enco
         return _write(document | {"is_partial": bool(noting.denied)})
 
     return await shared.results.get((name, *view.key), make)
+
+
+async def calls_list(view: AuthorizedView, shared: DashboardState) -> EncodedDocument:
+    """Return the stored calls of all services, for the Calls tab, the findings and the metrics."""
+    chroots = (await _chroots(view, shared)).by_list["services"]
+
+    async def make(time_slice: TimeSlice) -> EncodedDocument:
+        noting = view.noting_denials()
+        return _write({"calls": await stored_calls(noting, time_slice, chroots), "is_partial": bool(noting.denied)})
+
+    return await shared.results.get(("calls", *view.key), make)
 
 
 async def _chroots(view: AuthorizedView, shared: DashboardState) -> Chroots:
@@ -296,6 +310,9 @@ async def _now(view: AuthorizedView, scan: LockScan, shared: DashboardState) -> 
     tls = status["tls"]
     lists = {name: (await _list(name, view, shared)).document for name in ("services", "jobs", "state")}
     denied = ["locks"] * visible.is_partial + [name for name, one in lists.items() if one["is_partial"]]
+    calls = (await calls_list(view, shared)).document
+    if calls["is_partial"] and "state" not in denied:
+        denied.append("state")
     has_all_chroots = (await _chroots(view, shared)).is_complete
     services, jobs = (_all_rows(name, lists[name]) for name in ("services", "jobs"))
     found = diagnose(
@@ -308,6 +325,7 @@ async def _now(view: AuthorizedView, scan: LockScan, shared: DashboardState) -> 
             services=services,
             jobs=jobs,
             state=lists["state"]["state"],
+            calls=calls["calls"],
             chroot=text(view.chroot),
             is_chroot_missing=view.is_chroot_missing,
             has_all_chroots=has_all_chroots,

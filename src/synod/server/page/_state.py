@@ -7,6 +7,7 @@ applies writes, and its table of quotas also tells where state is, in any chroot
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from typing import Final
 
 from synod.base import STATE_BUCKETS, STATE_PATH, state_znode_name
@@ -22,15 +23,20 @@ _DIRECTORIES: Final = 1 + len(_BUCKETS)
 """The znodes that a quota counts although they hold no data."""
 
 
-async def state_usage(view: AuthorizedView, time_slice: TimeSlice) -> list[Document]:
-    """Return each service or system that has state, with its usage and its limits."""
-    roots = {view.chroot + STATE + b"/" + name for name in view.inside().names(STATE)}  # some may have no quota
+async def state_roots(view: AuthorizedView, time_slice: TimeSlice, chroots: Iterable[bytes] = ()) -> list[bytes]:
+    """Return the znodes that may hold state: those with a quota, and those of the view's chroot and of `chroots`."""
+    roots = {chroot + STATE + b"/" + name for chroot in (view.chroot, *chroots) for name in view.names(chroot + STATE)}
     for limited in list(view.tree.quotas.table):
         if (match := _KEYS.fullmatch(limited)) is not None and view.is_in_chroot(limited):
             roots.add(match[1])
         await time_slice.checkpoint()
+    return sorted(roots)
+
+
+async def state_usage(view: AuthorizedView, time_slice: TimeSlice) -> list[Document]:
+    """Return each service or system that has state, with its usage and its limits."""
     found = []
-    for root in sorted(roots):
+    for root in await state_roots(view, time_slice):
         keys = root + b"/keys"
         if _is_in_cell(view, root) and view.may_find(keys):
             parent, _, name = root.rpartition(b"/")
@@ -39,8 +45,8 @@ async def state_usage(view: AuthorizedView, time_slice: TimeSlice) -> list[Docum
                     "path": text(root),
                     "name": text(name),
                     "chroot": text(parent.removesuffix(STATE)),
-                    "keys": _usage(view, keys),
-                    "responses": _usage(view, root + b"/answers"),
+                    "keys": usage_of(view, keys),
+                    "responses": usage_of(view, root + b"/answers"),
                 }
             )
         elif not view.may_find(keys) and keys in view.tree.nodes:
@@ -55,7 +61,7 @@ def _is_in_cell(view: AuthorizedView, root: bytes) -> bool:
     return root + b"/keys" + _BUCKETS[-1] in view.tree.nodes and location.get("store", "cell") == "cell"
 
 
-def _usage(view: AuthorizedView, directory: bytes) -> Document:
+def usage_of(view: AuthorizedView, directory: bytes) -> Document:
     """Return the entries and bytes of a directory, and their limits. What the viewer cannot know is None."""
     usage: Document = dict.fromkeys(("count", "count_max", "bytes", "bytes_max"))
     if not view.may_list(directory):

@@ -2,6 +2,7 @@
    A tab has a `name`, may have `ask` for its query string, and has `draw`, which makes its layout once and returns
    the function that fills it with each response of /page/ID. */
 import { CHROOT, Refused, actions, fetched, readable } from "./api.js";
+import { callsTab } from "./calls.js";
 import { code, h, keep } from "./dom.js";
 import { now, since, span, tick } from "./format.js";
 import { jobsTab } from "./jobs.js";
@@ -22,6 +23,7 @@ const pages = {
   settings: settingsTab,
   tree: treeTab,
   state: stateTab,
+  calls: callsTab,
 };
 const POLL = 2000; // ms between two requests for the open tab; the graphs get a sample as often
 const MENU = 5000; // ms between two requests for the menu: each request costs the replica about a millisecond
@@ -81,7 +83,7 @@ const caveats = (id, d) => {
     CHROOT && id !== "tree" && ["chroot", t("Only the chroot {0} is shown.", code(CHROOT))],
     (d.is_partial || d.denied?.length > 0) && ["denied", t("You may not read everything, so this page is incomplete.")],
     perChroot && !view.cell.has_all_chroots && ["search", t("The largest directories were not searched for chroots")],
-    (perChroot || id === "locks") &&
+    (perChroot || id === "locks" || id === "calls") &&
       !view.cell.may_act && ["viewer", t("The buttons are disabled, because you are not logged in as an operator.")],
   ].filter(Boolean);
   const list = document.getElementById("caveats") ?? h("div", { id: "caveats" });

@@ -1,0 +1,71 @@
+"""Findings about stored calls. synod never drops a call, so one that cannot succeed needs an operator."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Iterator, Sequence
+from typing import Final
+
+from ._applications import FULL_PERCENT, WARNING_PERCENT
+from ._coverage import located
+from ._finding import Document, Finding, Sentence
+
+SENDS_PERCENT: Final = 80
+"""The part of the quota that requests may fill. The rest is reserved for calls that send further calls."""
+
+_TAB: Final = {"tab": "calls"}
+
+
+def call_findings(rows: Sequence[Document]) -> list[Finding]:
+    """Return the services whose calls fail, are overdue or near their limit, given the rows of the Calls tab."""
+    return [located(finding, row) for row in rows for finding in (*_stuck(row), *_near_limit(row))]
+
+
+def _stuck(row: Document) -> Iterator[Finding]:
+    name, pending = row["name"], f"{row['pending']:,}"
+    command = shlex.join(("synod", "state", name, "--calls")) + " --database URL" * (row["store"] != "cell")
+    if row["failing"]:
+        errors: list[Sentence] = [
+            ["The call to {0} failed with: {1}", call["to"], call["error"]] for call in row["calls"] if call["failures"]
+        ]
+        yield Finding(
+            "warning",
+            "state-calls-failing",
+            name,
+            ["Stored calls of {0} are failing", name],
+            [["Failing: {0} of {1} pending calls.", f"{row['failing']:,}", pending], *errors[:1]],
+            [["List them with `{0}`. They are retried until you fix the cause or drop them.", command]],
+            _TAB,
+        )
+    if row["overdue"]:
+        yield Finding(
+            "warning",
+            "state-calls-overdue",
+            name,
+            ["Stored calls of {0} are overdue", name],
+            [["More than a minute late: {0} of {1} pending calls.", f"{row['overdue']:,}", pending]],
+            [
+                ["Check that the service is running on synod 0.4.0 or later, and that it can reach its state."],
+                ["Then look for a slow function or a busy key with `{0}`.", command],
+            ],
+            _TAB,
+        )
+
+
+def _near_limit(row: Document) -> Iterator[Finding]:
+    for unit, flag in (("count", "--limit-calls"), ("bytes", "--limit-call-bytes")):
+        if not row["usage"] or not (limit := row["usage"][f"{unit}_max"]):
+            continue
+        used = row["usage"][unit]
+        if (percent := 100 * 100 * used // (SENDS_PERCENT * limit)) < WARNING_PERCENT:
+            continue
+        command = shlex.join(("synod", "state", row["name"], flag, str(2 * max(used, limit))))
+        yield Finding(
+            "critical" if percent >= FULL_PERCENT else "warning",
+            "state-limit",
+            f"{row['name']}:calls:{unit}",
+            ["The stored calls of {0} are at {1}% of their limit", row["name"], 100 * used // limit],
+            [["From {0}%, requests that send a call fail.", SENDS_PERCENT]],
+            [["Send fewer calls, or raise the limit with `{0}`.", command]],
+            _TAB,
+        )

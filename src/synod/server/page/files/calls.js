@@ -1,0 +1,112 @@
+/* The Calls tab. */
+import { operate } from "./api.js";
+import { ask } from "./dialog.js";
+import { code, h, keep, quoted } from "./dom.js";
+import { counted, moment, now, since } from "./format.js";
+import { t } from "./language.js";
+import { button, chrootLabel, columns, heading, nothing } from "./parts.js";
+
+const OLD_MS = 15000; // counts that are older show their age
+
+const command = (service, option) =>
+  code(
+    `synod state ${quoted(service.name)} ${option}` +
+      (service.store === "cell" ? "" : " --database URL") +
+      (service.chroot && " --cell " + quoted("HOSTS" + service.chroot)),
+  );
+
+const actions = ({ path, id, to }) => {
+  const run = (action) => (why) => operate("call", { path, id, action, why });
+  const retry = () =>
+    ask(
+      t("Retry the call to {0} now?", code(to)),
+      [t("The call becomes due now, even if it is a timer. A running instance finds it within 10 s.")],
+      t("Retry"),
+      run("retry"),
+    );
+  const drop = () =>
+    ask(
+      t("Drop the call to {0}?", code(to)),
+      [t("Its changes are never applied, but the write that sent it stays saved. You cannot undo this.")],
+      t("Drop"),
+      run("drop"),
+    );
+  return h(".doing", {}, button("Retry…", retry, "retry"), button("Drop…", drop, "drop"));
+};
+
+const callRow = (call) =>
+  h(
+    ".row.call",
+    {},
+    h("div", {}, code(call.to), h("p.quiet", {}, code(call.id))),
+    h(
+      "div",
+      {},
+      call.failures > 0 && h("span.badge.act", {}, t("failures: {0}", counted(call.failures))),
+      call.is_overdue && h("span.badge.look", {}, t("overdue")),
+      !call.failures && !call.is_overdue && h("span.badge.note", {}, t("pending")),
+    ),
+    h("span.small", {}, call.is_overdue ? t("{0} ago", since(call.due_ms, true)) : moment(call.due_ms)),
+    call.store === "cell" && actions(call),
+    call.error && h("p.error.act", {}, code(call.error)),
+  );
+
+const title = (service) =>
+  h(
+    "h2",
+    {},
+    h("span", {}, service.name, " ", chrootLabel(service)),
+    h(
+      "span.small.quiet",
+      {},
+      t("{0} pending, {1} overdue, {2} failing", ...[service.pending, service.overdue, service.failing].map(counted)),
+      service.counted_ms && [" · ", t("counted {0} ago", since(service.counted_ms, true))],
+    ),
+  );
+
+const hints = (service) =>
+  h(
+    "div.small.quiet.under",
+    {},
+    service.hasMore && h("p", {}, t("To list more calls, run {0}", command(service, "--calls"))),
+    service.store !== "cell" && [
+      h("p", {}, t("These calls are in PostgreSQL. To retry a call, run {0}", command(service, "--retry ID"))),
+      h("p", {}, t("To drop a call, run {0}", command(service, "--drop ID"))),
+    ],
+  );
+
+const section = () =>
+  h("section.calls", {}, h("div"), h(".sheet", {}, columns("call", "call", "status", "due", ""), h("div")), h("div"));
+
+const fill = ({ children: [top, sheet, bottom] }, service) => {
+  const { name, chroot, store, path, pending, overdue, failing, calls } = service;
+  const counted_ms = now() - service.counted_ms > OLD_MS && service.counted_ms;
+  keep(top, [{ name, chroot, pending, overdue, failing, counted_ms }], () => 0, title);
+  keep(
+    sheet.lastChild,
+    calls.map((call) => ({ ...call, path, store })),
+    (call) => call.id,
+    callRow,
+  );
+  keep(bottom, [{ name, chroot, store, hasMore: pending > calls.length }], () => 0, hints);
+};
+
+export const callsTab = {
+  name: "Calls",
+  draw(main) {
+    const [list, note] = [h(".stack"), h("p.sheet.none", { hidden: true })];
+    main.append(heading(t("Calls"), t("Timers and messages that are stored and have not succeeded yet.")), list, note);
+    return (d) => {
+      const services = d.calls.filter((service) => service.pending);
+      note.hidden = services.length > 0;
+      note.textContent = nothing(d, t("No calls are pending."));
+      keep(
+        list,
+        services.map((service) => service.path),
+        String,
+        section,
+      );
+      services.forEach((service, i) => fill(list.children[i], service));
+    };
+  },
+};
