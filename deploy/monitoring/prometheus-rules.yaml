@@ -167,6 +167,23 @@ groups:
           summary: The {{ $labels.what }} of replica {{ $labels.instance }} has stalled.
           description: Longer stalls cause elections. Look for swapping, CPU limits and other users of the disk.
 
+  - name: synod-calls
+    rules:
+      - alert: SynodCallsFailing
+        expr: max by (job, cell, chroot, service) (synod_calls_failing) > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: Service {{ $labels.service }} has {{ $value }} failing stored calls.
+          description: Run `synod doctor`, or open the Calls tab of the dashboard.
+      - alert: SynodCallsOverdue
+        expr: max by (job, cell, chroot, service) (synod_calls_overdue) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: Service {{ $labels.service }} has {{ $value }} overdue stored calls.
+          description: Run `synod doctor`, or open the Calls tab of the dashboard.
+
   - name: synod-security
     rules:
       - alert: SynodCertificateExpiring

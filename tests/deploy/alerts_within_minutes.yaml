@@ -278,6 +278,20 @@ tests:
         exp_samples:
           - {labels: '{alertname="SynodDiskSpaceLow", cell="prod", instance="a"}', value: 1}
 
+  - name: stored calls fail and are overdue
+    interval: 1m
+    input_series:
+      - {series: 'up{job="synod", cell="prod", instance="a"}', values: 1x40}
+      - {series: 'synod_ready{job="synod", cell="prod", instance="a"}', values: 1x40}
+      - {series: 'synod_calls_failing{job="synod", cell="prod", instance="a", service="shop"}', values: 2x40}
+      - {series: 'synod_calls_overdue{job="synod", cell="prod", instance="a", service="shop"}', values: 2x40}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="SynodCallsFailing", cell="prod"}', value: 1}
+          - {labels: '{alertname="SynodCallsOverdue", cell="prod"}', value: 1}
+
   - name: two cells have the same labels
     interval: 1m
     input_series:
