@@ -128,6 +128,21 @@ async def test_a_real_failure_appears_while_the_service_runs_and_ends_with_its_c
             await running.until("calls", lambda page: counts(page) == [(0, 0, 0)])
 
 
+@pytest.mark.slow
+@pytest.mark.requires("postgres")
+async def test_the_report_follows_commands_while_no_instance_runs(tmp_path, url):
+    async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
+        await leave_calls(running.hosts, calls := sample()[:2])
+        for options, expected in (
+            (("--move-to", "postgresql"), [(2, 1, 1)]),
+            (("--drop", calls[0].id), [(1, 1, 0)]),
+            (("--delete", "--yes"), []),
+        ):
+            done = await asyncio.to_thread(typed, "state", "shop", *options, "--database", url, "--cell", running.hosts)
+            assert counts((await counted(running))[0]) == expected, done.stderr
+        assert await cell.exists("/state/shop") is None
+
+
 @pytest.mark.parametrize("depth", range(2, 7))
 async def test_an_acl_at_any_level_hides_a_call(tmp_path, depth):
     async with replica(tmp_path) as running, synod.connect(running.hosts) as cell:
@@ -215,7 +230,6 @@ def test_an_operator_follows_the_finding_and_retries_and_drops_in_a_browser(dash
     assert ERROR in in_cell.inner_text()
     assert "synod state shop --retry ID --database URL --cell HOSTS/team" in in_database.inner_text()
     assert in_database.get_by_role("button").count() == page.locator("main img, .call b").count() == 0
-    page.screenshot(path="/tmp/callview1.png",full_page=True)
 
     timer = in_cell.locator(".row", has_text="charge/<b>4")
     due = timer.locator("span.small").inner_text()
@@ -227,5 +241,4 @@ def test_an_operator_follows_the_finding_and_retries_and_drops_in_a_browser(dash
     in_cell.get_by_role("button", name="丢弃…").first.click()
     page.get_by_role("dialog").get_by_role("button", name="丢弃").click()
     in_cell.get_by_text(re.compile(r"3 个待执行.*0 个失败")).wait_for()
-    page.set_viewport_size({"width":375,"height":800}); page.screenshot(path="/tmp/callview2.png",full_page=True)
     page.close()

@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 from synod.base import STATE_PATH, NoNode, QuotaExceeded, StoredCall, UserError, counted
 from synod.client import Cell
 
+from ._call_report import CallReport
 from ._calls import CallTable
 from ._cell_rows import CellRows
 from ._location import CELL, POSTGRESQL, Location, Locator
@@ -146,6 +147,12 @@ class StateAdmin:
         async with self.locator.shared():
             self.locator.check_finished(location := await self.locate())
             yield (await self.rows(location)).calls
+            await self._report_calls()
+
+    async def _report_calls(self) -> None:
+        """Update what the dashboard knows about calls in PostgreSQL, because no instance may be running."""
+        if self._in_database is not None:
+            await CallReport(self._cell, self.locator.layout, self._in_database).refresh()
 
     async def import_rows(
         self, given: Sequence[Row], calls: Sequence[StoredCall] = (), *, overwrite: bool, adds_calls: bool | None = None
@@ -199,6 +206,7 @@ class StateAdmin:
             if calls:  # last, so that an interrupted import does not make the state count as used
                 await self.locator.mark_calls(has_calls=True)
             await self.locator.record(location._replace(unfinished=""))
+            await self._report_calls()
         return Imported(len(wanted) - len(replaced), len(replaced), unchanged, expired, call_counts)
 
     async def _choose_calls(
@@ -283,6 +291,7 @@ class StateAdmin:
             elif await database.find_id() == location.state_id:
                 await database.drop()
             await self.locator.record(Location(CELL) if store == CELL else location._replace(unfinished=""))
+            await self._report_calls()
             return (await target.usage(KEYS)).entries
 
     async def _before_move_to_cell(self, location: Location, database: PostgresRows) -> Location:
