@@ -38,13 +38,13 @@ _GROUPS: Final = f"""
         SELECT call, {_IS_FAILING} AS is_failing, ntile(100) OVER (ORDER BY call) AS part
         FROM synod_state_calls WHERE name = $1
     ) AS calls GROUP BY part ORDER BY part
-"""
+"""  # noqa: S608 -- only constants
 
 _FIRST: Final = f"""
     (SELECT call, value FROM synod_state_calls WHERE name = $1 AND {_IS_FAILING} ORDER BY substr(call, 15) LIMIT $2)
     UNION ALL
     (SELECT call, value FROM synod_state_calls WHERE name = $1 AND NOT {_IS_FAILING} ORDER BY call LIMIT $2)
-"""
+"""  # noqa: S608 -- only constants
 
 
 class CallReport:
