@@ -243,6 +243,16 @@ async def test_failing_unknown_and_damaged_calls_stay_and_harm_no_others():
         assert damaged == "None"
 
 
+async def test_a_failing_backlog_does_not_flood_the_log(caplog):
+    world = World()
+    world.hooks["b"] = lambda: 1 / 0
+    async with world.running() as client:
+        await client.post("/k/a?to=b&times=5")
+        with pytest.raises(CallFailed):
+            await world.app.run_calls(LATER_S)
+    assert (caplog.text.count("raised an exception"), caplog.text.count("will be retried")) == (1, 1)
+
+
 async def test_a_stuck_backlog_delays_no_other_key_or_function(monkeypatch):
     monkeypatch.setattr(_call_queue, "VALUE_BYTES_MAX", 500)
     world, gate, started = World(), asyncio.Event(), []
