@@ -65,6 +65,9 @@ class CallOrder(NamedTuple):
         return b"call-order", b"%d%s" % (self.number, b"!" * self.is_cleanup)
 
 
+_NO_ORDER: Final = CallOrder(0, is_cleanup=False)
+
+
 class CallId(NamedTuple):
     """Identifies one call.
 
@@ -119,7 +122,7 @@ class CallIds:
 
     def __init__(self, idempotency_key: str, scope: Scope, run: Run | None, own: CallId | None = None) -> None:
         self.own = own
-        self.own_order = CallOrder.of(dict(scope["headers"]) if own else {})
+        self.own_order = CallOrder.of(dict(scope["headers"])) if own else _NO_ORDER
         self.run = run
         self.has_changed = False
         self.is_over = False
@@ -196,7 +199,7 @@ class CallIds:
             nonlocal is_replaced
             if message["type"] == "http.response.start" and message.get("status", 0) < 400:
                 self._has_responded = True
-                if is_replaced := not self.may_succeed():
+                if is_replaced := bool(self._expected) and not self.may_succeed():
                     await Problem(502, UNDONE, applied=True).respond(send)
             if not is_replaced:
                 await send(message)

@@ -27,7 +27,7 @@ class WebSocketStart:
     def __init__(self, lifecycle: InstanceLifecycle, *, has_state: bool) -> None:
         self._lifecycle = lifecycle
         self._has_state = has_state
-        self._loop: asyncio.AbstractEventLoop | None = None
+        self.loop: asyncio.AbstractEventLoop | None = None
 
     @contextlib.asynccontextmanager
     async def joined(self) -> AsyncIterator[None]:
@@ -36,16 +36,16 @@ class WebSocketStart:
         starts = self._has_state and (instance is None or instance.is_stranded)
         if starts:
             with contextlib.suppress(Problem, UserError):  # a WebSocket that reads no state works nevertheless
-                self._loop = (await self._lifecycle.joined()).loop
+                self.loop = (await self._lifecycle.joined()).loop
         try:
             yield
         finally:
             if starts:
-                self._loop = None
+                self.loop = None
 
     def serve(self, app: App, scope: Scope, receive: Receive, send: Send) -> Awaitable[None]:
         """Serve an HTTP request where it can use the store."""
-        loop = self._loop
+        loop = self.loop
         if loop is None or loop is (own := asyncio.get_running_loop()):
             return app(scope, receive, send)
         return _call_on(loop, app, scope, partial(_call_on, own, receive), partial(_call_on, own, send))
