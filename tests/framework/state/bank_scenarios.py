@@ -143,6 +143,7 @@ def old_instance(bank: Bank) -> None:
 
 def small_quota(bank: Bank) -> None:
     """Requests store timers until they are refused. Each timer then needs space, because it sends two calls."""
+    bank.drain_s = 2 * DISTANT_S
 
     async def fill(bank: Bank) -> None:
         client = PeerClient()

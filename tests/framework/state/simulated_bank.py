@@ -59,6 +59,7 @@ class Bank:
         self.seen: Counter[str] = Counter()
         self.transfers: list[Transfer] = []
         self.session_ms = SESSION_MS
+        self.drain_s = DRAIN_S
         self.skew_s = 0.0
         """The largest difference between the wall clocks of two instances."""
         self.old: set[int] = set()
@@ -204,7 +205,7 @@ class Bank:
             self.world.violated(f"{transfer} got {status} {body!r}")
         if status == 200:
             transfer.outcome = "applied"
-        elif is_unapplied:
+        elif is_unapplied or status == 404:  # the application of an old instance has no transfers
             transfer.outcome = before
         self.seen[transfer.outcome] += 1
         return status
@@ -248,7 +249,7 @@ class Bank:
 
     async def _auditor(self) -> None:
         await until(lambda: self.world.now > FAULTS_S and all(client.finished for client in self._clients))
-        deadline = self.world.now + DRAIN_S
+        deadline = self.world.now + self.drain_s
         async with synod.connect(self.world.hosts) as cell:
             store = _cell_store.CellStore(cell, "bank")
             while True:
