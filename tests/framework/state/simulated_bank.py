@@ -253,10 +253,10 @@ class Bank:
         async with synod.connect(self.world.hosts) as cell:
             store = _cell_store.CellStore(cell, "bank")
             while True:
-                ledgers = await _ledgers(store)
-                usage = await store.quotas.usage(store.layout.calls)  # unlike a listing, this is a snapshot
-                if (usage and usage.entries) or ledgers != await _ledgers(store):
-                    problem = f"the backlog does not drain: {usage}"
+                ledgers, buckets = await _contents(store)
+                pending = sum(bucket.children_count for bucket in buckets if bucket is not None)
+                if pending or (ledgers, buckets) != await _contents(store):  # two equal readings are a snapshot
+                    problem = f"the backlog does not drain: {pending} calls are pending"
                 elif (violation := violation_in(self.transfers, ledgers)) is not None:
                     self.world.violated(violation)
                 elif [*self._views.values(), self._longest_view] != [ledgers[WATCHED]] * (INSTANCES + 1):
@@ -268,9 +268,11 @@ class Bank:
                 await asyncio.sleep(1.0)
 
 
-async def _ledgers(store: _cell_store.CellStore) -> dict[str, list]:
+async def _contents(store: _cell_store.CellStore) -> tuple[dict[str, list], list]:
+    """Return the ledger of each account, and the `Stat` of each bucket of calls."""
     states = await asyncio.gather(*(store.read(KEY.format(account=account)) for account in ACCOUNTS))
-    return {account: json.loads(state).get("ledger", []) for account, state in zip(ACCOUNTS, states, strict=True)}
+    ledgers = {account: json.loads(state).get("ledger", []) for account, state in zip(ACCOUNTS, states, strict=True)}
+    return ledgers, [await store.cell.exists(f"{store.layout.calls}/{bucket}") for bucket in STATE_BUCKETS[:SHARDS]]
 
 
 def _use_one_bucket_per_shard(patch: pytest.MonkeyPatch) -> None:
