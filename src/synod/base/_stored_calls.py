@@ -18,6 +18,9 @@ _NAME: Final = re.compile(r"[0-9]{13}-[0-9a-f]{32}")
 _BACKOFF_S_MAX: Final = 600
 _ERROR_CHARACTERS_MAX: Final = 300
 
+_ENCODER: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+_DECODER: Final = json.JSONDecoder(parse_constant=int)  # `int` rejects NaN and Infinity
+
 
 class CallFields(NamedTuple):
     """The value of a stored call.
@@ -44,7 +47,7 @@ class CallFields(NamedTuple):
         members: dict[str, Any] = {"to": self.to, "arguments": self.arguments}
         if self.failures:
             members.update(failures=self.failures, error=self.error)
-        text = json.dumps(members, ensure_ascii=False, allow_nan=False, separators=(",", ":"))
+        text = _ENCODER.encode(members)
         return text.encode("utf-8", "backslashreplace")  # which is JSON's own escape for a lone surrogate
 
 
@@ -82,7 +85,7 @@ class StoredCall(NamedTuple):
     def fields(self) -> CallFields | None:
         """Decode the value. Return None if something else has written it."""
         try:
-            members = json.loads(self.value, parse_constant=int)  # `int` rejects NaN and Infinity
+            members = _DECODER.decode(self.value.decode())
             found = members["to"], members["arguments"], members.get("failures", 0), members.get("error", "")
         except (ValueError, TypeError, KeyError, RecursionError):
             return None

@@ -149,7 +149,17 @@ class Reader:
 
     def take_strings(self) -> tuple[str, ...]:
         """Read a vector of strings; a null one is empty."""
-        return tuple([self.take_string() for _ in range(self.take_count(4))])
+        data, size = self.data, len(self.data)
+        strings: list[str] = []
+        for _ in range(self.take_count(4)):  # a listing can be long, and `take_string` makes five calls
+            begin = self.at + 4
+            end = begin + _INT.unpack_from(data, self.at)[0] if begin <= size else 0
+            if begin <= end <= size and (value := data[begin:end]).isascii():
+                strings.append(value.decode())
+                self.at = end
+            else:
+                strings.append(self.take_string())
+        return tuple(strings)
 
     def take_count(self, member_bytes_min: int) -> int:
         """Read the length of a vector, and check that the remaining bytes can hold as many members."""

@@ -130,6 +130,10 @@ def scan_entries(scanner: Scanner, entries_max: int = ACL_ENTRIES_MAX) -> list[A
 
     A null vector counts as an empty one. Too many entries count as malformed.
     """
+    end = scanner.at + len(OPEN_WIRE)
+    if not scanner.bad and end <= scanner.end and scanner.data[scanner.at : end] == OPEN_WIRE:  # nearly every create
+        scanner.at = end
+        return OPEN_AS_SENT.copy()
     count = scanner.int32()
     if count > entries_max:
         scanner.bad = True
