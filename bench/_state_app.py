@@ -9,6 +9,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import pkgutil
 import sys
 from collections import Counter
 from collections.abc import Awaitable, Callable
@@ -194,7 +195,7 @@ APPS: Final = {app.__name__: app for app in (in_dict, state, upsert, fenced, red
 
 async def main(app: str, name: str, port: str, cell: str, store: str) -> None:
     """Serve until the process is ended."""
-    made = await APPS[app](Setup(name, cell, store))
+    made = await (APPS.get(app) or pkgutil.resolve_name(app))(Setup(name, cell, store))
     config = uvicorn.Config(made, host="127.0.0.1", port=int(port), access_log=False, log_level="warning")
     await uvicorn.Server(config).serve()
 

@@ -20,7 +20,7 @@ from .peers import ANSWER_S, Peer, fetched
 
 CALLERS: Final = 64
 
-_REQUEST: Final = b"POST /items/%d/add HTTP/1.1\r\nhost: bench\r\ncontent-length: 0\r\n%b\r\n"
+_REQUEST: Final = b"POST /items/%d/%b HTTP/1.1\r\nhost: bench\r\ncontent-length: 0\r\n%b\r\n"
 
 
 class Ledger:
@@ -59,12 +59,14 @@ class Caller:
         port: of the application.
         ledger: records the writes.
         is_idempotent: whether each write has a new `Idempotency-Key`.
+        route: the last segment of each path.
     """
 
-    def __init__(self, port: int, ledger: Ledger, *, is_idempotent: bool = False) -> None:
+    def __init__(self, port: int, ledger: Ledger, *, is_idempotent: bool = False, route: str = "add") -> None:
         self.sock = connect(port)
         self._ledger = ledger
         self._is_idempotent = is_idempotent
+        self._route = route.encode()
         self._in_flight: deque[tuple[int, float]] = deque()
         self._received = b""
 
@@ -76,7 +78,7 @@ class Caller:
         self._ledger.sent[key] += 1
         self._in_flight.append((key, time.perf_counter()))
         header = b"idempotency-key: %b\r\n" % secrets.token_hex(16).encode() if self._is_idempotent else b""
-        return _REQUEST % (key, header)
+        return _REQUEST % (key, self._route, header)
 
     def take(self, data: bytes, now: float, latencies: array[float]) -> int:
         """Take received data, and return the number of complete responses. Only status 200 counts as a write."""
@@ -110,11 +112,15 @@ class Caller:
 
 
 @contextlib.contextmanager
-def callers_of(front: Peer, ledger: Ledger, *, is_idempotent: bool = False) -> Iterator[list[Caller]]:
+def callers_of(
+    front: Peer, ledger: Ledger, *, is_idempotent: bool = False, route: str = "add"
+) -> Iterator[list[Caller]]:
     """Connect the callers. At the end, wait until none of their writes is in flight."""
     with contextlib.ExitStack() as stack:
         callers = [
-            stack.enter_context(contextlib.closing(Caller(front.ports[0], ledger, is_idempotent=is_idempotent)))
+            stack.enter_context(
+                contextlib.closing(Caller(front.ports[0], ledger, is_idempotent=is_idempotent, route=route))
+            )
             for _ in range(CALLERS)
         ]
         yield callers

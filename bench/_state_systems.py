@@ -9,6 +9,7 @@ import json
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import urllib.request
@@ -131,15 +132,21 @@ class Restate(Peer):
     """One instance of the counter, and one Restate server, which takes the callers' requests. Its telemetry is off."""
 
     name = "Restate"
+    app = "restate"
 
     @staticmethod
     def missing() -> str | None:
-        if shutil.which("restate-server") and find_spec("restate"):
-            return None
-        return f"{_GROUP}, and `restate-server` on PATH, from the npm package @restatedev/restate-server"
+        if not (shutil.which("restate-server") and find_spec("restate")):
+            return f"{_GROUP}, and `restate-server` on PATH, from the npm package @restatedev/restate-server"
+        if [name for _, name in socket.if_nameindex()] != ["lo"]:
+            return (
+                "a network with only loopback, because it contacts GitHub at each start. Use "
+                "`sudo -E unshare --net`, and then `ip link set lo up`"
+            )
+        return None
 
     def begin(self) -> None:
-        ingress, self._admin, node, self._app = free_ports(4)
+        ingress, self.admin_port, node, self.app_port = free_ports(4)
         self.ports = [ingress]
 
         def bound(port: int) -> str:
@@ -151,18 +158,18 @@ class Restate(Peer):
             'listen-mode = "tcp"\nbind-ip = "127.0.0.1"\nadvertised-host = "127.0.0.1"\n'
             # Both make it cheaper: few partitions for few cores, and no journal of completed calls.
             'default-num-partitions = 4\ndefault-journal-retention = "0s"\n'
-            f"{bound(node)}[admin]\n{bound(self._admin)}[ingress]\n{bound(ingress)}"
+            f"{bound(node)}[admin]\n{bound(self.admin_port)}[ingress]\n{bound(ingress)}"
         )
         self.processes = _Parents(self.directory)  # npm's command is a script that starts the server
-        self.processes.add(_counter_command("restate", "restate", self._app))
+        self.processes.add(_counter_command(self.app, "restate", self.app_port))
         self.processes.add(["restate-server", "--config-file", str(config)], {"DO_NOT_TRACK": "1"})
         self.processes.start(0)
         self.processes.start(1)
 
     def serving(self) -> bool:
         """Register the counter, which may be repeated, and try a write."""
-        deployment = json.dumps({"uri": f"http://127.0.0.1:{self._app}", "use_http_11": True}).encode()
-        url = f"http://127.0.0.1:{self._admin}/deployments"
+        deployment = json.dumps({"uri": f"http://127.0.0.1:{self.app_port}", "use_http_11": True}).encode()
+        url = f"http://127.0.0.1:{self.admin_port}/deployments"
         try:
             fetched(urllib.request.Request(url, deployment, {"content-type": "application/json"}), ANSWER_S)
         except OSError:
@@ -178,7 +185,7 @@ class Instance(Peer):
 
     Args:
         directory: an empty one, its own. Its name is that of the service, and of the table.
-        app: one of `_state_app.APPS`.
+        app: one of `_state_app.APPS`, or `MODULE:FUNCTION`.
         cell: None for an application that is not a `Service`.
         store: None if the cell or the instance's memory is the store.
         environment: more variables for the instance.

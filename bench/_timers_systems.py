@@ -1,0 +1,97 @@
+"""The systems that `bench.timers` measures, and how to count their stored calls."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+import shlex
+import sys
+import time
+import urllib.request
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any, Final
+
+import synod
+from synod.framework.state import CellStore
+
+from ._state_systems import Instance, Restate
+from .peers import ANSWER_S, SynodCell, fetched
+
+STALLED_S: Final = 60.0
+
+
+def request(port: int, method: str, path: str, body: object = None) -> Any:  # noqa: ANN401 -- JSON
+    """Send a request, and return its decoded response."""
+    data = None if body is None else json.dumps(body).encode()
+    headers = {"content-type": "application/json", "accept": "application/json"}
+    url = f"http://127.0.0.1:{port}{path}"
+    return json.loads(fetched(urllib.request.Request(url, data, headers, method=method), ANSWER_S))
+
+
+def wait_until_none(what: str, remaining: Callable[[], int]) -> None:
+    """Wait until a count falls to zero. Raise `RuntimeError` if it stops changing."""
+    previous, changed_at = None, 0.0
+    while (count := remaining()) > 0:
+        if count != previous:
+            previous, changed_at = count, time.monotonic()
+        elif time.monotonic() - changed_at > STALLED_S:
+            raise RuntimeError(f"{count:,} {what} remain, after {STALLED_S:.0f} s without progress")
+        time.sleep(0.1)
+
+
+class SynodCalls(Instance):
+    """One instance of `_timers_app.service`."""
+
+    def runs(self) -> int:
+        return request(self.ports[0], "GET", "/runs")
+
+    def pending(self) -> int:
+        async def count() -> int:
+            async with synod.Cell(self.servers[0].hosts) as client:
+                return len(await CellStore(client, self.name).calls.names())
+
+        return asyncio.run(count())
+
+    def version(self) -> str:
+        return self.servers[0].version()
+
+
+class RestateCalls(Restate):
+    """Restate with `_timers_app.restate`."""
+
+    app = "bench._timers_app:restate"
+
+    def runs(self) -> int:
+        return request(self.app_port, "GET", "/runs")
+
+    def pending(self) -> int:
+        query = "SELECT count(*) AS calls FROM sys_invocation WHERE status <> 'completed'"
+        return request(self.admin_port, "POST", "/query", {"query": query})["rows"][0]["calls"]
+
+
+def check_pending(front: SynodCalls | RestateCalls, expected: int, *, uncertain: int = 0) -> None:
+    """Raise `RuntimeError` unless so many calls remain stored. Failed writes may have stored `uncertain` more."""
+
+    def wrong() -> int:
+        extra = front.pending() - expected
+        return max(-extra, extra - uncertain)
+
+    wait_until_none(f"missing or extra calls in {front.name}", wrong)
+
+
+@contextlib.contextmanager
+def synod_calls(directory: Path, source: Path | None = None) -> Iterator[SynodCalls]:
+    """Run an instance with a cell of its own. With `source`, both import synod from there."""
+    directory.mkdir()
+    python, environment = Path(sys.executable), {"SYNOD_SESSION_TIMEOUT_MS": "30000"}  # for a busy machine
+    if source is not None:
+        python, environment["PYTHONPATH"] = directory / "python", str(source)
+        python.write_text(f'#!/bin/sh\nexec {shlex.join(["env", f"PYTHONPATH={source}", sys.executable])} "$@"\n')
+        python.chmod(0o700)
+    with (
+        SynodCell(directory / "cell", pythons=[str(python)], settings={"timing.election_timeout_ms": 2_000}) as cell,
+        SynodCalls(directory / "counters", "bench._timers_app:service", cell=cell, environment=environment) as front,
+    ):
+        yield front
