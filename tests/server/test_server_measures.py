@@ -74,7 +74,7 @@ def test_every_line_that_a_replica_writes_is_explained() -> None:
     calls += re.findall(r'\bwarn_limited\(\s*f?"[^"]*",\s*f?"([^"]+)"', source)
     assert len(calls) > 15
     for call in calls:
-        parts = [part.strip() for part in re.split(r"\{[^{}]*\}|%[sd]|: |; ", call)]
+        parts = [part.strip() for part in re.split(r"\{[^{}]*\}|%[sd]|[:;.] ", call)]
         assert not any(parts) or any(len(part) > 7 and part in explained for part in parts), call
 
 
