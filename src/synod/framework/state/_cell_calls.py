@@ -71,16 +71,16 @@ class CellCalls:
     async def replace(self, name: str, new: StoredCall | None) -> bool:
         """Replace or delete a call, and return whether it was still stored."""
         try:
-            await self._cell.multi(self.changes(name, [new] if new else []), timeout=REQUEST_S)
+            await self._cell.multi(self.changes([name], [new] if new else []), timeout=REQUEST_S)
         except NoNode:
             return False
         return True
 
-    def changes(self, done: str | None, new: Sequence[StoredCall]) -> list[Change]:
-        """Return the operations that delete one call and create others."""
+    def changes(self, done: Sequence[str], new: Sequence[StoredCall]) -> list[Change]:
+        """Return the operations that delete some calls and create others."""
         path_of = self._layout.call_path
         created: list[Change] = [Create(path_of(call.name), call.value) for call in new]
-        return created if done is None else [Delete(path_of(done)), *created]
+        return [*map(Delete, map(path_of, done)), *created]
 
     async def admit(self, calls: Sequence[StoredCall]) -> None:
         """Count the calls of a request, or raise `QuotaExceeded` if they need the part that is reserved for stored calls."""

@@ -19,6 +19,9 @@ PER_FUNCTION: Final = 32
 PER_KEY: Final = 4
 """Maximum numbers of deliveries in flight: for a function, and for a function and a key."""
 
+PER_PIPELINED_KEY: Final = 24
+"""Enough to share commits, and below `PER_FUNCTION`, so that one busy key does not stop the other keys."""
+
 
 class Queued(NamedTuple):
     """A call in memory. Its value is empty if there was no space for it."""
@@ -40,7 +43,8 @@ class _Function:
 class CallQueue:
     """The calls that wait for their time or their turn, or are in flight."""
 
-    def __init__(self) -> None:
+    def __init__(self, per_key: int = PER_KEY) -> None:
+        self._per_key = per_key
         self._names: set[str] = set()
         self._value_bytes = 0
         self._timers: list[Queued] = []  # a heap
@@ -74,7 +78,7 @@ class CallQueue:
         for function in self._functions.values():
             while function.ready and len(function.in_flight) < PER_FUNCTION:
                 queued = function.ready.popleft()
-                if function.in_flight.count(queued.to) < PER_KEY:
+                if function.in_flight.count(queued.to) < self._per_key:
                     function.in_flight.append(queued.to)
                     taken.append(queued)
                 else:
