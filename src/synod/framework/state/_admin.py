@@ -200,7 +200,8 @@ class StateAdmin:
             # Keys that shrink go first, so that the quota is not exceeded on the way.
             sizes = {old.key: len(old.value) for old in replaced}
             ordered = sorted(wanted.values(), key=lambda row: len(row.value) > sizes.get(row.key, 0))
-            for kind, added in ((KEYS, ordered), (CALLS, new_calls)):
+            by_kind: dict[Kind, list[Row]] = {KEYS: ordered, CALLS: new_calls}
+            for kind, added in by_kind.items():
                 for start in range(0, len(added), PAGE_ROWS):
                     await rows.put(kind, added[start : start + PAGE_ROWS])
             if calls:  # last, so that an interrupted import does not make the state count as used
