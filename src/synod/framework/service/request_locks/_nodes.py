@@ -195,6 +195,27 @@ class Nodes:
         tried.add(lease.endpoint.name)
         return lease
 
+    @property
+    def can_pick(self) -> bool:
+        """Whether a node with a positive weight is running."""
+        stopped = self.stopped()
+        return not stopped or any(one.weight and one.address not in stopped for one in self._view)
+
+    def count(self, key: bytes, *, is_applied: bool = False) -> str | None:
+        """Pick the named node for a request that the cell has served, and return its name.
+
+        Raises:
+            NoEndpoint: there is no node. This error promises that nothing was applied, so `is_applied` returns None.
+        """
+        try:
+            lease = self.pick(key, set())
+        except NoEndpoint:
+            if is_applied:
+                return None
+            raise
+        self.done(lease, Outcome.SUCCESS, now_micros())
+        return lease.endpoint.address
+
     def done(self, lease: Lease, outcome: Outcome, began: int, report: LoadReport | None = None) -> None:
         """Tell the policy the outcome of a request."""
         now = now_micros()

@@ -1,0 +1,237 @@
+"""Saves values of named nodes in one consensus round, on the condition that nobody holds or waits for their locks.
+
+One transaction has one write for each of several keys:
+
+    set      this session's receipt, at its version
+    create   the lock's directory, unless it exists     |
+    delete   the lock's directory                       | for each key
+    set      the key's znode; or create or delete it    |
+
+The deletion fails if the lock has a contender. So the transaction's zxid lies between the tokens of earlier and later
+holders, and is the fencing token. The receipt is the ephemeral znode that keeps `synod state` from changing the state.
+After a lost response, it tells whether the transaction was applied. No transaction is sent twice.
+
+Call `DirectCommits.plan` and then `commit`, for one transaction at a time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import json
+from collections.abc import Sequence
+from typing import Any, Final, NamedTuple
+
+from synod.base import BadVersion, NoNode, NotApplied, OutcomeUnknown, SynodError, UserError
+from synod.client import Unavailable, directories
+from synod.framework.state import EMPTY, CellStore, LocatedStore, StateValue
+from synod.wire import (
+    CREATE_TTL,
+    ERR_BAD_VERSION,
+    ERR_NO_NODE,
+    ERR_NODE_EXISTS,
+    OP_ERROR,
+    VERSION_ANY,
+    Change,
+    Create,
+    Delete,
+    GetData,
+    Multi,
+    MultiRead,
+    Reader,
+    SetData,
+    take_multi,
+    take_stat,
+)
+
+from ._recent import Recent
+
+DISPOSABLE: Final = b"disposable"
+"""The data of the lock directories that a system creates. No other directory is deleted, because it may have an ACL."""
+
+UNCONFIRMED: Final = "the cell did not confirm whether the value was saved. Read the key to find out."
+
+_REQUEST_S: Final = 3.0  # longer than an election
+_RESOLVE_S: Final = 6.0  # with the transaction itself, as long as a save under a lock tries
+_RETRY_S: Final = 0.05
+_READS_MAX: Final = 24  # twelve of the largest values, with their directories, fit into a frame
+_RESULT_HEADER_BYTES: Final = 9
+
+_REMEMBER_S: Final = 0.25
+"""How long a key that this system has written is written again without a read."""
+
+_DISTRUST_S: Final = 1.0
+"""How long every key is read first after a rejection, because other processes use the same keys."""
+
+
+class Value(NamedTuple):
+    """What a write stores, and where."""
+
+    lock_path: str
+    path: str
+    state: bytes
+
+
+class Plan(NamedTuple):
+    """The operations that store a value, and the version that its znode should then have."""
+
+    value: Value
+    changes: list[Change]
+    version: int
+
+
+class Rejected(NamedTuple):
+    """A transaction that will never be applied, with the value that needs the lock, if there is one."""
+
+    needs_lock: Value | None = None
+
+
+class DirectCommits:
+    """The transactions of one system."""
+
+    def __init__(self, located: LocatedStore, store: CellStore) -> None:
+        self._located, self._store, self._cell = located, store, store.cell
+        self._clock = asyncio.get_running_loop().time
+        self._written: Recent[tuple[int, int]] = Recent(_REMEMBER_S)  # by lock: the version, and the state's hash
+        self._distrust_until = 0.0
+        self._receipt = ("", 0)  # its path and version
+        self._write_id = b""
+
+    def forget(self, lock_path: str) -> None:
+        """Read a key before its next write, because this system is about to lock it."""
+        self._written.discard(lock_path)
+
+    async def plan(self, values: Sequence[Value]) -> list[Plan | None]:
+        """Return a plan for each value, or None if it needs the lock. Raise `SynodError` if all of them do."""
+        receipt = self._located.session_path
+        if receipt is None or self._cell.state != "connected":
+            raise Unavailable("the cell could not be reached")
+        self._write_id = b"%016x" % next(self._store.write_ids)
+        plans: dict[str, Plan | None] = {}
+        if (now := self._clock()) >= self._distrust_until and receipt == self._receipt[0]:
+            for value in values:
+                if (written := self._written.get(value.lock_path, now)) is not None:
+                    plans[value.path] = self._replace(value, _proof(value), *written, expected=written[0])
+        if unread := [value for value in values if value.path not in plans]:
+            namespace = unread[0].lock_path.rpartition("/")[0]
+            paths = [path for value in unread for path in (value.lock_path, value.path)]
+            own, parent, *found = await self._read([receipt, namespace, *paths])
+            if own.err:
+                raise Unavailable("the session has ended")
+            if parent.err == ERR_NO_NODE:
+                await directories.make_directory(self._cell, namespace)
+            self._receipt = (receipt, own.value[1].version)
+            for value, directory, old in zip(unread, found[::2], found[1::2], strict=True):
+                plans[value.path] = self._plan(value, directory, old)
+        return [plans[value.path] for value in values]
+
+    async def _read(self, paths: list[str]) -> list[Any]:
+        """Read without a `sync`: the transaction itself checks that the lock is free."""
+        parts = [MultiRead(tuple(map(GetData, paths[at : at + _READS_MAX]))) for at in range(0, len(paths), _READS_MAX)]
+        replies = [self._cell.submit(part, paths[0], take_multi, timeout=_REQUEST_S, repeatable=True) for part in parts]
+        return [result for reply in await asyncio.gather(*replies) for result in reply]
+
+    def _plan(self, value: Value, directory: Any, old: Any) -> Plan | None:  # noqa: ANN401 - results of a multiRead
+        proof, ttl_ms = _proof(value), self._store.ttl_ms
+        if directory.err != ERR_NO_NODE:
+            if directory.err or directory.value[0] != DISPOSABLE:
+                return None
+            stat = directory.value[1]
+            if stat.children_count or stat.aversion or not stat.cversion:  # the last: a contender is on its way
+                return None
+            del proof[0]
+        if old.err == ERR_NO_NODE:
+            create = Create(value.path, self._encoded(value), flags=0 if ttl_ms is None else CREATE_TTL, ttl_ms=ttl_ms)
+            return Plan(value, [*proof, create, Delete(value.path)] if value.state == EMPTY else [*proof, create], 0)
+        if old.err:
+            return None
+        data, stat = old.value
+        try:
+            stored = StateValue.of(value.path, data)
+            if stored.ttl_ms != ttl_ms or not json.loads(stored.state.decode()).keys() <= {"value", "bytes"}:
+                return None
+        except (UserError, ValueError, RecursionError):
+            return None
+        # Direct writes need not conflict with each other. Any other write leaves a directory, which fails the proof.
+        expected = VERSION_ANY if directory.err else stat.version
+        return self._replace(value, proof, stat.version, hash(stored.state), expected=expected)
+
+    def _replace(self, value: Value, proof: list[Change], version: int, digest: int, *, expected: int) -> Plan | None:
+        if value.state == EMPTY:
+            return Plan(value, [*proof, Delete(value.path, expected)], 0)
+        if self._store.ttl_ms is not None and digest == hash(value.state):
+            return None  # only a change may extend the key's life
+        return Plan(value, [*proof, SetData(value.path, self._encoded(value), expected)], version + 1)
+
+    def _encoded(self, value: Value) -> bytes:
+        return StateValue(self._write_id, self._store.ttl_ms, value.state).encoded()
+
+    async def commit(self, plans: Sequence[Plan]) -> int | Rejected:
+        """Send some of the latest plans as one transaction, and return its fencing token.
+
+        Raises:
+            OutcomeUnknown: the response was lost, and the cell did not tell the outcome in time.
+        """
+        (path, version), self._receipt = self._receipt, ("", 0)
+        stamp = SetData(path, self._write_id, version)
+        request = Multi((stamp, *[change for plan in plans for change in plan.changes]))
+        try:
+            result = await self._cell.submit(request, path, _take_result, timeout=_REQUEST_S)
+        except NotApplied:
+            return Rejected()
+        except SynodError:
+            return await self._resolve(stamp, plans)
+        now = self._clock()
+        if isinstance(result, list):
+            self._distrust_until = now + _DISTRUST_S
+            owners = [None, *[plan.value for plan in plans for _ in plan.changes]]
+            owner, error = next((pair for pair in zip(owners, result, strict=False) if pair[1]), (None, 0))
+            return Rejected(None if error in (ERR_NO_NODE, ERR_NODE_EXISTS, ERR_BAD_VERSION) else owner)
+        token, version = result
+        self._receipt = (path, version)
+        for value, _, version in plans:
+            if version > 0:  # version 0 would also match a key that somebody else has deleted and created again
+                self._written.put(value.lock_path, (version, hash(value.state)), now)
+            else:
+                self.forget(value.lock_path)
+        return token
+
+    async def _resolve(self, stamp: SetData, plans: Sequence[Plan]) -> int | Rejected:
+        """Use up the receipt's version, so that the transaction cannot be applied later, or see who has used it."""
+        with contextlib.suppress(TimeoutError, SynodError):
+            async with asyncio.timeout(_RESOLVE_S):
+                while True:
+                    try:
+                        with contextlib.suppress(BadVersion):
+                            await self._cell.set(stamp.path, b"", version=stamp.version, timeout=_REQUEST_S)
+                            return Rejected()
+                        data, stat = await self._cell.get(stamp.path, timeout=_REQUEST_S)
+                        return stat.mzxid if data == stamp.data else Rejected()
+                    except NoNode:
+                        break
+                    except SynodError:
+                        if self._cell.is_closed:
+                            raise
+                        await asyncio.sleep(_RETRY_S)
+                # The receipt has ended with its session. Only a value that is still there proves anything.
+                for value, _, _ in plans:
+                    [found] = await self._read([value.path])
+                    if not found.err and found.value[0] == self._encoded(value):
+                        return int(found.value[1].mzxid)
+        raise OutcomeUnknown(UNCONFIRMED)
+
+
+def _proof(value: Value) -> list[Change]:
+    """Return operations that succeed only if the lock has no directory, and so no contender."""
+    return [Create(value.lock_path), Delete(value.lock_path, 0)]
+
+
+def _take_result(reader: Reader) -> tuple[int, int] | list[int]:
+    """Read the zxid and the receipt's new version; or, after a rejection, the error code of each operation."""
+    start = reader.at
+    if reader.take_int() == OP_ERROR:
+        reader.at = start
+        return [result.err for result in take_multi(reader)]
+    reader.at = start + _RESULT_HEADER_BYTES
+    stat = take_stat(reader)
+    return stat.mzxid, stat.version

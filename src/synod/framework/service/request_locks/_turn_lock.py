@@ -1,0 +1,52 @@
+"""The `Lock` of a call that has first waited for its turn (`_key_turns`), and the lock metrics of a call that needs none."""
+
+from __future__ import annotations
+
+import asyncio
+
+from synod.base import LockNotAcquired, hook
+from synod.client import Cell, Contender
+from synod.client.recipes import Lock
+
+from ._direct_commits import DISPOSABLE
+from ._key_turns import KeyTurns, Turn
+
+
+class TurnLock(Lock):
+    """Lets the next turn proceed once it is in the queue, and lets direct writes delete a directory that it creates."""
+
+    def __init__(self, cell: Cell, turns: KeyTurns, turn: Turn) -> None:
+        super().__init__(cell, turn.line.lock_path)
+        self._turns, self._turn = turns, turn
+
+    @property
+    def _what(self) -> str:
+        return f"lock {self.path}"
+
+    def _new_contender(self) -> Contender:
+        contender = super()._new_contender()
+        contender.directory_data = DISPOSABLE
+        return contender
+
+    def _blocker_of(self, contender: Contender, names: list[str]) -> str | None:
+        self._turns.joined(self._turn)
+        return super()._blocker_of(contender, names)
+
+    def _measure_wait(self, seconds: float) -> None:
+        super()._measure_wait(max(seconds, asyncio.get_running_loop().time() - self._turn.began))
+
+
+def measure_turn(turn: Turn) -> None:
+    """Record the metrics of a lock for a turn that has ended without one. A direct write holds its key for one round."""
+    if (sink := hook.sink) is None:
+        return
+    now = asyncio.get_running_loop().time()
+    attributes = {"namespace": turn.line.lock_path.rpartition("/")[0]}
+    if turn.sent_at is None:
+        attributes["error.type"] = LockNotAcquired.__name__
+    else:
+        sink.measure("lock.hold", now - turn.sent_at, attributes)
+    waited = (turn.sent_at or now) - turn.began
+    sink.measure("lock.wait", waited, attributes)
+    if turn.has_waited:
+        sink.waited("wait for lock", waited, attributes)
