@@ -128,7 +128,7 @@ async def test_invalid_calls_are_refused_and_a_write_over_the_limits_saves_nothi
     async def numbered(n): ...
 
     async def send_invalid():
-        for delay in (math.nan, math.inf, 4e8, "5", None, True, timedelta(1)):
+        for delay in (math.nan, math.inf, 4e8, "5", None, True, timedelta.max, date.max):
             with pytest.raises(synod.UserError, match="delay in seconds"):
                 world.count.send_after(delay, "b")
         for arguments in (("b", object()), ("b", math.nan), ("b" * 5000,)):

@@ -14,11 +14,14 @@ rejects `.typed` as an unknown argument, instead of running the function with a 
 from __future__ import annotations
 
 import contextlib
+import dataclasses
+import datetime as dt
 import inspect
 import json
 import typing
-from collections.abc import Callable, Mapping
-from types import GenericAlias, SimpleNamespace
+from collections.abc import Callable, Collection, Mapping
+from decimal import Decimal
+from types import GenericAlias, NoneType, SimpleNamespace
 from typing import Any, Final
 from uuid import UUID
 
@@ -28,6 +31,15 @@ from synod.framework.conversion import Mismatch, alternatives, checked_dump, loa
 _TYPED: Final = ".typed"
 
 _RULE: Final = "must be JSON-serializable, or be annotated with types that are available at module level"
+
+_USABLE_AS: Final[dict[object, tuple[type, ...]]] = {
+    NoneType: (NoneType,),
+    str: (str,),
+    Decimal: (int,),
+    **dict.fromkeys((bool, int, float), (int, float)),
+    **dict.fromkeys((bytes, UUID, dt.datetime, dt.date, dt.time, dt.timedelta), ()),
+}
+"""For each annotation, the unconverted JSON values that a function can use in its place."""
 
 
 class CallCodec:
@@ -49,6 +61,29 @@ class CallCodec:
             return _encode(arguments, self._type_of)
         except Mismatch as error:
             raise UserError(f"the arguments of {self._name} {_RULE}: {error}. The function was not called.") from None
+
+    def check_sent(self, members: Mapping[str, Any], key_names: Collection[str]) -> None:
+        """Check the unconverted arguments of a stored call, which would fail only after its sender has saved.
+
+        Raises:
+            UserError: an argument plainly contradicts its annotation.
+        """
+        for name, form in members.items():
+            if name == _TYPED or name in members.get(_TYPED, ()):
+                continue
+            kind = self._type_of(name)
+            if kind is type(form) or form is self._signature.parameters[name].default:
+                continue
+            if name in key_names:  # 5 and "5" name the same key, but None would name the key "None"
+                fits = form is not None or NoneType in alternatives(kind)
+            else:
+                fits = any(_is_usable_as(form, option) for option in alternatives(kind))
+            if not fits:
+                wanted = "is part of the key" if name in key_names else f"must be {inspect.formatannotation(kind)}"
+                raise UserError(
+                    f"the call of {self._name} was not sent: the argument {name} {wanted}, got "
+                    f"{type(form).__name__}. Correct the argument or its annotation."
+                )
 
     def decode_arguments(self, members: dict[str, Any]) -> dict[str, Any]:
         """Return the arguments in the parsed result of `encode_arguments`.
@@ -112,6 +147,15 @@ class CallCodec:
                 kind = GenericAlias(dict, (str, kind))
             self._types[name] = kind
         return self._types[name]
+
+
+def _is_usable_as(form: object, kind: object) -> bool:
+    """Only scalars and models are judged. Other annotations, such as `EmailStr`, need not be the value's class."""
+    if not isinstance(kind, type):
+        return True
+    if kind in _USABLE_AS:
+        return isinstance(form, _USABLE_AS[kind])
+    return not (dataclasses.is_dataclass(kind) or hasattr(kind, "__pydantic_validator__"))
 
 
 def _encode(values: Mapping[str, object], type_of: Callable[[str], object]) -> bytes:
