@@ -19,6 +19,7 @@ from django.urls import path
 from fastapi import Depends, FastAPI
 from fastapi.middleware.gzip import GZipMiddleware
 from fastapi.responses import FileResponse, RedirectResponse, StreamingResponse
+from pipeline_world import Shop, outcomes
 from pydantic import BaseModel
 from starlette.applications import Starlette
 from starlette.responses import JSONResponse
@@ -331,3 +332,14 @@ async def test_a_canceled_stream_keeps_only_what_it_saves_and_a_sharing_request_
         assert after == {"begun": True} | ({"text": "part"} if ending.startswith("saved") else {})
         with pytest.raises(synod.SynodError):
             await running
+
+
+@pytest.mark.parametrize("framework", [with_starlette, with_litestar, django_view, async_django_view])
+async def test_each_framework_shares_commits_when_pipelined(framework, urls, monkeypatch):
+    urls.urlpatterns = [path("items/<sku>", framework)]
+    world = Shop(monkeypatch, ASGIHandler() if "django" in framework.__name__ else framework())
+    async with world.running():
+        for error, expected in [(synod.NotApplied("no"), [(503, "no")] * 4), (None, [200, 409, 200, 500])]:
+            await world.hold(*(world.post(f"?count={count}", key=count) for count in (5, -1, 1, "bad")))
+            assert outcomes(await world.release(error)) == expected
+        assert await world.stock() == 6
