@@ -22,7 +22,7 @@ Name = Annotated[str, Field(pattern=r"^[a-z0-9-]{1,32}$")]
 
 api = FastAPI(title="Tickets")
 store = os.environ.get("DATABASE_URL") or True
-app = synod.Service("tickets", api, key=["/shows/{show}", "/wallets/{user}"], state=store, fenced=True)
+app = synod.Service("tickets", api, key=["/shows/{show}", "/wallets/{user}"], state=store, fenced=True, pipelined=True)
 
 
 class Booking(BaseModel):
@@ -98,6 +98,7 @@ async def settle(show: str, seat: int, cents: int, is_paid: bool) -> None:
 @app.writes(key="/mail/{user}")  # a separate key, so that a slow mail server blocks no wallet
 async def mail(user: str, subject: str) -> None:
     """Send an email at least once. Every attempt has the same Message-ID."""
+    await synod.current_run().confirm()  # in a pipelined service, this precedes every outside effect
     if "SMTP_SERVER" not in os.environ:
         logging.getLogger("tickets").warning("no SMTP_SERVER for the email to %s: %s", user, subject)
         return
