@@ -25,6 +25,7 @@ from synod.framework.settings._files import parse_file
 from synod.framework.state._lines import parse_lines
 from synod.server import free_ports
 from synod.tools.cli._backup_file import Damaged, as_regular_file, open_backup
+from synod.tools.cli._backup_output import open_output, save
 
 BACKUP = file_of(Tree(configuration=CONFIGURATION.encode()))
 
@@ -118,3 +119,11 @@ def test_commands_take_the_data_directory_of_a_joined_machine(tmp_path):
         assert (done.returncode, text in done.stdout) == (0, True), done
     Path(data, "replica", "seat.json").write_text("{")
     assert synod("verify", data).returncode == 1
+
+
+@pytest.mark.parametrize(("name", "warns"), [("cell.synod.gz", True), ("cell.synod", False)])
+def test_a_backup_with_the_name_of_a_compressed_file_gets_a_warning(tmp_path, capsys, name, warns):
+    with open_output(str(tmp_path / name), force=False) as output:
+        save([BACKUP], output, "the backup")
+    assert (tmp_path / name).read_bytes() == BACKUP
+    assert ("will not be compressed" in capsys.readouterr().err) == warns

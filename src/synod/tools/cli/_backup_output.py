@@ -85,6 +85,8 @@ def open_output(target: str, *, force: bool) -> Iterator[Output]:
             yield _Stream(file.fileno(), pipe.fileno(), target)
     else:
         _check_file_name(path, force=force)
+        if path.suffix in (".gz", ".bz2", ".xz", ".zst", ".zip"):
+            print_error(f"warning: {path} will not be compressed. Use a pipe, as in `synod backup - | gzip > FILE`.")
         with new_file(path.parent, lambda _: path.name) as output:
             yield output
 
