@@ -32,14 +32,16 @@ class ThreadCaller:
 
     Attributes:
         thread: identifies the thread.
+        name: of the thread.
         is_job: True for one job of a pool thread, False for a whole thread.
     """
 
-    __slots__ = ("__weakref__", "is_job", "thread")
+    __slots__ = ("__weakref__", "is_job", "name", "thread")
 
     def __init__(self, thread: object, *, is_job: bool) -> None:
         self.thread = thread
         self.is_job = is_job
+        self.name = threading.current_thread().name
 
 
 class _Callers(threading.local):

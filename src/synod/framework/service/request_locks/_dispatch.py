@@ -25,15 +25,16 @@ from synod.framework.service.transport import (
 
 from ._lock_paths import Key, key_bytes
 from ._locks import KeyLock
-from ._node_list import Handler
+from ._node_list import Handler, label
 from ._nodes import Nodes
 from ._sender import HttpSender, NodeError, NodeLost, NodeUnreachable
+from ._values import NO_VALUE, KnowsIfValueWasGiven
 
 FOREVER_S: Final = 1e9  # maximum timeout: a huge int would overflow a float
 
 
-@dataclass(frozen=True, slots=True)
-class Request:
+@dataclass(frozen=True, slots=True, init=False)
+class Request(KnowsIfValueWasGiven):
     """A request for `DistributedSystem.process_request`.
 
     You can pass any other object that has `type` and `key` instead. If that object has a `headers` attribute, HTTP
@@ -45,6 +46,7 @@ class Request:
             same key. A read may have no key.
         value: What a write stores at named nodes: bytes or JSON data, or `None` to delete the key. A node function may
             get any value. An HTTP node receives the value as the body, unless `body` is set.
+            A write that omits the value also deletes the key at named nodes, and logs a warning.
         body: The body for an HTTP node. Bytes are sent unchanged, and any other value is sent as JSON.
         method: The HTTP method. The default is PUT for a write and GET for a read.
         path: The path, relative to the node's URL. The default is the percent-encoded key.
@@ -62,6 +64,24 @@ class Request:
     body: Any = None
     method: str | None = None
     path: str | None = None
+
+    def __init__(
+        self,
+        type: str,  # noqa: A002 - the name of the field
+        key: Key | None = None,
+        value: Any = NO_VALUE,  # noqa: ANN401 - see above
+        body: Any = None,  # noqa: ANN401 - see above
+        method: str | None = None,
+        path: str | None = None,
+    ) -> None:
+        assign = object.__setattr__
+        assign(self, "type", type)
+        assign(self, "key", key)
+        assign(self, "value", None if value is NO_VALUE else value)
+        assign(self, "body", body)
+        assign(self, "method", method)
+        assign(self, "path", path)
+        assign(self, "_has_value", value is not NO_VALUE)
 
 
 @dataclass(frozen=True, slots=True)
@@ -98,6 +118,17 @@ class RequestOutcome:
 
     def __bool__(self) -> bool:
         return self.handled
+
+    def __repr__(self) -> str:
+        parts = [f"handled={self.handled}"]
+        if self.handled:
+            parts.append(f"value={self.value!r}")
+        if self.node is not None:
+            parts.append(f"node={label(self.node) if callable(self.node) else repr(self.node)}")
+        parts += [
+            f"{name}={value!r}" for name in ("fencing_token", "reason", "lock_lost") if (value := getattr(self, name))
+        ]
+        return f"RequestOutcome({', '.join(parts)})"
 
 
 LOST_BEFORE: Final = "the lock was lost before a node was reached"

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 from typing import Final
-from urllib.parse import quote_from_bytes
+from urllib.parse import quote_from_bytes, unquote
 
 from synod.base import BadArguments
 from synod.framework.service.transport import key_bytes as text_bytes
@@ -57,6 +57,11 @@ def key_name(key: Key) -> str:
         digest = hashlib.blake2b(raw, digest_size=DIGEST_BYTES).hexdigest()
         return f"%%{name[: KEY_TEXT_BYTES_MAX // 2]}-{digest}"
     return f"%2E{name[1:]}" if name[0] == "." else name
+
+
+def key_text(name: str) -> str:
+    """The key that `key_name` gave this name, for display. A long key stays abbreviated."""
+    return "" if name == "%" else unquote(name.removeprefix("%%"), errors="surrogateescape")
 
 
 def lock_path(key: Key, namespace: str = NAMESPACE_DEFAULT) -> str:

@@ -28,6 +28,7 @@ class SystemLoop:
     def __init__(self) -> None:
         self.home = ForkGuard("this system")
         self._is_stopping = False
+        self.after_run: Callable[[], None] | None = None  # called in the waiting thread, to print the trace
         self._runner = threads.LoopThread("synod-system")
 
     @property
@@ -56,13 +57,16 @@ class SystemLoop:
             work.close()
             raise
         try:
-            return self._runner.run(work, undo)
+            result = self._runner.run(work, undo)
         except threads.LoopEnded as ended:
             if ended.has_begun:
                 raise OutcomeUnknown(
                     "this system was closed during the call, which may or may not have been applied"
                 ) from None
             raise NotApplied("this system is closed. Create a new one.") from None
+        if (after_run := self.after_run) is not None:
+            after_run()
+        return result
 
     def finish(self, function: Callable[[], Coroutine[Any, Any, object]]) -> None:
         """Call a coroutine function on the loop without waiting, to release what an interrupted thread held."""

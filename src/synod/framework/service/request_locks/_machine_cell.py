@@ -17,12 +17,14 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
+from synod._probe import Exchange
 from synod.base import UserError
 from synod.certs import require_keyring
-from synod.client import Cell, Unavailable, connect
+from synod.client import Cell, Unavailable, connect, parse_hosts
 from synod.framework.state import CellStore
 
 from ._node_reads import NodeReads, unreachable
+from ._nodes import Progress
 
 _log = logging.getLogger("synod.service._system")
 
@@ -33,7 +35,7 @@ _TAKE_OVER_S: Final = 1.0
 _NOTICE_S: Final = 5.0
 """Time after which a system that still starts explains why. A machine of a running cell is usually ready by then."""
 _NODES_S: Final = 1.0
-"""Longest wait for the clients of the other nodes, once one node serves."""
+"""Longest wait for the clients of the other nodes, once one node serves, and for the status of a node."""
 _NODE_SESSION_MS: Final = 4_000
 """The shortest session that a cell grants by default. A client notices a silent replica within its session timeout."""
 
@@ -61,7 +63,8 @@ class MachineCell:
             threading.Lock()
         )  # the supervisor starts and stops in other threads, which a cancellation does not end
         self._is_closed = False
-        self._connect = partial(connect, tls=keyring.context())
+        self._tls = keyring.context()
+        self._connect = partial(connect, tls=self._tls)
         self._clients: list[Cell] = []
         self._copies: dict[str, CellStore] = {}
         self._reads = NodeReads()
@@ -73,6 +76,20 @@ class MachineCell:
         """The nodes that this process cannot reach. Any thread may read this."""
         copies = self._copies
         return frozenset(name for name in self._names if name not in copies or copies[name].cell.state != "connected")
+
+    async def ask_progress(self) -> Progress:
+        """Ask the reachable nodes for their roles and applied slots."""
+        progress = {}
+
+        async def ask(name: str) -> None:
+            with contextlib.suppress(OSError, KeyError):  # it does not respond, or does not serve
+                response = await Exchange(parse_hosts(name)[0], self._tls).ask(b"mntr", _NODES_S)
+                values = dict(line.partition("\t")[::2] for line in response.splitlines())
+                role = values["zk_server_state"].replace("standalone", "leader")
+                progress[name] = role, int(values["zk_synod_applied_slot"])
+
+        await asyncio.gather(*map(ask, set(self._names) - self.stopped))
+        return progress
 
     async def open(self) -> Cell:
         """Start the supervisor, and wait until the cell is available. Returns the client for locks and writes."""

@@ -16,7 +16,7 @@ from ._request_runner import RequestRunner
 from ._system_connection import NOT_STARTED, SystemConnection
 from ._system_state import state_key
 from ._turn_lock import measure_turn
-from ._values import encode_value, value_in
+from ._values import encode_value, may_lack_value, value_in
 
 _TIMEOUT_S_MIN: Final = 0.05
 """A write with a shorter timeout takes the lock, which has rules for a timeout that ends during a round trip."""
@@ -72,7 +72,7 @@ class NamedRequests:
 
 def _encoded(key: str, request: Any) -> tuple[bytes | None, dict[str, Any]]:  # noqa: ANN401 - any object with type and key
     """Return the state that a write stores, and a copy; or None if `store_value` has something to report."""
-    if not hasattr(request, "value") or getattr(request, "body", None) is not None:
+    if not hasattr(request, "value") or may_lack_value(request) or getattr(request, "body", None) is not None:
         return None, {}
     try:
         return encode_value(key, request.value)

@@ -10,7 +10,7 @@ from synod.base import UserError
 from synod.framework.balance import WEIGHT_DEFAULT, WEIGHT_MAX
 
 Handler = Callable[[Any], Any]
-NodeChoice = str | Iterable[Handler | str] | Mapping[Any, float]
+NodeChoice = str | Iterable[Handler | str | int] | Mapping[Any, float]
 
 URL_SCHEMES: Final = ("http://", "https://")
 
@@ -23,6 +23,11 @@ def is_name(node: object) -> bool:
     return isinstance(node, str) and not node.startswith(URL_SCHEMES)
 
 
+def named(node: Any) -> Any:  # noqa: ANN401 - not validated yet
+    """Return the name that an integer stands for, and any other node unchanged."""
+    return str(node) if isinstance(node, int) and not isinstance(node, bool) else node
+
+
 def listed(nodes: NodeChoice) -> list[tuple[Handler | str, float]]:
     """Return each listed node with its weight.
 
@@ -30,9 +35,9 @@ def listed(nodes: NodeChoice) -> list[tuple[Handler | str, float]]:
         UserError: there is no node, or a node or a weight is not valid.
     """
     if isinstance(nodes, Mapping):
-        pairs = list(nodes.items())
-    elif isinstance(nodes, Iterable):
-        pairs = [(node, WEIGHT_DEFAULT) for node in ([nodes] if isinstance(nodes, str) else nodes)]
+        pairs = [(named(node), weight) for node, weight in nodes.items()]
+    elif isinstance(nodes, Iterable) and not isinstance(nodes, bytes | bytearray):
+        pairs = [(named(node), WEIGHT_DEFAULT) for node in ([nodes] if isinstance(nodes, str) else nodes)]
     else:
         raise UserError(f'nodes must be a list, such as ["node1", "node2", "node3"] or [function], got {nodes!r}')
     if not pairs:

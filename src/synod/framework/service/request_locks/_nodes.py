@@ -7,8 +7,8 @@ from __future__ import annotations
 
 import logging
 import threading
-from collections.abc import Callable, Mapping
-from dataclasses import dataclass
+from collections.abc import Awaitable, Callable, Generator, Iterable, Mapping
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final, Literal, TypeVar
 
@@ -28,10 +28,14 @@ from synod.framework.service.transport import PolicyChoice, make_balancer, now_m
 
 from ._lock_paths import Key, key_bytes
 from ._node_list import Handler, NodeChoice, integer_weights, is_name, label, listed
+from ._text_table import text_table
 
 _log = logging.getLogger("synod.service._system")
 
 T = TypeVar("T")
+
+Progress = Mapping[str, tuple[str | None, int | None]]
+"""The role and the applied slot of named nodes."""
 
 _HEALTHY: Final = HealthState.HEALTHY
 
@@ -80,6 +84,9 @@ class Node:
             policy avoids because its requests have failed.
         weight: The node's capacity relative to the others. The default is 100.
         requests: How many requests this system has sent to the node, including failed ones.
+        role: `"leader"`, `"follower"`, `"electing"` or `"observer"`. It is `None` if the node is stopped, does not report
+            its role, or is not a replica, as with a configured cell.
+        applied: The last slot of the replicated log that the node has applied, or `None` if that is unknown.
 
     Example:
         ```python
@@ -92,6 +99,29 @@ class Node:
     state: Literal["up", "stopped", "failing"]
     weight: float
     requests: int
+    role: str | None = field(default=None, compare=False)
+    applied: int | None = field(default=None, compare=False)
+
+
+class NodeTable(list[Node]):
+    """A list of nodes that prints as a table."""
+
+    def __repr__(self) -> str:
+        return text_table(self, ("name", "state", "role", "applied", "weight", "requests")) or "no nodes"
+
+
+class AwaitableNodeTable(NodeTable):
+    """What an asyncio system knows of its nodes. Awaiting it also asks the nodes that are machines."""
+
+    def __init__(self, nodes: Iterable[Node], read: Callable[[], Awaitable[NodeTable]]) -> None:
+        super().__init__(nodes)
+        self._read = read
+
+    def __await__(self) -> Generator[Any, None, NodeTable]:
+        return self._read().__await__()
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        return NodeTable, (list(self),)  # a copy must not include the system
 
 
 class Nodes:
@@ -146,18 +176,19 @@ class Nodes:
         """Whether a node is reached over HTTP."""
         return self.service is not None or (not self.names and len(self._handlers) < len(self._view))
 
-    def shown(self) -> list[Node]:
+    def shown(self, progress: Progress) -> NodeTable:
         """Return the nodes for `DistributedSystem.nodes`."""
         stopped = self.stopped()
-        return [
+        return NodeTable(
             Node(
                 one.endpoint.address,
                 "stopped" if one.endpoint.address in stopped else "up" if one.state is _HEALTHY else "failing",
                 self._weights.get(one.endpoint.name, one.endpoint.weight),
                 one.picks,
+                *progress.get(one.endpoint.address, (None, None)),
             )
             for one in self.statistics()
-        ]
+        )
 
     def take_view(self, view: View) -> None:
         """Replace the nodes."""

@@ -7,20 +7,31 @@ survives that. Each node also has a client that only ever connects to that node'
 from __future__ import annotations
 
 import asyncio
+import os
 from collections.abc import Sequence
 from typing import Final
 
-from synod.base import SynodError, UserError
+from synod.base import DataDirError, SynodError, UserError
 from synod.client import Cell, Unavailable, connect
 from synod.framework.state import CellStore
 
 from ._node_reads import NodeReads, unreachable
+from ._nodes import Progress
+from ._trace import TracePrinter
 
 START_S: Final = 60.0
 """Maximum wait for a node to serve. It may have to fetch all data, on a busy machine."""
 
 _CLOSE_S: Final = 1.0
 """Maximum wait for the sessions to end. The next start expires those that remain."""
+
+_open_directories: Final[dict[str, int]] = {}
+"""The data directories in use, each with its process: a forked child inherits this table."""
+
+
+def is_open_here(directory: str | None) -> bool:
+    """Whether a system of this process runs its nodes in the directory."""
+    return _open_directories.get(directory or "") == os.getpid()
 
 
 class OwnCell:
@@ -35,6 +46,12 @@ class OwnCell:
     def __init__(self, names: Sequence[str], data_dir: str | None, state_name: str) -> None:
         from synod.server.embedded import LocalReplicas  # only here: other systems need not load the server
 
+        if is_open_here(data_dir):
+            raise DataDirError(
+                f"the data directory {data_dir} is in use by another system of this process. Call close() on that "
+                "system first, or use another data_dir."
+            )
+        self._data_dir = data_dir
         self._names = tuple(names)
         self._replicas = LocalReplicas(names, data_dir)
         self._client = _client(*map(self._replicas.address, names))
@@ -46,9 +63,19 @@ class OwnCell:
         """The nodes that do not run. Any thread may read this."""
         return frozenset(self._names) - self._replicas.running
 
+    def progress(self) -> Progress:
+        """Return the roles and applied slots. Any thread may call this."""
+        return self._replicas.progress()
+
+    def start_trace(self) -> TracePrinter:
+        """Switch the trace on."""
+        return TracePrinter(self._replicas)
+
     async def open(self) -> Cell:
         """Start the replicas, and wait until each serves. Returns the client for locks and writes."""
         await self._replicas.open()
+        if self._data_dir is not None:
+            _open_directories[self._data_dir] = os.getpid()
         self.check_majority()
         await self._client.start()
         async with asyncio.timeout(START_S):
@@ -63,6 +90,7 @@ class OwnCell:
         try:
             await asyncio.wait([closing], timeout=_CLOSE_S)
         finally:
+            _open_directories.pop(self._data_dir or "", None)
             self._replicas.close()
         await closing
 
@@ -72,7 +100,7 @@ class OwnCell:
         Raises:
             Unavailable: too few nodes run.
         """
-        if not self._has_majority:
+        if not self.has_majority:
             stopped, count = self.stopped, len(self._names)
             raise Unavailable(
                 f"no majority: {count - len(stopped)} of {count} nodes running, and {count // 2 + 1} needed. The "
@@ -80,7 +108,8 @@ class OwnCell:
             )
 
     @property
-    def _has_majority(self) -> bool:
+    def has_majority(self) -> bool:
+        """Whether enough nodes run to serve requests."""
         return 2 * len(self._replicas.running) > len(self._names)
 
     async def stop(self, name: str) -> None:
@@ -96,7 +125,7 @@ class OwnCell:
     async def _wait_serving(self) -> None:
         async def serving(client: Cell, name: str | None) -> None:
             until = asyncio.get_running_loop().time() + START_S
-            while self._has_majority and name not in self.stopped:  # another thread or task may stop a node
+            while self.has_majority and name not in self.stopped:  # another thread or task may stop a node
                 try:
                     if client.session_id or name is None:
                         await client.sync(timeout=1.0)

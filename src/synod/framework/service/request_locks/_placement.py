@@ -9,7 +9,7 @@ The first row that applies counts:
 
 So a secret never leads to a private cell by default, even if it was set for something else. The dangerous case is a
 forgotten secret, which would give each machine its own data and locks. Without `join=False`, the last row is therefore an
-error if anything suggests machines, and is logged unless the names are `node1`, `node2`, ... Names are never looked up in DNS:
+error if anything suggests machines, and is logged unless the names are placeholders. Names are never looked up in DNS:
 a program that runs in one process must not depend on the network.
 """
 
@@ -33,7 +33,8 @@ Placement = Literal["cell", "machines", "process"]
 
 _ADDRESS: Final = re.compile(r"/|:\d+$")
 _DOMAIN: Final = re.compile(r"[\w-]+(\.[\w-]+)*\.[a-z]{2,}\.?", re.IGNORECASE)
-_PLACEHOLDER: Final = re.compile(r"node\d+")
+_PLACEHOLDER: Final = re.compile(r"\d+|(node|replica)[-_]?(\d+|[a-z])|.*[^a-z0-9_.-].*", re.IGNORECASE)
+"""A number, a name such as `node1` or `Node-A`, or a name that no host can have."""
 
 
 def place(names: Sequence[str], cell: object, *, join: bool | None, data_dir: str | None) -> Placement:
@@ -49,6 +50,11 @@ def place(names: Sequence[str], cell: object, *, join: bool | None, data_dir: st
         placement = "cell"
     elif join or (join is None and secret_variable() is not None):
         require_keyring("a DistributedSystem on machines")
+        if any(name.isdecimal() for name in names):  # the resolver would take 1 for the address 0.0.0.1
+            raise UserError(
+                "with a secret, the nodes are machines, and a number names no machine. Pass host names, or pass "
+                "join=False for nodes inside this process."
+            )
         return "machines"
     else:
         placement = "process"
@@ -65,7 +71,7 @@ def place(names: Sequence[str], cell: object, *, join: bool | None, data_dir: st
 
 @cache  # once for each process
 def warn_of_private_nodes(names: tuple[str, ...]) -> None:
-    """Log that these nodes run inside this process, unless they have the names of the tutorial."""
+    """Log that these nodes run inside this process, unless their names are placeholders."""
     if not all(map(_PLACEHOLDER.fullmatch, names)):
         _log.warning(
             "the nodes %s run inside this process, so no other process shares their data and locks. If they are "

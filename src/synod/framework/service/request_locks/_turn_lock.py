@@ -15,8 +15,8 @@ from ._key_turns import KeyTurns, Turn
 class TurnLock(Lock):
     """Lets the next turn proceed once it is in the queue, and lets direct writes delete a directory that it creates."""
 
-    def __init__(self, cell: Cell, turns: KeyTurns, turn: Turn) -> None:
-        super().__init__(cell, turn.line.lock_path)
+    def __init__(self, cell: Cell, turns: KeyTurns, turn: Turn, identifier: str) -> None:
+        super().__init__(cell, turn.line.lock_path, identifier=identifier)
         self._turns, self._turn = turns, turn
 
     @property

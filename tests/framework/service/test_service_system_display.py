@@ -1,0 +1,166 @@
+"""What `locks`, `nodes`, the `repr`s and the trace of a system show is what has happened."""
+
+from __future__ import annotations
+
+import asyncio
+import copy
+import dataclasses
+import os
+import re
+import runpy
+import time
+
+import pytest
+
+import synod
+from _cells import PATIENCE_S, wait_for
+from _docs import ROOT
+from synod import DistributedSystem, Request
+from synod.base import UserError
+from synod.certs import Secret
+from synod.server import free_ports
+from synod.server.embedded._paxos_trace import Tap
+from synod.service import AsyncDistributedSystem
+
+NAMES = ["node1", "node2", "node3"]
+
+
+def who(text, step):
+    return set(re.findall(rf"^(\S+) +{step}", text, flags=re.MULTILINE))
+
+
+def leader_of(system):
+    return wait_for(lambda: next((node.name for node in system.nodes if node.role == "leader"), None), "a leader")
+
+
+def test_the_trace_follows_an_election_a_write_and_a_recovery(capsys):
+    with DistributedSystem(NAMES, trace=True) as system:
+        failed = leader_of(system)
+        others = set(NAMES) - {failed}
+        assert failed in who(capsys.readouterr().out, "leads")
+        system.stop_node(failed)
+        assert system.process_request(Request("write", "stock", 5))
+        text = capsys.readouterr().out.partition(f"{failed}  stops\n")[2]
+        assert who(text, "") == who(text, "(?:asks to lead|promises)") == others
+        assert leader_of(system) in who(text, "leads")
+        slot = int(re.findall(r"proposes slot (\d+): write 'stock' = 5", text)[-1])
+        before, after = text.split(f"commits slot {slot} with 2 of 3 votes")
+        assert who(before, f"votes for slot {slot}$") == others
+        assert leader_of(system) in who(after, "applies")
+        assert who(text[text.index(f"proposes slot {slot}:") :], "applies") == others
+        assert {node.name for node in system.nodes if node.applied >= slot} == others
+        assert f"{failed} (stopped)" in repr(system)
+
+        system.start_node(failed)
+        text = capsys.readouterr().out
+        assert failed in who(text, "fetches") & who(text, "applies")
+        assert all(node.applied >= slot for node in system.nodes)
+
+
+async def test_the_trace_omits_reads_and_leaves_nothing_behind_when_off(capsys, monkeypatch):
+    async with AsyncDistributedSystem([1]) as system:
+        system.trace = True
+        await system.process_request(Request("write", "库存", b"x"))
+        await system.process_request(Request("read", "库存"))
+        assert re.sub(r"slots? \d+( to \d+)?", "slot N", capsys.readouterr().out).splitlines() == [
+            "1  proposes slot N: write '库存' = b'x'",
+            "1  votes for slot N",
+            "1  commits slot N with 1 of 1 votes",
+            "1  applies slot N",
+        ]
+        async with await system.get_lock("a/b"):
+            assert "join the lock queue of 'a/b'" in capsys.readouterr().out
+        assert "leave the lock queue of 'a/b'" in capsys.readouterr().out
+        system.trace = False
+        monkeypatch.setattr(Tap, "ready", None)
+        assert await system.process_request(Request("write", "k", 1))
+        assert capsys.readouterr().out == ""
+
+
+@pytest.mark.parametrize("kind", [DistributedSystem, AsyncDistributedSystem])
+def test_a_trace_that_would_show_nothing_is_refused(kind):
+    with pytest.raises(UserError, match="can be traced"):
+        kind(NAMES, cell="local", trace=True)
+
+
+async def test_locks_shows_the_holders_and_waiters_of_other_systems():
+    with synod.local() as cell, DistributedSystem(NAMES, cell.hosts) as other:
+        assert other.locks == {}
+        async with AsyncDistributedSystem(NAMES, cell.hosts) as system:
+            asyncio.current_task().set_name("counter")
+            held = [await system.get_lock(key) for key in (17, "库存/1", "", b"\xff", "long" * 100)]
+            for table in (other.locks, system.locks, await system.locks):
+                assert [table[lock.key].fencing_token for lock in held] == [lock.fencing_token for lock in held]
+                assert len(dict(table)) == len(held)
+                assert f"counter (pid {os.getpid()} " in table["17"].holder
+                assert "库存/1" in repr(table)
+            waiter = asyncio.create_task(asyncio.to_thread(other.get_lock, 17, PATIENCE_S))
+            await asyncio.to_thread(wait_for, lambda: other.locks[17].waiting == 1, "a waiter")
+            await system.release_lock(17)
+            assert repr(held[0]) == f"<KeyLock 17, fencing token {held[0].fencing_token}, released>"
+            assert (await waiter).fencing_token == (await system.locks)[17].fencing_token
+            assert 17 not in system.locks
+            assert [node.role for node in copy.deepcopy(system.nodes)] == [None] * 3
+        assert repr(system) == "<AsyncDistributedSystem of node1, node2, node3; not open>"
+
+
+@pytest.mark.slow
+async def test_a_machine_reports_its_role_and_progress(tmp_path, monkeypatch):
+    monkeypatch.setenv("SYNOD_SECRET", Secret.new(time.time()).reveal())
+    names = [f"127.0.0.1:{free_ports(3)[0]}"]
+    with pytest.raises(UserError, match="a number names no machine"):
+        AsyncDistributedSystem([1, 2, 3])
+    with DistributedSystem(names, data_dir=tmp_path) as system:
+        assert leader_of(system) == names[0]
+        before = wait_for(lambda: system.nodes[0].applied, "a status")
+        async with AsyncDistributedSystem(names, data_dir=tmp_path) as second, asyncio.timeout(PATIENCE_S):
+            while ((await second.nodes)[0].applied or 0) <= before:  # noqa: ASYNC110 -- its sessions take slots
+                await asyncio.sleep(0.01)
+
+
+@pytest.mark.parametrize("nodes", [range(2), {1: 2, 2: 1}, ["节点1", "节点2"], ["Node1", "node-b"]])
+def test_numbers_and_placeholders_are_nodes_without_a_warning(nodes, caplog):
+    with DistributedSystem(nodes) as system:
+        assert "inside this process" not in caplog.text
+        assert [node.name for node in system.nodes] == list(map(str, nodes))
+        system.get_lock("k")
+        system.stop_node(next(iter(nodes)))
+        assert list(system.locks) == ["k"]  # even without a majority
+
+
+@dataclasses.dataclass
+class OwnRequest:
+    type: str
+    key: str
+    value: object = None
+
+
+@pytest.mark.parametrize(
+    ("request_", "is_warned"),
+    [(Request("write", "k"), True), (OwnRequest("write", "k"), True), (Request("write", "k", None), False)],
+)
+def test_a_write_without_a_value_never_deletes_silently(request_, is_warned, caplog):
+    assert dataclasses.asdict(request_)["value"] is None
+    with DistributedSystem([1]) as system:
+        for _ in range(2):
+            system.process_request(Request("write", "k", 0))
+            caplog.clear()
+            assert system.process_request(request_)
+            assert ("without a value deletes the key 'k'" in caplog.text) is is_warned
+            assert system.process_request(Request("read", "k")).value is None
+
+
+@pytest.mark.slow
+def test_the_tour_runs(capsys):
+    runpy.run_path(str(ROOT / "examples" / "paxos_tour.py"))
+    text = capsys.readouterr().out
+    for part in (
+        "commits slot",
+        "tries once: None",
+        "rival_0 (pid",
+        "leads with",
+        "fetches",
+        "'node1': 50, 'node2': 30",
+    ):
+        assert part in text
+    assert all(f"RequestOutcome(handled=True, value=4, node='{name}')" in text for name in NAMES)
