@@ -8,7 +8,15 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from synod.framework.shards._queue import WAITING_MAX, Holder, Phase, QueueEntry, ShardQueue
+from synod.framework.shards._queue import (
+    ENTRY_BYTES,
+    WAITING_BYTES_MAX,
+    WAITING_MIN,
+    Holder,
+    Phase,
+    QueueEntry,
+    ShardQueue,
+)
 
 
 @dataclass(eq=False)
@@ -23,6 +31,9 @@ class Entry:
     since = 0.0
     phase = Phase.WAITING
     is_answered = False
+
+    def size(self) -> int:
+        return 0
 
     def wake(self) -> None:
         pass
@@ -145,7 +156,7 @@ def test_requests_that_wait_go_to_the_new_owner():
 
 def test_a_key_has_a_limited_number_of_requests_that_wait():
     asked = Requests()
-    turns = [asked.ask() for _ in range(WAITING_MAX + 2)]
+    turns = [asked.ask() for _ in range(WAITING_MIN + WAITING_BYTES_MAX // ENTRY_BYTES + 2)]
     assert (turns[-2].phase, turns[-1].phase) == (Phase.WAITING, Phase.REFUSED)
 
 

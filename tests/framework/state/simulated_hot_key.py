@@ -85,7 +85,9 @@ class HotKey:
                 await synod.current_run().confirm()
                 observer = self._request("read")  # counts even if the write is not applied
                 observed = Execution(-1, execution.states[:1], {0: self.world.now})
-                observer.attempts.append(Attempt(self._requests[number].attempts[attempt].called, executions=[observed]))
+                observer.attempts.append(
+                    Attempt(self._requests[number].attempts[attempt].called, executions=[observed])
+                )
             if kind in ("send", "order"):
                 self._calls[execution.number] = call = self._request("call")
                 call.attempts.append(Attempt(self.world.now))
