@@ -14,7 +14,7 @@ import pytest
 
 import synod
 from _cells import PATIENCE_S, wait_for
-from _docs import ROOT
+from _docs import ROOT, example, page
 from synod import DistributedSystem, Request
 from synod.base import UserError
 from synod.certs import Secret
@@ -164,3 +164,10 @@ def test_the_tour_runs(capsys):
     ):
         assert part in text
     assert all(f"RequestOutcome(handled=True, value=4, node='{name}')" in text for name in NAMES)
+
+
+def test_the_tutorial_prints_what_it_shows(capsys):
+    exec(example(page("start/distributed-system"), "system-trace"), {})
+    text = capsys.readouterr().out
+    assert who(text, "applies") == set(NAMES)
+    assert re.search(r"write 'sku-17' = 5.*role +applied.*leader.*report  MainThread", text, flags=re.DOTALL)
