@@ -39,6 +39,7 @@ class Commits:
             return add(*arguments)
 
         monkeypatch.setattr(Pipeline, "_commit", held)
+        monkeypatch.setattr("synod.framework.state._pipeline.FILL_WRITES", 1)
         monkeypatch.setattr(Pipeline, "add", counted)
         monkeypatch.setattr(Pipelines, "_is_contended", lambda *_: True)
 
