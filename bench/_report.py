@@ -47,6 +47,11 @@ def spread(values: Sequence[float], spec: str) -> str:
     return f"{middle:{spec}}" + (f" ({low:{spec}} to {high:{spec}})" if low < high else "")
 
 
+def two_digits(value: float) -> str:
+    """Format a number with two significant digits."""
+    return f"{float(f'{value:.2g}'):,.0f}" if value >= 9.95 else f"{value:#.2g}"
+
+
 def table(head: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
     """Format a Markdown table whose first column has the titles."""
     lines = [head, ["---", *["---:"] * (len(head) - 1)], *rows]

@@ -29,6 +29,9 @@ RESPONSE_KEPT_S: Final = "SYNOD_BENCH_RESPONSE_KEPT_S"
 PADDING_BYTES: Final = "SYNOD_BENCH_PADDING_BYTES"
 """An environment variable that makes each state larger."""
 
+SERVICE_MS: Final = "SYNOD_BENCH_SERVICE_MS"
+"""An environment variable with the duration of a request to `slow`."""
+
 POOL_SIZE: Final = 10
 """As many connections as state on PostgreSQL uses."""
 
@@ -75,7 +78,7 @@ async def in_dict(setup: Setup) -> object:
     return _service(setup, add)
 
 
-async def state(setup: Setup) -> object:
+async def state(setup: Setup, **options: bool) -> object:
     """`synod.state()`: on PostgreSQL if there is a store, otherwise in the cell."""
     padding = "x" * int(os.environ.get(PADDING_BYTES, "0"))
     if RESPONSE_KEPT_S in os.environ:
@@ -89,7 +92,25 @@ async def state(setup: Setup) -> object:
             item["padding"] = padding
         return item["count"]
 
-    return _service(setup, add, state=setup.postgres_url if setup.store else True, fenced=True)
+    return _service(setup, add, state=setup.postgres_url if setup.store else True, fenced=True, **options)
+
+
+async def pipelined(setup: Setup) -> object:
+    return await state(setup, pipelined=True)
+
+
+async def slow(_setup: Setup) -> object:
+    """A server that handles two requests at a time. It sleeps, so that several such servers do not compete for the CPU."""
+    counts: Counter[str] = Counter()
+    workers, seconds = asyncio.Semaphore(2), int(os.environ[SERVICE_MS]) / 1_000
+
+    async def add(sku: str) -> int:
+        async with workers:
+            await asyncio.sleep(seconds)
+        counts[sku] += 1
+        return counts[sku]
+
+    return _api(add)
 
 
 async def _pool_with_table(setup: Setup) -> Any:  # noqa: ANN401 -- asyncpg has no annotations
@@ -190,7 +211,9 @@ async def restate(_setup: Setup) -> object:
     return app([items], protocol="request_response")
 
 
-APPS: Final = {app.__name__: app for app in (in_dict, state, upsert, fenced, redis, pysyncobj, restate)}
+APPS: Final = {
+    app.__name__: app for app in (in_dict, state, pipelined, slow, upsert, fenced, redis, pysyncobj, restate)
+}
 
 
 async def main(app: str, name: str, port: str, cell: str, store: str) -> None:

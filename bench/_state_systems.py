@@ -27,7 +27,7 @@ from .peers import ANSWER_S, Peer, Processes, fetched, free_ports
 _GROUP: Final = "`pip install --group bench`"
 
 
-def _counter_command(app: str, name: str, port: int, *, cell: str = "", store: str = "") -> list[str]:
+def app_command(app: str, name: str, port: int, *, cell: str = "", store: str = "") -> list[str]:
     return [sys.executable, "-m", "bench._state_app", app, name, str(port), cell, store]
 
 
@@ -35,7 +35,7 @@ def _output_of(*command: str | Path) -> str:
     return subprocess.run(command, capture_output=True, text=True, check=True).stdout
 
 
-def _accepts_writes(port: int) -> bool:
+def accepts_writes(port: int) -> bool:
     try:
         fetched(urllib.request.Request(f"http://127.0.0.1:{port}/items/warm/add", method="POST"), ANSWER_S)
     except OSError:
@@ -118,11 +118,11 @@ class PySyncObj(Peer):
         self.ports, nodes = ports[:3], [f"127.0.0.1:{port}" for port in ports[3:]]
         for number, port in enumerate(self.ports):
             own_first = ",".join(nodes[number:] + nodes[:number])
-            self.processes.add(_counter_command("pysyncobj", f"{self.directory}/{number}", port, store=own_first))
+            self.processes.add(app_command("pysyncobj", f"{self.directory}/{number}", port, store=own_first))
             self.processes.start(number)
 
     def serving(self) -> bool:
-        return all(map(_accepts_writes, self.ports))
+        return all(map(accepts_writes, self.ports))
 
     def version(self) -> str:
         return metadata.version("pysyncobj")
@@ -161,7 +161,7 @@ class Restate(Peer):
             f"{bound(node)}[admin]\n{bound(self.admin_port)}[ingress]\n{bound(ingress)}"
         )
         self.processes = _Parents(self.directory)  # npm's command is a script that starts the server
-        self.processes.add(_counter_command(self.app, "restate", self.app_port))
+        self.processes.add(app_command(self.app, "restate", self.app_port))
         self.processes.add(["restate-server", "--config-file", str(config)], {"DO_NOT_TRACK": "1"})
         self.processes.start(0)
         self.processes.start(1)
@@ -174,7 +174,7 @@ class Restate(Peer):
             fetched(urllib.request.Request(url, deployment, {"content-type": "application/json"}), ANSWER_S)
         except OSError:
             return False
-        return _accepts_writes(self.ports[0])
+        return accepts_writes(self.ports[0])
 
     def version(self) -> str:
         return _output_of("restate-server", "--version").split()[1]
@@ -204,14 +204,14 @@ class Instance(Peer):
         self.name = directory.name
         self.ports = free_ports(1)
         hosts = {"cell": cell.hosts if cell else "", "store": store.hosts if store else ""}
-        self.processes.add(_counter_command(app, self.name, self.ports[0], **hosts), environment)
+        self.processes.add(app_command(app, self.name, self.ports[0], **hosts), environment)
         self.servers = [server for server in (cell, store) if server is not None]
 
     def begin(self) -> None:
         self.processes.start(0)
 
     def serving(self) -> bool:
-        return _accepts_writes(self.ports[0])
+        return accepts_writes(self.ports[0])
 
 
 def cpu_s_of(front: Peer) -> tuple[float, float]:

@@ -10,14 +10,13 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from ._load import Load
+from ._releases import RELEASE
 from ._state_load import Ledger, audit, callers_of
 from ._state_systems import cpu_s_of
 from ._timers_app import KEYS
 from ._timers_systems import RestateCalls, SynodCalls, check_pending, wait_until_none
 
 ROUTES: Final = {"add": "Plain write", "timer": "Write with a timer", "send": "Write and its delivered call"}
-RELEASE: Final = "0.3.0"
-"""The last release without stored calls."""
 
 _SETTLE_S: Final = 0.1
 """Lets the last saves reach all replicas, so that their CPU time is counted."""

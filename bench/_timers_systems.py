@@ -5,8 +5,6 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import shlex
-import sys
 import time
 import urllib.request
 from collections.abc import Callable, Iterator
@@ -16,8 +14,9 @@ from typing import Any, Final
 import synod
 from synod.framework.state import CellStore
 
+from ._releases import synod_cell
 from ._state_systems import Instance, Restate
-from .peers import ANSWER_S, SynodCell, fetched
+from .peers import ANSWER_S, fetched
 
 STALLED_S: Final = 60.0
 
@@ -84,14 +83,8 @@ def check_pending(front: SynodCalls | RestateCalls, expected: int, *, uncertain:
 @contextlib.contextmanager
 def synod_calls(directory: Path, source: Path | None = None) -> Iterator[SynodCalls]:
     """Run an instance with a cell of its own. With `source`, both import synod from there."""
-    directory.mkdir()
-    python, environment = Path(sys.executable), {"SYNOD_SESSION_TIMEOUT_MS": "30000"}  # for a busy machine
-    if source is not None:
-        python, environment["PYTHONPATH"] = directory / "python", str(source)
-        python.write_text(f'#!/bin/sh\nexec {shlex.join(["env", f"PYTHONPATH={source}", sys.executable])} "$@"\n')
-        python.chmod(0o700)
     with (
-        SynodCell(directory / "cell", pythons=[str(python)], settings={"timing.election_timeout_ms": 2_000}) as cell,
+        synod_cell(directory, source) as (cell, environment),
         SynodCalls(directory / "counters", "bench._timers_app:service", cell=cell, environment=environment) as front,
     ):
         yield front

@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
-import shutil
 import sys
 import tempfile
 import time
@@ -20,8 +19,9 @@ from statistics import median
 from typing import Any, Final, NamedTuple
 
 from ._proc import sessions_allowed
-from ._report import machine, table
-from ._timers_cost import RELEASE, ROUTES, cost
+from ._releases import RELEASE, unpack_release
+from ._report import machine, table, two_digits
+from ._timers_cost import ROUTES, cost
 from ._timers_scale import backlog, watch
 from ._timers_systems import RestateCalls, synod_calls
 
@@ -39,8 +39,6 @@ class Effort(NamedTuple):
 
 FULL: Final = Effort(turns=5, writes=600, timers=(10_000, 100_000), observe_s=10, watchers=(100, 1_000), changes=30)
 SMOKE: Final = Effort(turns=1, writes=10, timers=(60,), observe_s=0.1, watchers=(3,), changes=2)
-
-_ARCHIVE: Final = Path(__file__).parents[1] / "tests" / "releases" / f"synod-{RELEASE}.tar.xz"
 
 _BACKLOG_ROWS: Final = {
     "median_ms": "Lateness of other timers, median, ms",
@@ -63,10 +61,9 @@ _WATCH_ROWS: Final = {
 
 
 def _measure_cost(directory: Path, effort: Effort) -> dict[str, Any]:
-    shutil.unpack_archive(_ARCHIVE, directory / "source")
     systems = {
         "synod": synod_calls(directory / "current"),
-        RELEASE: synod_calls(directory / "release", directory / "source"),
+        RELEASE: synod_calls(directory / "release", unpack_release(directory / "source")),
     }
     if need := RestateCalls.missing():
         print(f"Restate is skipped: it needs {need}", file=sys.stderr)
@@ -91,10 +88,6 @@ def _measure_watch(directory: Path, effort: Effort) -> list[dict[str, float]]:
         return [asyncio.run(watch(front, watchers, effort.changes)) for watchers in effort.watchers]
 
 
-def _two_digits(value: float) -> str:
-    return f"{float(f'{value:.2g}'):,.0f}" if value >= 9.95 else f"{value:#.2g}"
-
-
 def cost_table(found: Mapping[str, Any]) -> str:
     """Format the CPU times. A ratio is the median of the ratios within each round, so that drift cancels."""
     cpu_us = found["cpu_us"]
@@ -102,17 +95,17 @@ def cost_table(found: Mapping[str, Any]) -> str:
     rows = []
     for route, title in ROUTES.items():
         ratios = [
-            _two_digits(median(a / b for a, b in zip(own[route], base, strict=True))) if base else "not supported"
+            two_digits(median(a / b for a, b in zip(own[route], base, strict=True))) if base else "not supported"
             for base in (own["add"], *(cpu_us[system].get(route) for system in others))
         ]
-        rows.append([title, _two_digits(median(own[route])), *ratios])
+        rows.append([title, two_digits(median(own[route])), *ratios])
     text = table(["Operation", "CPU time, µs", *(f"Relative to {base}" for base in ("a plain write", *others))], rows)
     failed = [f"{count:,} writes to {system} failed." for system, count in found["failed_writes"].items() if count]
     return "\n\n".join([text, *failed])
 
 
 def _scale_table(head: str, titles: Mapping[str, str], runs: Sequence[Mapping[str, float]]) -> str:
-    rows = [[title, *(_two_digits(run[field]) for run in runs)] for field, title in titles.items()]
+    rows = [[title, *(two_digits(run[field]) for run in runs)] for field, title in titles.items()]
     return table([head, *(f"{run['count']:,}" for run in runs)], rows)
 
 
