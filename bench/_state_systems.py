@@ -141,7 +141,7 @@ class Restate(Peer):
         if [name for _, name in socket.if_nameindex()] != ["lo"]:
             return (
                 "a network with only loopback, because it contacts GitHub at each start. Use "
-                "`sudo -E unshare --net`, and then `ip link set lo up`"
+                "`unshare --net` as root, and then `ip link set lo up`"
             )
         return None
 

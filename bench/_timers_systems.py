@@ -31,13 +31,13 @@ def request(port: int, method: str, path: str, body: object = None) -> Any:  # n
 
 def wait_until_none(what: str, remaining: Callable[[], int]) -> None:
     """Wait until a count falls to zero. Raise `RuntimeError` if it stops changing."""
-    previous, changed_at = None, 0.0
+    previous, changed_at, began = None, 0.0, time.monotonic()
     while (count := remaining()) > 0:
         if count != previous:
             previous, changed_at = count, time.monotonic()
         elif time.monotonic() - changed_at > STALLED_S:
             raise RuntimeError(f"{count:,} {what} remain, after {STALLED_S:.0f} s without progress")
-        time.sleep(0.1)
+        time.sleep(0.1 + (time.monotonic() - began) / 50)  # each poll costs the measured processes CPU time
 
 
 class SynodCalls(Instance):
