@@ -171,3 +171,18 @@ def test_the_tutorial_prints_what_it_shows(capsys):
     text = capsys.readouterr().out
     assert who(text, "applies") == set(NAMES)
     assert re.search(r"write 'sku-17' = 5.*role +applied.*leader.*report  MainThread", text, flags=re.DOTALL)
+
+
+def test_the_trace_shows_why_a_new_lock_takes_several_slots(capsys):
+    with DistributedSystem([1], trace=True) as system:
+        assert system.get_lock("k")
+        steps = "; ".join(re.findall(r"proposes slot \d+: (.*)", capsys.readouterr().out))
+    assert steps.startswith("try to join the lock queue of 'k'; ")
+    assert steps.endswith("create the missing lock queue of 'k'; try to join the lock queue of 'k'")
+
+
+def test_locking_a_key_twice_names_the_cures(caplog):
+    with DistributedSystem([1]) as system:
+        assert system.get_lock("k")
+        assert system.get_lock("k") is None
+    assert "release it first, or pass reentrant=True" in caplog.text

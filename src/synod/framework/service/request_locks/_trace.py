@@ -74,10 +74,13 @@ def describe(operations: Sequence[object]) -> list[str]:
     changes = [one for one in operations if isinstance(one, Create | Delete | SetData)]
     steps = []
     for change in changes:
+        is_setup = isinstance(change, Create) and len(operations) == 1  # and not the check of a direct write
         match change.path.split("/")[1:]:
             case [root, _, name, _] if f"/{root}" == LOCKS:
-                verb = "leave" if isinstance(change, Delete) else "join"
+                verb = "leave" if isinstance(change, Delete) else "try to join"  # which fails if the queue is missing
                 steps.append(f"{verb} the lock queue of {reprlib.repr(key_text(name))}")
+            case [root, _, name] if f"/{root}" == LOCKS and is_setup:
+                steps.append(f"try to create the missing lock queue of {reprlib.repr(key_text(name))}")
             case [root, _, "keys", _, name] if f"/{root}" == STATE_PATH:
                 key = reprlib.repr(unquote(name.removeprefix("=")))
                 steps.append(f"delete {key}" if isinstance(change, Delete) else f"write {key} = {_value(change.data)}")
