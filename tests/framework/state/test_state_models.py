@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
+import cProfile
 import enum
 import json
 import sys
@@ -353,3 +354,33 @@ def test_code_that_reads_the_dict_finds_the_json_types_that_it_expects():
     with key.request(OrderModel) as order:
         order.count = "7"
     assert [key.stored[name] for name in ("total", "due", "count")] == [5, "2030-01-01T00:00:00Z", 7]
+
+
+@dataclass
+class Sale:
+    orders: list[int] = field(default_factory=list)
+
+
+class SaleModel(BaseModel):
+    orders: list[int] = []
+
+
+@pytest.mark.parametrize("model", [Sale, SaleModel])
+def test_a_list_of_plain_values_costs_no_call_for_each_item(model):
+    def calls(count):
+        key = Key(orders=list(range(count)))
+        with cProfile.Profile() as profile, key.request(model) as sale:
+            sale.orders.append(count)
+        assert key.stored["orders"] == list(range(count + 1))
+        return sum(entry.callcount for entry in profile.getstats())
+
+    short = calls(1)
+    assert calls(5000) < short + 5000
+
+
+@pytest.mark.parametrize("item", [True, "3", 1.5, None, Decimal(3)])
+def test_one_wrong_item_in_a_list_of_plain_values_is_rejected(item):
+    key = Key(orders=[1, 2])
+    with pytest.raises(synod.UserError, match=r"orders\.2"), key.request(Sale) as sale:
+        sale.orders.append(item)
+    assert key.saves == 0

@@ -16,7 +16,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from synod.framework.conversion import Record
+from synod.framework.conversion import Record, are_plain
 
 
 def with_unknown_fields(now: Any, *, before: Any, stored: Any) -> Any:
@@ -35,6 +35,8 @@ def with_unknown_fields(now: Any, *, before: Any, stored: Any) -> Any:
 
     def merge(new: Any, old: Any) -> Any:
         if isinstance(new, list):
+            if are_plain(new):
+                return list(new)
             gone = [item for item in old if is_replaced(item)] if isinstance(old, list) else []
             return [merge(item, gone.pop(gone.index(item)) if item in gone else None) for item in new]
         if not isinstance(new, dict):
@@ -70,7 +72,7 @@ def _origins(form: Any, stored: Any) -> Iterator[tuple[Record, dict[str, Any]]]:
         for key, item in form.items():
             if isinstance(item, dict | list):
                 yield from _origins(item, stored.get(stored_names(form, key, stored)[0]))
-    elif isinstance(form, list) and isinstance(stored, list):
+    elif isinstance(form, list) and isinstance(stored, list) and not are_plain(form):
         for item, raw in _match(form, stored):
             yield from _origins(item, raw)
 
