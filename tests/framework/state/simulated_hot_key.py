@@ -56,8 +56,9 @@ FAULTS = ("lost transaction", "lost reply", "broken lock", "changed version", "p
 class HotKey:
     """The processes of one world, and its history."""
 
-    def __init__(self, world: Simulation) -> None:
+    def __init__(self, world: Simulation, faults: tuple[str, ...]) -> None:
         self.world = world
+        self._faults = faults
         self.seen: Counter[str] = Counter()
         self._requests: list[Request] = []
         self._executions: list[Execution] = []
@@ -160,7 +161,7 @@ class HotKey:
         self._commits_until_fault -= 1
         if self._commits_until_fault == 0:
             with contextlib.suppress(synod.SynodError):
-                await self._inject(self.world.rng.choice(FAULTS), pipeline)
+                await self._inject(self.world.rng.choice(self._faults), pipeline)
         is_shared = len(group.requests) > 1
         try:
             await commit(pipeline, group)
@@ -299,7 +300,7 @@ class HotKey:
         self.seen["histories"] += 1
 
 
-def run_hot_key(seed: int) -> tuple[Outcome, Counter[str]]:
+def run_hot_key(seed: int, faults: tuple[str, ...] = FAULTS) -> tuple[Outcome, Counter[str]]:
     """Run one seed; return its outcome, and what has happened in it."""
     worlds: list[HotKey] = []
     rng, commit = random.Random(f"{seed}/writes"), Pipeline._commit
@@ -310,7 +311,11 @@ def run_hot_key(seed: int) -> tuple[Outcome, Counter[str]]:
             patch.setattr(Pipeline, "_commit", lambda pipeline, group: worlds[0].commit(pipeline, group, commit))
             _use_one_bucket_per_shard(patch)
             outcome = run(
-                lambda world: worlds.append(HotKey(world)), seed=seed, plan=CALM_CELL, seconds=0.1, patience=DRAIN_S
+                lambda world: worlds.append(HotKey(world, faults)),
+                seed=seed,
+                plan=CALM_CELL,
+                seconds=0.1,
+                patience=DRAIN_S,
             )
     finally:
         logging.disable(logging.NOTSET)

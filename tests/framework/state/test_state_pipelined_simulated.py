@@ -19,8 +19,8 @@ WANTED = {
 }
 
 
-def checked(seed: int) -> Counter[str]:
-    outcome, seen = run_hot_key(seed)
+def checked(seed: int, faults: tuple[str, ...] = FAULTS) -> Counter[str]:
+    outcome, seen = run_hot_key(seed, faults)
     assert outcome.violation is None, f"seed {seed}"
     return seen
 
@@ -31,6 +31,17 @@ def test_a_hot_key_is_linearizable_while_groups_fail():
     seen = sum(map(checked, range(8)), Counter())
     assert seen["shared groups"]
     assert seen["failed groups"]
+
+
+@pytest.mark.slow
+def test_a_group_whose_reply_is_lost_may_have_been_applied():
+    """With `fenced=True`, which odd seeds have, its requests outlive the session and learn that the outcome is unknown."""
+    unknown = 0
+    for seed in range(1, 100, 2):
+        unknown += checked(seed, ("lost reply",))["groups with an unknown outcome"]
+        if unknown >= 4:
+            break
+    assert unknown >= 4
 
 
 @pytest.mark.thorough
