@@ -112,7 +112,7 @@ def newer_header(data: bytes) -> bytes:
     ("change", "code", "said"),
     [
         (lambda data: newer_header(data), 2, "newer synod"),
-        (lambda data: b"PK\x03\x04" + data[4:], 2, "is not a backup of a cell"),
+        (lambda data: b"%PDF" + data[4:], 2, "is not a backup of a cell"),
         (lambda data: b"", 2, "is not a backup of a cell"),
         (lambda data: data[:-1], 1, "truncated"),
         (lambda data: data[:-1] + b"\0", 1, "does not match"),
