@@ -31,7 +31,7 @@ from ._output import print_json
 @flag("--no-browser", about="only print the URL")
 @cell_options()
 def dashboard(port: int | None, no_browser: bool, cell: str, as_json: bool, timeout: float) -> None:
-    """Open the dashboard in a browser, with your credentials.
+    """Open the dashboard in a browser.
 
     Serves the dashboard on 127.0.0.1 until you press Ctrl-C. The URL works once, and only the browser that opened it
     gets access. If a replica fails, the dashboard switches to another one.
