@@ -452,7 +452,10 @@ def test_a_replica_that_was_always_alone_keeps_its_whole_history() -> None:
 OLDER = """
 import sys
 from synod.base import Ballot, Configuration, Entry, Member
-from synod.storage import Identity, RealFileSystem, Store, format_directory
+try:
+    from synod.storage import Identity, RealFileSystem, Store, format_directory
+except ImportError:
+    from synod.core.storage import Identity, RealFileSystem, Store, format_directory
 
 directory, work = sys.argv[1:]
 fs, cell = RealFileSystem(), "0123456789abcdef" * 2
