@@ -105,7 +105,7 @@ async def test_keys_and_states_come_back_unchanged(opened, url):
         await put(store, key, state)
     assert {key: value async for page in store.pages() for key, value in page} == dict.fromkeys(keys, state)
     tables = sql(url, "SELECT tablename FROM pg_tables WHERE schemaname = 'public'")
-    assert [include_name(name, "table", {}) for [name] in tables] == [False] * 3
+    assert [include_name(name, "table", {}) for [name] in tables] == [False] * 4
 
 
 async def test_services_and_chroots_are_kept_apart(opened, synod_cell):
