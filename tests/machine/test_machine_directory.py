@@ -54,7 +54,7 @@ def cell(monkeypatch) -> Cell:
     monkeypatch.setattr(_machine, "Surveyor", lambda _: cell)
     monkeypatch.setattr(_machine, "port_obstacle", lambda _: "")
     monkeypatch.setattr(Machine, "_start_replica", lambda _: None)
-    run = lambda command, **_: synod(*command[3:])  # noqa: E731 -- in this process, which is much cheaper
+    run = lambda command, **_: synod(*command[command.index("synod") + 1 :])  # noqa: E731 -- in this process, which is much cheaper
     monkeypatch.setattr(
         _directory, "subprocess", SimpleNamespace(run=run, CompletedProcess=subprocess.CompletedProcess)
     )
