@@ -45,6 +45,19 @@ def test_a_replica_formats_an_empty_volume_and_can_be_stopped(tmp_path):
     assert "does not respond" in synod("stoppable", config).stdout
 
 
+async def test_a_running_replica_that_cannot_be_reached_is_not_stoppable(tmp_path):
+    """From another network namespace, the replica's port refuses connections although the replica votes."""
+    config = tmp_path / "replica.toml"
+    async with serving(tmp_path, alone=True):
+        document = config_document(tmp_path)
+        document["listen"] = {**document["listen"], "http": f"127.0.0.1:{free_ports(1)[0]}"}
+        write_config(config, document)
+        refused = await asyncio.to_thread(synod, "stoppable", str(config))
+    assert refused.returncode == 1
+    assert "its data directory is in use" in sentence(refused.stderr)
+    assert (await asyncio.to_thread(synod, "stoppable", str(config))).returncode == 0
+
+
 async def test_stoppable_connects_as_clients_do(tmp_path, monkeypatch):
     """It ignores proxies, and accepts a CA file with only an intermediate authority. Otherwise each pod waits in vain."""
     issuing = issue(Request("issuing", "prod", "ca"), signer=authority("ca"))
