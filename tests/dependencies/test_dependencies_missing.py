@@ -5,6 +5,7 @@ import sys
 
 import aiosqlite
 import anyio
+import celery
 import fastapi.routing
 import flask
 import litestar
@@ -16,6 +17,7 @@ from uvicorn.protocols.http import httptools_impl
 import synod
 from synod.apscheduler import Once
 from synod.base import LocalProtocolError
+from synod.celery import Scheduler
 from synod.client._lock_owner import this_caller
 from synod.framework.service.owned_keys._background import gate_background_tasks
 from synod.framework.service.owned_keys._lifespan import has_lifespan
@@ -120,6 +122,34 @@ def test_the_router_and_the_lifespan_of_litestar():
     del app.asgi_router
     with refused("litestar", "asgi_router"):
         read_routes(app)
+
+
+@pytest.mark.parametrize("merged", [lambda app: None, type("Merged", (), {})()], ids=["function", "object"])
+def test_the_merged_lifespans_of_fastapi(merged):
+    app = fastapi.FastAPI()
+    app.include_router(fastapi.APIRouter())
+    assert not has_lifespan(app)
+    merged.__module__ = "fastapi.routing"
+    app.router.lifespan_context = merged
+    assert has_lifespan(app)
+
+
+def test_the_executor_of_a2wsgi(monkeypatch):
+    monkeypatch.setattr("a2wsgi.wsgi.ThreadPoolExecutor", dict)
+    with refused("a2wsgi", "executor"):
+        synod.Service("shop", flask.Flask(__name__))
+
+
+def test_the_lifespan_dependencies_of_fastapi(monkeypatch):
+    monkeypatch.delattr(fastapi.APIRouter, "_iter_dependency_roots")
+    assert has_lifespan(fastapi.FastAPI())
+
+
+@pytest.mark.parametrize("method", ["tick", "apply_entry", "apply_async"])
+def test_the_scheduler_of_celery(method, monkeypatch):
+    monkeypatch.delattr(f"celery.beat.Scheduler.{method}")
+    with refused("celery", method):
+        Scheduler(celery.Celery("shop", set_as_current=False), lazy=True)
 
 
 def test_the_background_tasks_of_starlette(monkeypatch):

@@ -56,7 +56,7 @@ def observe() -> None:
     except (ImportError, AttributeError) as error:  # Starlette depends on anyio, so it is installed
         raise unsupported("anyio", "AsyncIOBackend.run_sync_in_worker_thread") from error
     for executor in (ThreadPoolExecutor, ProcessPoolExecutor):
-        executor.submit = _noting(executor.submit)  # type: ignore[method-assign]
+        executor.submit = _noting(executor.submit)  # type: ignore[method-assign]  # executors have no hook
 
 
 def _note(work: Future[Any]) -> None:

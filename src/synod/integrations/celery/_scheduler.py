@@ -31,6 +31,7 @@ from synod.base import NotApplied, SessionExpired, SynodError, UserError
 from synod.client import BlockingCell, BlockingElection, waiting
 from synod.client._internal import check_environment
 from synod.framework.jobs import COMMON_APP_NAMES, CheckedClock
+from synod.system.libraries import require
 
 from ._sent_times import SentTimes
 
@@ -76,6 +77,8 @@ class Scheduler(beat.Scheduler):
     """Milliseconds until another beat takes over if this process dies or hangs. Override it in a subclass."""
 
     def __init__(self, *arguments: Any, **options: Any) -> None:  # noqa: ANN401 -- those of Celery
+        # If one of these were renamed, Celery would bypass its override, and several beats would send each task.
+        require("celery", beat.Scheduler, "tick", "apply_entry", "apply_async")
         self._cell: BlockingCell | None = None
         self._clock = CheckedClock()
         self._election: BlockingElection | None = None

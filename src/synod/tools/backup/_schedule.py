@@ -35,7 +35,7 @@ def repeat(every: float, take: Callable[[], None], warn: Report) -> None:
                 pause = min(every, RETRY_S)
                 warn(f"{str(failure).rstrip('.')}. The next attempt is in {pause:g} s.")
                 due = time.monotonic() + pause
-            time.sleep(max(due - time.monotonic(), 0))
+            time.sleep(max(due - time.monotonic(), 0))  # until the next backup is due
     except SystemExit as stopped:
         if stopped.code != 128 + signal.SIGTERM:  # that is how a supervisor stops a service, and no failure
             raise

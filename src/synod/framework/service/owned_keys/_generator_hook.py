@@ -50,9 +50,10 @@ class FirstIterationHook:
             return
         if sys._getframe(1).f_globals.get("__name__", "").startswith(_FRAMEWORKS):  # noqa: SLF001 -- a documented function
             run.streams.append(generator)
-            if generator.__name__ == "iterate_in_threadpool" and generator.ag_frame is not None:
-                # Starlette's wrapper does not close the plain generator that it was given.
-                run.streams += [one for one in generator.ag_frame.f_locals.values() if isinstance(one, GeneratorType)]
+            frame = generator.ag_frame
+            if frame is not None and frame.f_globals.get("__name__", "").startswith("starlette."):
+                # Starlette's wrapper, `iterate_in_threadpool`, does not close the plain generator that it was given.
+                run.streams += [one for one in frame.f_locals.values() if isinstance(one, GeneratorType)]
 
 
 def install_generator_hook() -> None:

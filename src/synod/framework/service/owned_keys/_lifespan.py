@@ -149,10 +149,19 @@ def has_lifespan(app: App) -> bool:
 
 
 def _is_custom(lifespan: Any) -> bool:  # noqa: ANN401 -- any callable
-    # FastAPI merges the lifespans of included routers in closures.
+    # FastAPI merges the lifespans of included routers in closures. Anything unfamiliar counts as startup code.
     if inspect.isfunction(lifespan) and lifespan.__module__.startswith("fastapi."):
-        return any(map(_is_custom, inspect.getclosurevars(inspect.unwrap(lifespan)).nonlocals.values()))
-    return lifespan is not None and not getattr(lifespan, "__module__", "").startswith(("fastapi.", "starlette."))
+        merged = inspect.getclosurevars(inspect.unwrap(lifespan)).nonlocals.values()
+        return not merged or any(map(_is_custom, merged))
+    if inspect.ismethod(lifespan) and lifespan.__name__ == "_lifespan_dependencies":
+        roots = getattr(lifespan.__self__, "_iter_dependency_roots", None)
+        return roots is None or any(map(_needs_lifespan, roots()))
+    return lifespan is not None and type(lifespan).__name__ != "_DefaultLifespan"
+
+
+def _needs_lifespan(dependant: Any) -> bool:  # noqa: ANN401 -- FastAPI's `Dependant`
+    """Return whether a handler or dependency uses `Depends(scope="lifespan")`, directly or not."""
+    return dependant.scope == "lifespan" or any(map(_needs_lifespan, dependant.dependencies))
 
 
 def _rejects_lifespan(error: Exception) -> bool:

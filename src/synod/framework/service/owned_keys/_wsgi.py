@@ -19,7 +19,7 @@ import logging
 import sys
 import threading
 from collections.abc import Callable, Iterable, Iterator
-from concurrent.futures import Future
+from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, Final, cast
 from wsgiref.types import StartResponse, WSGIApplication, WSGIEnvironment
 
@@ -41,6 +41,7 @@ from synod.framework.service.asgi import (
     layer_with,
 )
 from synod.framework.shards import run_if_any
+from synod.system.libraries import unsupported
 
 from ._keyed_write import UPLOAD_S
 
@@ -89,6 +90,9 @@ class WsgiAdapter:
         self._threads = threads
         self._max_body_bytes = max_body_bytes
         self._middleware: Any = WSGIMiddleware(_call_in_thread, workers=threads)
+        # Only work in a standard executor keeps its key after a cancellation.
+        if not isinstance(getattr(self._middleware, "executor", None), ThreadPoolExecutor):
+            raise unsupported("a2wsgi", "a ThreadPoolExecutor as WSGIMiddleware.executor")
 
     @property
     def max_body_size(self) -> int | None:
