@@ -22,20 +22,20 @@ from ._results import store
 from ._rounds import Effort
 
 PARTS: Final = {
-    "cell": (_cell.throughput, Effort(turns=5, turn_s=0.6, jvm_warm_s=60)),
-    "leader": (_failures.leader, Effort(turns=3)),
+    "cell": (_cell.throughput, Effort(turns=15, turn_s=0.6, jvm_warm_s=60)),
+    "leader": (_failures.leader, Effort(turns=5)),
     "lock": (_failures.lock_holder, Effort(turns=5)),
     "owners": (_failures.key_owners, Effort(turns=3)),
     "keyed": (_services.keyed_writes, Effort(turns=15, turn_s=0.09)),
-    "state": (_services.stores, Effort(turns=5, turn_s=0.5, size=1_000)),
-    "popular": (_popular_key.compare, Effort(turns=5, turn_s=0.7)),
+    "state": (_services.stores, Effort(turns=11, turn_s=0.5, size=1_000)),
+    "popular": (_popular_key.compare, Effort(turns=11, turn_s=0.7)),
     "timers": (_services.stored_calls, Effort(turns=3, turn_s=3, size=10_000)),
     "requests": (_requests.compare, Effort(turns=5, turn_s=0.4, jvm_warm_s=20)),
     "balancing": (_balancing.compare, Effort(turns=5, turn_s=1.2)),
     "join": (_services.joining, Effort(turns=1, size=10_000)),
     "memory": (_cell.memory, Effort(turns=1, size=100_000)),
 }
-PART_S_MAX: Final = 600
+PART_S_MAX: Final = 1_500
 
 
 def is_compiled() -> bool:
