@@ -199,15 +199,14 @@ async def test_another_event_loop_is_refused_before_anything_is_sent(local_hosts
     """Futures cannot be awaited on another loop: the caller would get an error although the write was applied."""
     cell = await client(local_hosts)
     await cell.create("/calls")
-    zxid = cell.session.last_zxid
+    stat = await cell.exists("/calls")  # not the last zxid, which the cell's own writes also advance
     said = await asyncio.to_thread(asyncio.run, refusals(cell))
     assert {
         name for name, sentence in said.items() if "belongs to the event loop that started it" not in sentence
     } == set()
     with pytest.raises(UserError, match="belongs to the event loop"):
         await asyncio.to_thread(cell.lease, "the test")
-    await cell.sync()
-    assert cell.session.last_zxid == zxid
+    assert await cell.exists("/calls") == stat
     await cell.delete("/calls")
 
 
