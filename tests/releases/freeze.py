@@ -41,11 +41,12 @@ def freeze(commit: str, version: str) -> None:
             plain = tarfile.TarInfo("/".join(parts))
             plain.size = len(data)
             target.addfile(plain, io.BytesIO(data))
-    path.write_bytes(lzma.compress(out.getvalue(), preset=9 | lzma.PRESET_EXTREME))
     with tempfile.TemporaryDirectory() as folder:
         subprocess.run(["tar", "-x", "-C", folder], input=found, check=True)
         lister = [sys.executable, HERE.parent / "test_released_names.py"]
-        names = subprocess.check_output(lister, env={**os.environ, "PYTHONPATH": f"{folder}/src"})
+        imports = os.pathsep.join([f"{folder}/src", str(HERE.parents[1])])  # the lister also imports `website`
+        names = subprocess.check_output(lister, env={**os.environ, "PYTHONPATH": imports})
+    path.write_bytes(lzma.compress(out.getvalue(), preset=9 | lzma.PRESET_EXTREME))
     (HERE / f"names-{version}.json").write_bytes(names)
 
 

@@ -43,11 +43,11 @@ def test_a_program_runs_and_restarts_instances(tmp_path):
 
 
 @pytest.mark.requires("pure")
-@pytest.mark.parametrize(
-    "versions", [("0.3.0", synod.__version__), (synod.__version__, "0.3.0")], ids=["upgrade", "rollback"]
-)
-def test_a_running_supervisor_starts_instances_of_another_release(tmp_path, versions):
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
+@pytest.mark.parametrize("direction", ["upgrade", "rollback"])
+def test_a_running_supervisor_starts_instances_of_another_release(tmp_path, direction, release):
     """A deploy replaces only the instances, so `synod instance`, its options and its pipes must stay compatible."""
+    versions = (release, synod.__version__) if direction == "upgrade" else (synod.__version__, release)
     app = "import synod\n" + APP.replace('"pid": os.getpid()', '"version": synod.__version__')
     for version in versions:
         (tmp_path / version).mkdir()
