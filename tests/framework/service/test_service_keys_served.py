@@ -16,7 +16,8 @@ from starlette.middleware.gzip import GZipMiddleware
 import synod
 from _docs import example, page
 from client.client_systems import wait_until
-from synod.framework.service.owned_keys import _lifespan, _unprotected
+from synod.framework.service.owned_keys.hosting import _lifespan
+from synod.framework.service.owned_keys.writes import _unprotected
 from synod.framework.shards import is_creation_key
 
 

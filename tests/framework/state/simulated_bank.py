@@ -31,9 +31,9 @@ from framework.state.simulated_world import FAULTS_S, INSTANCES, SESSION_MS, _us
 from synod.base import STATE_BUCKETS
 from synod.formats.state import _layout, _usage
 from synod.framework.service.asgi import UNAPPLIED
-from synod.framework.service.owned_keys import _outbox
 from synod.framework.service.owned_keys._dispatcher import Dispatcher
-from synod.framework.service.owned_keys._internal_port import InternalPort
+from synod.framework.service.owned_keys.instance._internal_port import InternalPort
+from synod.framework.service.owned_keys.stored_calls import _outbox
 from synod.framework.service.peers import Broken, NotSent, PeerClient
 from synod.framework.service.peers._client import Peer
 from synod.framework.state import _cell_store

@@ -36,7 +36,7 @@ from framework.state.simulated_world import CALM_CELL, SESSION_MS, _text
 from framework.state.state_history import Attempt, Execution, Request, violation_in
 from synod.base import STATE_BUCKETS
 from synod.framework.service.asgi import UNAPPLIED
-from synod.framework.service.owned_keys._internal_port import InternalPort
+from synod.framework.service.owned_keys.instance._internal_port import InternalPort
 from synod.framework.service.peers import Broken, NotSent, PeerClient
 from synod.framework.service.peers._client import Peer
 from synod.framework.state._cell_store import CellStore

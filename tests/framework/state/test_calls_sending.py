@@ -28,7 +28,7 @@ from test_state_frameworks import urls
 
 import synod
 from synod.formats.state import CallFields, StoredCall
-from synod.framework.service.owned_keys import _call_queue, _run_calls
+from synod.framework.service.owned_keys.stored_calls import _call_queue, _run_calls
 from synod.service import CallFailed
 
 pytestmark = pytest.mark.usefixtures("synod_cell")

@@ -19,7 +19,7 @@ from _peers import JVM, ZooKeeper
 from client.client_systems import shared, unique_root, wait_until
 from synod.base import Unimplemented
 from synod.formats.state import Layout
-from synod.framework.service.owned_keys import _instance
+from synod.framework.service.owned_keys.instance import _instance
 from synod.framework.shards import Ownership
 from synod.framework.state import Quotas
 from synod.framework.state._cell_store import CellStore

@@ -10,7 +10,7 @@ from state_world import once, problem, serving, shop, shop_api
 import synod
 from client.client_systems import wait_until
 from synod.formats.state import Layout
-from synod.framework.service.owned_keys import _stateful
+from synod.framework.service.owned_keys.saving import _stateful
 from synod.framework.state import Quotas, StateAdmin, _batches, _cell_store
 from synod.framework.state._batches import Batches
 

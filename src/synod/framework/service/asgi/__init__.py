@@ -27,7 +27,7 @@ from ._lazy_timeout import DONE, awaited, finish_within, lazy_timeout
 from ._load import LOAD_HEADER, LoadMeter, LoadReports, format_report, parse_report
 from ._problems import APPLIED_HEADER, UNAPPLIED, Problem, without_applied_header
 from ._types import GENERATED_KEY_PREFIX, SAFE_METHODS, App, Message, Receive, Scope, Send, writes_by_method
-from ._upload import LEFT, STALLED, TOO_LARGE, BodyRejected, Upload
+from ._upload import LEFT, STALLED, TOO_LARGE, UPLOAD_S, BodyRejected, Upload
 
 __all__ = [
     "APPLIED_HEADER",
@@ -43,6 +43,7 @@ __all__ = [
     "TOKEN_HEADER",
     "TOO_LARGE",
     "UNAPPLIED",
+    "UPLOAD_S",
     "App",
     "BodyRejected",
     "LoadMeter",

@@ -12,7 +12,7 @@ from synod.base import SynodError
 from synod.framework.shards import Run, run_if_any
 from synod.framework.state import Subscription, as_model
 
-from ._stateful import on_loop
+from .hosting import on_loop
 
 T = TypeVar("T")
 

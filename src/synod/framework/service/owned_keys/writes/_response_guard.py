@@ -24,11 +24,9 @@ from synod.framework.service.asgi import (
     finish_within,
     lazy_timeout,
 )
+from synod.framework.service.owned_keys.hosting import ResponseFinalizer, expected
 from synod.framework.shards import KeyTurn, Run, RunCancelled
 from synod.framework.stores import IdempotencyKeyReused
-
-from ._expected_errors import expected
-from ._finalizer import ResponseFinalizer
 
 _log = logging.getLogger("synod.service._write")
 

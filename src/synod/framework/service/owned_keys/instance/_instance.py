@@ -24,6 +24,9 @@ from synod.client._internal import check_environment, connect_or_local, is_cell_
 from synod.formats.state import StoredCall
 from synod.framework._job_context import current_job
 from synod.framework.service.asgi import App
+from synod.framework.service.owned_keys.hosting import probe, report_sibling_workers, server_of_worker, supervisor
+from synod.framework.service.owned_keys.saving import StatefulApp
+from synod.framework.service.owned_keys.stored_calls import Outbox
 from synod.framework.service.peers import LINK_VERSION, Links, PeerClient, caller_hash
 from synod.framework.service.routes import KeyTable
 from synod.framework.shards import Instance, KeyRules, Ownership, Stalls
@@ -34,12 +37,7 @@ from synod.system.version import __version__
 from ._instance_options import SESSION_TIMEOUT_MS_MAX, internal_ports_of, session_timeout_of
 from ._instance_reports import InstanceReports, Traffic, address_text
 from ._internal_port import InternalPort
-from ._outbox import Outbox
-from ._probe import probe
-from ._stateful import StatefulApp
 from ._stored_keys import check_and_record_keys, check_client_keys
-from ._supervisor import supervisor
-from ._workers import report_sibling_workers, server_of_worker
 
 _log = logging.getLogger("synod.service._member")
 

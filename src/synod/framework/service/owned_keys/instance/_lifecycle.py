@@ -22,9 +22,9 @@ from typing import Any
 from synod.base import NotApplied, SynodError, UserError
 from synod.client._internal import keep_in_process_cell
 from synod.framework.service.asgi import Problem, Send
+from synod.framework.service.owned_keys.hosting import supervisor
 
 from ._instance import LocalInstance
-from ._supervisor import supervisor
 
 _log = logging.getLogger("synod.service._joining")
 

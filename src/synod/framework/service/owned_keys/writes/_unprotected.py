@@ -12,12 +12,10 @@ from contextlib import nullcontext
 from typing import Final
 
 from synod.framework.service.asgi import App, Message, Problem, Receive, Scope, Send, writes_by_method
+from synod.framework.service.owned_keys.retries import CURRENT_CALLS, CallIds, idempotency_key_of
 from synod.framework.service.peers import chain_of, propagating_chain
 from synod.framework.service.routes import Route
 from synod.framework.shards import without_run
-
-from ._call_ids import CURRENT_CALLS, CallIds
-from ._idempotency import idempotency_key_of
 
 _log = logging.getLogger("synod.service._unprotected")
 

@@ -29,6 +29,8 @@ from functools import partial
 from typing import Final
 
 from synod.framework.service.asgi import UNAPPLIED, Message, Problem, Scope, Send, Upload
+from synod.framework.service.owned_keys.hosting import FINALIZER_IN_SCOPE, ResponseFinalizer, expected, unreachable
+from synod.framework.service.owned_keys.instance import LocalInstance
 from synod.framework.service.peers import (
     BODY_BYTES_MAX,
     FORWARD_HEADER,
@@ -48,11 +50,6 @@ from synod.framework.service.peers import (
 from synod.framework.service.routes import Keyed
 from synod.framework.service.transport import ATTEMPTS_MAX
 from synod.framework.shards import EXTENSION_S, Elsewhere, Instance, RunElsewhere, RunIds
-
-from ._expected_errors import expected
-from ._finalizer import FINALIZER_IN_SCOPE, ResponseFinalizer
-from ._instance import LocalInstance
-from ._probe import unreachable
 
 _log = logging.getLogger("synod.service._write")
 

@@ -35,6 +35,7 @@ from uvicorn import Config
 from synod.base import Address, UserError
 from synod.certs import Pair, Pem, add_certificate, self_signed
 from synod.framework.service.asgi import App, Receive, Scope, Send
+from synod.framework.service.owned_keys.hosting import with_true_end
 from synod.framework.service.peers import (
     CALLER_HEADER,
     FAREWELL,
@@ -50,7 +51,6 @@ from synod.system.http_protocol import HEAD_BYTES_MAX, LimitedProtocol
 from synod.system.platform import IS_POSIX
 from synod.system.uvicorn_internals import ServerState
 
-from ._finalizer import with_true_end
 from ._instance_options import ports_text
 
 KEPT_S: Final = 60

@@ -27,13 +27,12 @@ from synod.base import UserError
 from synod.client import Unavailable
 from synod.framework._job_context import IS_JOBS_PROCESS, LIFESPAN_JOBS, JobContext, StopJobs, current_job
 from synod.framework.service.asgi import UNAPPLIED, App, Message, Problem, Receive, Scope, Send
+from synod.framework.service.owned_keys.hosting import StartupGate, has_lifespan, on_loop
 from synod.framework.service.peers import MISDIRECTED
 from synod.framework.shards import WAIT_S
 
 from ._instance import LocalInstance
 from ._lifecycle import InstanceLifecycle
-from ._lifespan import StartupGate, has_lifespan
-from ._stateful import on_loop
 
 OWNER_WAIT_S: Final = WAIT_S
 """How long a client's call waits for a service without instances, which may be restarting."""

@@ -28,6 +28,7 @@ from a2wsgi import WSGIMiddleware
 from synod.base import UserError
 from synod.framework.service.asgi import (
     SERVES_WSGI,
+    UPLOAD_S,
     App,
     BodyRejected,
     Message,
@@ -42,8 +43,6 @@ from synod.framework.service.asgi import (
 )
 from synod.framework.shards import run_if_any
 from synod.system.libraries import unsupported
-
-from ._keyed_write import UPLOAD_S
 
 _log = logging.getLogger("synod.service._wsgi")
 

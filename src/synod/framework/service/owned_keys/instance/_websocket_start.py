@@ -14,9 +14,9 @@ from typing import TypeVar
 
 from synod.base import UserError
 from synod.framework.service.asgi import App, Problem, Receive, Scope, Send
+from synod.framework.service.owned_keys.hosting import on_loop
 
 from ._lifecycle import InstanceLifecycle
-from ._stateful import on_loop
 
 T = TypeVar("T")
 

@@ -18,9 +18,17 @@ from __future__ import annotations
 import sys
 from asyncio import AbstractEventLoop
 from functools import partial
-from typing import Final
 
-from synod.framework.service.asgi import LEFT, App, BodyRejected, Problem, Receive, Scope, Send, Upload
+from synod.framework.service.asgi import LEFT, UPLOAD_S, App, BodyRejected, Problem, Receive, Scope, Send, Upload
+from synod.framework.service.owned_keys.hosting import (
+    FirstIterationHook,
+    close_streams,
+    escape_request_logs,
+    install_generator_hook,
+    is_unfinished,
+)
+from synod.framework.service.owned_keys.instance import LocalInstance
+from synod.framework.service.owned_keys.retries import CallId, CallIds, ids_of
 from synod.framework.service.peers import FUNCTIONS_PREFIX, chain_of
 from synod.framework.service.routes import Keyed
 from synod.framework.shards import (
@@ -35,17 +43,9 @@ from synod.framework.shards import (
     shard_of,
 )
 
-from ._call_ids import CallId, CallIds
 from ._forwarder import Forwarder
-from ._generator_hook import FirstIterationHook, close_streams, install_generator_hook, is_unfinished
-from ._idempotency import ids_of
-from ._instance import LocalInstance
-from ._log_escaping import escape_request_logs
 from ._response_guard import ResponseGuard
 from ._unfenced import warn_if_unfenced
-
-UPLOAD_S: Final = 10.0
-"""Maximum time without a byte of a request's body. Nothing is held while it is read."""
 
 escape_request_logs()
 

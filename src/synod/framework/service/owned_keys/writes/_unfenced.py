@@ -12,10 +12,9 @@ import weakref
 from typing import Final
 
 from synod.framework.service.asgi import Scope, writes_by_method
+from synod.framework.service.owned_keys.instance import LocalInstance
+from synod.framework.service.owned_keys.saving import REPEAT_ELSEWHERE
 from synod.framework.service.routes import Keyed
-
-from ._instance import LocalInstance
-from ._stateful import REPEAT_ELSEWHERE
 
 _log = logging.getLogger("synod.service._unfenced")
 

@@ -27,30 +27,40 @@ import logging
 import re
 import sys
 from collections import deque
-from collections.abc import Coroutine
 from functools import partial
-from typing import Any, Final, TypeVar
+from typing import Final
 
 from synod.base import NoAuth, OutcomeUnknown, QuotaExceeded, SynodError, UserError
 from synod.formats.state import StoredCall
 from synod.framework.service.asgi import GENERATED_KEY_PREFIX, App, Message, Problem, Receive, Scope, Send, layer_with
+from synod.framework.service.owned_keys.hosting import close_streams, on_loop
+from synod.framework.service.owned_keys.retries import (
+    BODY_BYTES_MAX,
+    CHANGED,
+    CURRENT_CALLS,
+    RESULT_BYTES_MAX,
+    UNDONE,
+    CallIds,
+    Fingerprint,
+    Record,
+    earlier_result,
+    fingerprint_of,
+    record_of,
+    with_later_changes,
+    without_response,
+)
+from synod.framework.service.owned_keys.stored_calls import Outbox
 from synod.framework.service.peers import FUNCTIONS_PREFIX
 from synod.framework.service.routes import KeyTable
 from synod.framework.shards import RUN_S, Gate, KeyTurn, QueueEntry, Run, current_run, run_if_any
 from synod.framework.state import Delivery, Entry, Identity, KeyState, Pipelines, RequestId, Stage, StateMismatch, Store
 
-from . import _stored_response as stored
 from ._background import gate_background_tasks
-from ._call_ids import CHANGED, CURRENT_CALLS, UNDONE, CallIds
-from ._generator_hook import close_streams
-from ._outbox import Outbox
 from ._pipelined_write import PipelinedWrite
 from ._pipelining_hint import PipeliningHint, TimedEntry
-from ._stored_result import earlier_result, with_later_changes
 
 _log = logging.getLogger("synod.state")
 
-T = TypeVar("T")
 
 RETRY_S: Final = 30.0
 """How long after a failed instance's session has expired `Transport` may still retry a write."""
@@ -122,8 +132,8 @@ class StatefulApp:
             calls = CURRENT_CALLS.get()
             call = calls.own if calls else None
             request, content = self._request_id(run.idempotency_key, scope, is_call=run.is_call), run.fingerprint or ""
-            whole = stored.fingerprint_of(content, scope)
-            fingerprint = stored.Fingerprint(whole, call.fingerprint if call else content[:16])
+            whole = fingerprint_of(content, scope)
+            fingerprint = Fingerprint(whole, call.fingerprint if call else content[:16])
         stage = timed = None
         is_new = False
         entry: Entry | None
@@ -139,7 +149,7 @@ class StatefulApp:
                 entry = await self.store.load(run.key, run, request)
                 if since is not None:
                     entry = timed = TimedEntry(entry, self._hint.now, since)
-            record = None if entry.response is None else stored.Record.of(entry.response)
+            record = None if entry.response is None else Record.of(entry.response)
             if call and request and fingerprint:
                 record = await earlier_result(self.store, run, request, call, fingerprint, record)
                 if record is not None:
@@ -361,7 +371,7 @@ class _SavingResponse:
         state: KeyState,
         send: Send,
         run: Run | None,
-        fingerprint: stored.Fingerprint | None,
+        fingerprint: Fingerprint | None,
         calls: CallIds | None,
         stage: Stage | None = None,
     ) -> None:
@@ -473,7 +483,7 @@ class _SavingResponse:
         for name, value in start["headers"]:
             lower = name.lower()
             if lower == b"content-length":
-                self._is_sized = value.isdigit() and int(value) <= stored.BODY_BYTES_MAX
+                self._is_sized = value.isdigit() and int(value) <= BODY_BYTES_MAX
                 return self._is_sized or self._fingerprint is not None  # a body in one part needs only one save
             if lower == b"content-type" and value.startswith(b"text/event-stream"):
                 return False  # its first event may take long
@@ -486,7 +496,7 @@ class _SavingResponse:
 
     async def _save_end(self) -> None:
         """Save at the end of a stream, and record that the request is complete."""
-        record = stored.without_response(self._fingerprint, is_complete=True) if self._fingerprint else None
+        record = without_response(self._fingerprint, is_complete=True) if self._fingerprint else None
         try:
             await self.state.save(record)
         except SynodError:
@@ -517,19 +527,12 @@ class _SavingResponse:
         if not self._fingerprint:
             return None
         if whole is None:
-            return None if self.state.is_saved else stored.without_response(self._fingerprint, is_complete=False)
-        bytes_max = stored.BODY_BYTES_MAX
+            return None if self.state.is_saved else without_response(self._fingerprint, is_complete=False)
+        bytes_max = BODY_BYTES_MAX
         if self._calls and self.run and self.run.is_call:
             if not (self.state.is_saved or self.state.is_changed or self.run.has_written or self._calls.has_changed):
                 return None  # such as a debit without funds, which may succeed in a retry
             whole[0]["headers"] += [CHANGED, self._calls.own_order.header()]
-            bytes_max = stored.RESULT_BYTES_MAX
+            bytes_max = RESULT_BYTES_MAX
         body = b"".join([part.get("body", b"") for part in whole[1:]])
-        return stored.record_of(self._fingerprint, whole[0], body, bytes_max)
-
-
-async def on_loop(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T]) -> T:
-    """Run a coroutine on the instance's event loop. A `def` handler may be calling through `asyncio.run`."""
-    if loop is asyncio.get_running_loop():
-        return await work
-    return await asyncio.wrap_future(asyncio.run_coroutine_threadsafe(work, loop))
+        return record_of(self._fingerprint, whole[0], body, bytes_max)

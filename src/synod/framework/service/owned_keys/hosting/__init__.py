@@ -1,0 +1,42 @@
+"""Adapts a service to what surrounds it: the ASGI server, `synod run`, outer middleware, and the web framework."""
+
+from __future__ import annotations
+
+from ._expected_errors import expected
+from ._finalizer import FINALIZER_IN_SCOPE, ResponseFinalizer, served_directly, with_true_end
+from ._generator_hook import FirstIterationHook, close_streams, install_generator_hook, is_unfinished
+from ._lifespan import Lifespan, StartupGate, has_lifespan
+from ._log_escaping import escape_request_logs
+from ._loops import on_loop
+from ._middleware_deadline import DEADLINE_IN_SCOPE, MiddlewareDeadline
+from ._probe import READY_PATH, probe, unreachable
+from ._supervisor import PIPE, supervisor
+from ._workers import report_sibling_workers, server_of_worker
+from ._wsgi import as_asgi
+
+__all__ = [
+    "DEADLINE_IN_SCOPE",
+    "FINALIZER_IN_SCOPE",
+    "PIPE",
+    "READY_PATH",
+    "FirstIterationHook",
+    "Lifespan",
+    "MiddlewareDeadline",
+    "ResponseFinalizer",
+    "StartupGate",
+    "as_asgi",
+    "close_streams",
+    "escape_request_logs",
+    "expected",
+    "has_lifespan",
+    "install_generator_hook",
+    "is_unfinished",
+    "on_loop",
+    "probe",
+    "report_sibling_workers",
+    "served_directly",
+    "server_of_worker",
+    "supervisor",
+    "unreachable",
+    "with_true_end",
+]

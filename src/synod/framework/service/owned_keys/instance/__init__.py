@@ -1,0 +1,23 @@
+"""This process as an instance or a client of a service: how it joins, is reached, and leaves. Start with `_instance`."""
+
+from __future__ import annotations
+
+from ._access import ServiceAccess
+from ._instance import LocalInstance
+from ._instance_options import internal_ports_of, session_timeout_of
+from ._instance_reports import Traffic
+from ._lifecycle import InstanceLifecycle, respond_to_health_check
+from ._stored_keys import recorded_spellings
+from ._websocket_start import WebSocketStart
+
+__all__ = [
+    "InstanceLifecycle",
+    "LocalInstance",
+    "ServiceAccess",
+    "Traffic",
+    "WebSocketStart",
+    "internal_ports_of",
+    "recorded_spellings",
+    "respond_to_health_check",
+    "session_timeout_of",
+]

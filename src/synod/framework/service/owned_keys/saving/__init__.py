@@ -1,0 +1,7 @@
+"""Loads a request's state before the application runs, and saves it before the response. Start with `_stateful`."""
+
+from __future__ import annotations
+
+from ._stateful import CALL_HEADER, REPEAT_ELSEWHERE, StatefulApp
+
+__all__ = ["CALL_HEADER", "REPEAT_ELSEWHERE", "StatefulApp"]
