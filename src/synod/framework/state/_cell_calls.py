@@ -14,6 +14,7 @@ from synod.wire import Change, Create, Delete
 
 from ._batches import REQUEST_S, Batches
 from ._calls import NEVER_MS
+from ._errors import unsaved
 from ._quotas import Quotas
 
 CALL_BYTES_DEFAULT: Final = 64 << 20
@@ -92,13 +93,14 @@ class CellCalls:
                     async with asyncio.timeout(REQUEST_S):
                         self._usage = await Quotas(self._cell).usage(self._layout.calls)
             except (SynodError, TimeoutError):
-                raise Unavailable("the cell is not responding. Nothing was saved. Try again later.") from None
+                raise unsaved(Unavailable, "the cell is not responding", "Try again later.") from None
             usage = self._usage_with(calls)
             if self._usage is not None and _is_full(usage):
-                raise QuotaExceeded(
+                raise unsaved(
+                    QuotaExceeded,
                     f"{self._layout.name} has {self._usage.fullest('pending calls')[1]}, and requests may fill only "
-                    f"{REQUESTS_PERCENT}% of that limit. Nothing was saved. Wait until calls have run, or see `synod "
-                    f"state {self._layout.name} --calls`."
+                    f"{REQUESTS_PERCENT}% of that limit",
+                    f"Wait until calls have run, or see `synod state {self._layout.name} --calls`.",
                 )
         self._usage = usage
 

@@ -8,6 +8,8 @@ from typing import Any, Final
 
 from synod.base import UserError
 
+from ._errors import unsaved
+
 STATE_BYTES_MAX: Final = 65_536
 """Maximum size of one encoded state. Every write sends all of it, and 60 KB cost almost three times as much as a counter."""
 
@@ -52,16 +54,15 @@ def encode_and_copy(key: str, state: dict[str, Any]) -> tuple[bytes, dict[str, A
     except (TypeError, ValueError, RecursionError) as error:
         fault = _fault_in(state, "", 0) or str(error)
     if fault is not None:
-        raise UserError(
-            f"the state of {key} is not JSON: {fault}. Nothing was saved. Use only dicts with string keys, lists, "
-            "strings, finite numbers, booleans and None. For other types, pass a dataclass or a pydantic model to "
-            "synod.state()."
+        raise unsaved(
+            UserError,
+            f"the state of {key} is not JSON: {fault}",
+            "Use only dicts with string keys, lists, strings, finite numbers, booleans and None. For other types, pass "
+            "a dataclass or a pydantic model to synod.state().",
         )
     if len(encoded) > STATE_BYTES_MAX:
-        raise UserError(
-            f"the state of {key} has {len(encoded):,} bytes, and the limit is {STATE_BYTES_MAX:,}. Nothing was saved. "
-            "Keep large data in a database or an object store."
-        )
+        cause = f"the state of {key} has {len(encoded):,} bytes, and the limit is {STATE_BYTES_MAX:,}"
+        raise unsaved(UserError, cause, "Keep large data in a database or an object store.")
     return encoded, copy
 
 

@@ -21,6 +21,7 @@ from synod.system.compression import packing_of
 
 from ._calls import CALL_BYTES_MAX, NEVER_MS
 from ._encoding import encode, to_text
+from ._errors import cause_of
 from ._options import TTL_S_MAX
 from ._rows import Row
 from ._store import EMPTY
@@ -94,7 +95,7 @@ def parse_lines(
         try:
             row = _row_of(line, expiry)
         except (ValueError, RecursionError, UserError) as error:
-            problems.append(f"line {number}: {str(error).partition(' Nothing was saved.')[0].rstrip('.')}")
+            problems.append(f"line {number}: {cause_of(error, with_advice=False).rstrip('.')}")
             continue
         if isinstance(row, StoredCall):
             if not has_paths:
