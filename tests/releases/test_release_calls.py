@@ -11,10 +11,11 @@ import pytest
 import synod
 from framework.state.state_databases import server, url
 from releases import service_with_calls
-from releases.test_release_0_3_0 import NEW, OLD, PATIENCE_S, SYNOD, Site
+from releases.processes import NEW, PATIENCE_S, SYNOD, Site
 
 pytestmark = [pytest.mark.slow, pytest.mark.requires("pure", "postgres"), pytest.mark.timeout(600)]
 
+OLD = "0.3.0"
 WALLETS = [f"w{number}" for number in range(30)]
 
 

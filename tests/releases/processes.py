@@ -1,0 +1,80 @@
+"""Runs programs, commands and service instances with a frozen release or with the working tree.
+
+Two versions of one service, side by side:
+
+    site = Site(tmp_path, SYNOD_CELL=synod_cell.hosts)
+    with site.instance("0.4.0", file) as old, site.instance(NEW, file) as new:
+        old.post("/items/5")
+
+An instance in the test's own process can take the place of the second one.
+"""
+
+import contextlib
+import json
+import subprocess
+import sys
+
+import httpx2
+
+import synod
+from _cells import clean_environment, free_ports, wait_for
+from releases import unpacked
+
+NEW = synod.__version__
+SYNOD = ("-m", "synod")
+PATIENCE_S = 200
+
+
+class Site:
+    """Runs Python with any version of synod, in one directory and with the same variables."""
+
+    def __init__(self, folder, **variables):
+        self.folder = folder
+        # A busy machine must not cost an instance its keys.
+        self.variables = {"SYNOD_SESSION_TIMEOUT_MS": "20000", **variables}
+
+    def options(self, version, **variables):
+        path = {} if version == NEW else {"PYTHONPATH": str(unpacked(version))}
+        return {"env": clean_environment(**self.variables | path | variables), "cwd": self.folder, "text": True}
+
+    def run(self, version, *words, **variables):
+        command = [sys.executable, *words]
+        done = subprocess.run(
+            command, capture_output=True, timeout=PATIENCE_S, check=False, **self.options(version, **variables)
+        )
+        assert done.returncode == 0, done.stderr
+        return done.stdout
+
+    def lines(self, version, *words):
+        return [json.loads(line) for line in self.run(version, *words).splitlines()]
+
+    @contextlib.contextmanager
+    def process(self, version, *words, **variables):
+        """Run a program in the background, and stop it with SIGTERM. Its output is the test's output."""
+        with subprocess.Popen([sys.executable, *words], **self.options(version, **variables)) as process:
+            try:
+                yield process
+                process.terminate()
+                process.wait(PATIENCE_S)
+            finally:
+                process.kill()
+
+    @contextlib.contextmanager
+    def instance(self, version, file, **variables):
+        """Serve the `app` of a Python file, and yield an HTTP client for it. The instance may not own keys yet."""
+        [port] = free_ports(1)
+        words = ["-m", "uvicorn", f"{file.stem}:app", f"--app-dir={file.parent}", f"--port={port}", "--no-access-log"]
+        url, headers = f"http://127.0.0.1:{port}", {"Connection": "close"}
+
+        def is_ready():
+            assert process.poll() is None, f"the instance of {version} has exited"
+            with contextlib.suppress(httpx2.ConnectError):
+                return http.get("/.synod/ready").is_success
+            return False
+
+        with (
+            self.process(version, *words, **variables) as process,
+            httpx2.Client(base_url=url, headers=headers, trust_env=False, timeout=PATIENCE_S) as http,
+        ):
+            wait_for(is_ready, f"an instance of {version}", PATIENCE_S)
+            yield http
