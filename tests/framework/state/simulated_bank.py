@@ -17,16 +17,18 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import logging
-import random
 from collections import Counter
 from collections.abc import Callable
 
 import pytest
 
 import synod
-from framework.service.shop_world import SHARDS, repeatable
+from framework.service.shop_world import SHARDS
 from framework.state.bank_audit import Transfer, violation_in
+from framework.state.simulated_service import (
+    repeatable_writes,
+    until,
+)
 from framework.state.simulated_world import FAULTS_S, INSTANCES, SESSION_MS, _use_one_bucket
 from synod.base import STATE_BUCKETS
 from synod.formats.state import _layout, _usage
@@ -45,11 +47,6 @@ KEY = "/accounts/{account}"
 
 DRAIN_S = 150.0
 """How long the backlog may take to drain after the faults. It allows for the backoff of a call that has failed six times."""
-
-
-async def until(condition: Callable[[], object]) -> None:
-    while not condition():  # noqa: ASYNC110 -- made true by another process
-        await asyncio.sleep(0.1)
 
 
 class Bank:
@@ -301,19 +298,13 @@ def _imitate_old_release(patch: pytest.MonkeyPatch, banks: list[Bank]) -> None:
 def run_bank(scenario: Callable[[Bank], None], seed: int, plan: Plan | None = None) -> tuple[Outcome, Counter[str]]:
     """Run one seed; return its outcome, and what has happened in it. Without a plan, the seed draws the cell's faults."""
     banks: list[Bank] = []
-    rng = random.Random(f"{seed}/writes")
 
     def start(world: Simulation) -> None:
         banks.append(Bank(world))
         scenario(banks[0])
 
-    logging.disable(logging.CRITICAL)
-    try:
-        with repeatable(seed, banks), pytest.MonkeyPatch.context() as patch:
-            patch.setattr("secrets.token_hex", lambda size: rng.randbytes(size).hex())
-            _use_one_bucket_per_shard(patch)
-            _imitate_old_release(patch, banks)
-            outcome = run(start, seed=seed, plan=plan, seconds=FAULTS_S, patience=2 * DRAIN_S)
-    finally:
-        logging.disable(logging.NOTSET)
+    with repeatable_writes(seed, banks) as patch:
+        _use_one_bucket_per_shard(patch)
+        _imitate_old_release(patch, banks)
+        outcome = run(start, seed=seed, plan=plan, seconds=FAULTS_S, patience=2 * DRAIN_S)
     return outcome, banks[0].seen

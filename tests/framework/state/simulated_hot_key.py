@@ -21,24 +21,19 @@ from __future__ import annotations
 
 import asyncio
 import contextlib
-import json
-import logging
-import random
-import sys
 from collections import Counter
 
-import pytest
-
 import synod
-from framework.service.shop_world import SHARDS, repeatable
-from framework.state.simulated_bank import DRAIN_S, _use_one_bucket_per_shard, until
+from framework.state.simulated_bank import DRAIN_S, _use_one_bucket_per_shard
+from framework.state.simulated_service import (
+    Instances,
+    print_failures,
+    repeatable_writes,
+    until_no_call_is_stored,
+)
 from framework.state.simulated_world import CALM_CELL, SESSION_MS, _text
 from framework.state.state_history import Attempt, Execution, Request, violation_in
-from synod.base import STATE_BUCKETS
-from synod.framework.service.asgi import UNAPPLIED
-from synod.framework.service.owned_keys.instance._internal_port import InternalPort
-from synod.framework.service.peers import Broken, NotSent, PeerClient
-from synod.framework.service.peers._client import Peer
+from synod.framework.service.peers import Broken, PeerClient
 from synod.framework.state._cell_store import CellStore
 from synod.framework.state._pipeline import Pipeline
 from synod.sim import Outcome, Simulation, run
@@ -63,13 +58,10 @@ class HotKey:
         self._requests: list[Request] = []
         self._executions: list[Execution] = []
         self._calls: dict[int, Request] = {}  # by the number of the execution that has sent each
-        self._services: dict[int, synod.Service] = {}
-        self._ports: dict[int, Peer] = {}
         self._owner = 0
-        self._must_restart: set[int] = set()
         self._commits_until_fault = 0
         self._refusal_s = 0.0
-        self._instances = [world.process(self._instance, number, forever=True) for number in range(2)]
+        self._instances = Instances(world, 2, self._service)
         world.process(self._callers)
         world.at_end(self._check)
 
@@ -144,16 +136,6 @@ class HotKey:
             state.update(stock=state.get("stock", 0) + 1, by=execution.number)
         execution.states.append(_text(state))
 
-    async def _instance(self, number: int) -> None:
-        while True:
-            async with self._service(number) as service:
-                port = InternalPort(service)  # stands for the web server
-                await port.open()
-                self._services[number], self._ports[number] = service, port.peer
-                await until(lambda: number in self._must_restart)
-                self._must_restart.remove(number)
-            await port.close(0.0)
-
     # -- the faults -----------------------------------------------------------------------------------------
 
     async def commit(self, pipeline: Pipeline, group, commit) -> None:
@@ -176,7 +158,7 @@ class HotKey:
 
     async def _inject(self, fault: str, pipeline: Pipeline) -> None:
         rng, loop = self.world.rng, asyncio.get_running_loop()
-        process, cell = self._instances[self._owner], self._services[self._owner].cell
+        process, cell = self._instances.processes[self._owner], self._instances.services[self._owner].cell
         self.seen[fault] += 1
         if fault == "lost transaction":
             process.cut(rng.choice((0.3, EXPIRY_S)))
@@ -194,14 +176,14 @@ class HotKey:
         elif fault == "kill":
             loop.call_later(rng.uniform(0, 0.003), process.kill)
         else:  # the shard moves while the group is uncommitted
-            self._must_restart.add(self._owner)
+            self._instances.must_restart.add(self._owner)
             await asyncio.sleep(rng.choice((0.15, 1.5)))
 
     # -- the callers ----------------------------------------------------------------------------------------
 
     async def _callers(self) -> None:
         client = PeerClient()
-        await until(lambda: len(self._ports) == len(self._instances))
+        await self._instances.started()
         for burst in range(BURSTS):
             await self._insist(client, "add")
             await (self._sold_out if burst == 0 and self.world.seed % 5 == 1 else self._burst)(client)
@@ -224,7 +206,7 @@ class HotKey:
         delays = (0.0, 0.0, *(0.3 * number for number in range(12)))
         refusals = asyncio.gather(*(self._send(client, self._request("refuse"), delay, owner) for delay in delays))
         await asyncio.sleep(0.5)
-        self._instances[owner].cut(EXPIRY_S + 0.5)
+        self._instances.processes[owner].cut(EXPIRY_S + 0.5)
         await self._send(client, self._request("add"), 2.3, 1 - owner)
         self._refusal_s = 0.1
         await refusals
@@ -232,11 +214,7 @@ class HotKey:
 
     async def _drain_calls(self) -> None:
         """Wait until no call is stored. The call of each acknowledged sender has been applied by then."""
-        async with synod.connect(self.world.hosts) as cell:
-            for bucket in STATE_BUCKETS[:SHARDS]:
-                path = f"{CellStore(cell, 'shop').layout.calls}/{bucket}"
-                while (stat := await cell.exists(path)) and stat.children_count:  # noqa: ASYNC110 -- other processes
-                    await asyncio.sleep(0.5)
+        await until_no_call_is_stored(self.world, "shop")
         for sender, call in self._calls.items():
             if 1 in self._executions[sender].acknowledged:
                 call.attempts[0].told, call.attempts[0].returned = "applied", self.world.now
@@ -265,34 +243,12 @@ class HotKey:
         return False
 
     async def _exchange(self, client: PeerClient, request: Request, at: int) -> None:
-        attempt, port = request.attempts[-1], self._ports[at]
-        headers = [(b"attempt", b"%d.%d" % (request.number, len(request.attempts) - 1))]
-        if request.has_key:
-            headers.append((b"idempotency-key", b"%d" % request.number))
-        method, path = "GET" if request.kind == "read" else "POST", b"/items/hot"
-        try:
-            response = await client.request(port, method, path, headers=headers, body=b"", connect_s=1.0, answer_s=None)
-        except NotSent:
-            attempt.told = "not applied"
-            return
-        async with response:
-            named = dict(response.headers).get(b"execution")
-            execution = None if named is None else self._executions[int(named)]
-            if execution is not None:
-                execution.acknowledge(range(1, len(execution.states)) or [0], self.world.now)
-            body = await response.read()
-        attempt.returned = self.world.now
-        if execution is not None:
-            attempt.told = "response"
-            self.seen["replayed"] += execution not in attempt.executions
-            if not any(execution in other.executions for other in request.attempts):
-                self.world.violated(f"{request} got the response of another request")
-        elif response.status in (422, 500):
-            self.world.violated(f"{request} got {response.status} {body!r}")
-        elif UNAPPLIED in response.headers:
-            attempt.told = "not applied"
-        elif json.loads(body)["applied"] == "yes" or b"has saved changes" in body:
-            attempt.told = "applied"
+        def acknowledge(number: int) -> None:
+            execution = self._executions[number]
+            execution.acknowledge(range(1, len(execution.states)) or [0], self.world.now)
+
+        if await self._instances.exchange(client, at, request, b"/items/hot", acknowledge):
+            self.seen["replayed"] += 1
 
     def _check(self) -> None:
         if (violation := violation_in(self._requests)) is not None:
@@ -303,30 +259,19 @@ class HotKey:
 def run_hot_key(seed: int, faults: tuple[str, ...] = FAULTS) -> tuple[Outcome, Counter[str]]:
     """Run one seed; return its outcome, and what has happened in it."""
     worlds: list[HotKey] = []
-    rng, commit = random.Random(f"{seed}/writes"), Pipeline._commit
-    logging.disable(logging.CRITICAL)
-    try:
-        with repeatable(seed, worlds), pytest.MonkeyPatch.context() as patch:
-            patch.setattr("secrets.token_hex", lambda size: rng.randbytes(size).hex())
-            patch.setattr(Pipeline, "_commit", lambda pipeline, group: worlds[0].commit(pipeline, group, commit))
-            _use_one_bucket_per_shard(patch)
-            outcome = run(
-                lambda world: worlds.append(HotKey(world, faults)),
-                seed=seed,
-                plan=CALM_CELL,
-                seconds=0.1,
-                patience=DRAIN_S,
-            )
-    finally:
-        logging.disable(logging.NOTSET)
+    commit = Pipeline._commit
+    with repeatable_writes(seed, worlds) as patch:
+        patch.setattr(Pipeline, "_commit", lambda pipeline, group: worlds[0].commit(pipeline, group, commit))
+        _use_one_bucket_per_shard(patch)
+        outcome = run(
+            lambda world: worlds.append(HotKey(world, faults)),
+            seed=seed,
+            plan=CALM_CELL,
+            seconds=0.1,
+            patience=DRAIN_S,
+        )
     return outcome, worlds[0].seen
 
 
 if __name__ == "__main__":
-    total: Counter[str] = Counter()
-    for seed in range(*map(int, sys.argv[1:])):
-        outcome, seen = run_hot_key(seed)
-        total += seen
-        if outcome.violation is not None:
-            print(f"seed {seed}: {outcome.violation}", flush=True)
-    print(dict(total))
+    print_failures(run_hot_key)

@@ -35,16 +35,16 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import json
-import logging
-import random
-import sys
 from collections import Counter
 from dataclasses import replace
 
 import pytest
 
 import synod
-from framework.service.shop_world import repeatable
+from framework.state.simulated_service import (
+    print_failures,
+    repeatable_writes,
+)
 from framework.state.state_history import Attempt, Execution, Request, violation_in
 from synod.base import SECOND
 from synod.formats.state import Layout, _layout
@@ -473,30 +473,18 @@ def world_of(
 ) -> tuple[Outcome, Counter[str]]:
     """Run one seed; return its outcome, and what has happened in it. Without a plan, the seed draws the cell's faults."""
     shops: list[StatefulShop] = []
-    rng = random.Random(f"{seed}/writes")
-    logging.disable(logging.CRITICAL)
-    try:
-        with repeatable(seed, shops), pytest.MonkeyPatch.context() as patch:
-            patch.setattr("secrets.token_hex", lambda size: rng.randbytes(size).hex())
-            patch.setattr(_instance, "probe", lambda *arguments: shops[0].probe(*arguments))
-            _use_one_bucket(patch)
-            outcome = run(
-                lambda world: shops.append(StatefulShop(world, fenced=fenced, trap=trap)),
-                seed=seed,
-                plan=plan,
-                seconds=FAULTS_S,
-                patience=180.0,
-            )
-    finally:
-        logging.disable(logging.NOTSET)
+    with repeatable_writes(seed, shops) as patch:
+        patch.setattr(_instance, "probe", lambda *arguments: shops[0].probe(*arguments))
+        _use_one_bucket(patch)
+        outcome = run(
+            lambda world: shops.append(StatefulShop(world, fenced=fenced, trap=trap)),
+            seed=seed,
+            plan=plan,
+            seconds=FAULTS_S,
+            patience=180.0,
+        )
     return outcome, shops[0].seen
 
 
 if __name__ == "__main__":
-    total: Counter[str] = Counter()
-    for seed in range(*map(int, sys.argv[1:])):
-        outcome, seen = world_of(seed, fenced=seed % 2 == 1)
-        total += seen
-        if outcome.violation is not None:
-            print(f"seed {seed}: {outcome.violation}", flush=True)
-    print(dict(total))
+    print_failures(lambda seed: world_of(seed, fenced=seed % 2 == 1))
