@@ -51,14 +51,14 @@ def test_a_running_supervisor_starts_instances_of_another_release(tmp_path, dire
     app = "import synod\n" + APP.replace('"pid": os.getpid()', '"version": synod.__version__')
     for version in versions:
         (tmp_path / version).mkdir()
-        (tmp_path / version / "shop.py").write_text(FEW_SHARDS + app)
+        (tmp_path / version / "shop.py").write_text(app)
         if version != synod.__version__:  # `python -m` prefers the working directory
             (tmp_path / version / "synod").symlink_to(unpacked(version) / "synod")
     current = tmp_path / "current"
     current.symlink_to(versions[0])
     flags = ("--linger=0", "--drain=5", "--log-level=info", "--access-log")
     environment = clean_environment(PWD=str(current))
-    running = Running(current, 1, app, flags=flags, env=environment, preexec_fn=None)  # not as a fork
+    running = Running(current, 1, app, prelude="", flags=flags, env=environment, preexec_fn=None)  # not as a fork
     try:
         running.wait_said("1 instance at")
         assert running.post("1") == (200, {"version": versions[0]})

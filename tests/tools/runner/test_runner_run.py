@@ -71,12 +71,13 @@ class Running:
         instances: int,
         app: str = APP,
         *,
+        prelude: str = FEW_SHARDS,
         more: str = "",
         flags=("--linger", "0.5", "--drain", "300"),
         **options,
     ) -> None:
         self.directory = directory
-        (directory / "shop.py").write_text(FEW_SHARDS + app + more)
+        (directory / "shop.py").write_text(prelude + app + more)
         (self.port,) = free_ports(1)
         command = [*SYNOD, "run", "shop:app", "--name", "shop", "--key", "/items/{sku}", "--instances", str(instances)]
         self.said: list[str] = []
