@@ -14,10 +14,11 @@ from ._call_report import (
 from ._key_types import KeyTypes, decode_shapes, encode_shapes
 from ._layout import BUCKETS, HAS_CALLS, ID_DIGITS, Layout, RequestId, StateValue
 from ._location import CELL, POSTGRESQL, RESTORE, Location
-from ._stored_calls import FAILED_SUFFIX, CallFields, StoredCall
+from ._stored_calls import BACKOFF_S_MAX, FAILED_SUFFIX, CallFields, StoredCall
 from ._usage import Usage, encode_limits
 
 __all__ = [
+    "BACKOFF_S_MAX",
     "BUCKETS",
     "CALLS_LISTED_MAX",
     "CALL_OVERDUE_MS",

@@ -18,7 +18,7 @@ _NAME: Final = re.compile(r"[0-9]{13}-[0-9a-f]{32}")
 FAILED_SUFFIX: Final = b'"}'
 """Ends the value of a call that has failed, because the error is the last field. Other values end with the arguments."""
 
-_BACKOFF_S_MAX: Final = 600
+BACKOFF_S_MAX: Final = 600
 _ERROR_CHARACTERS_MAX: Final = 300
 
 _ENCODER: Final = json.JSONEncoder(ensure_ascii=False, allow_nan=False, separators=(",", ":"))
@@ -113,7 +113,7 @@ class StoredCall(NamedTuple):
         """Return what replaces this call after a failed attempt."""
         fields = self.fields()
         if fields is None:
-            return self.due_at(now_ms + 1000 * _BACKOFF_S_MAX)
+            return self.due_at(now_ms + 1000 * BACKOFF_S_MAX)
         failed = CallFields(fields.to, fields.arguments, fields.failures + 1, error[:_ERROR_CHARACTERS_MAX])
-        backoff_s = min(1 << min(fields.failures, 30), _BACKOFF_S_MAX)
+        backoff_s = min(1 << min(fields.failures, 30), BACKOFF_S_MAX)
         return StoredCall(self.name, failed.encoded()).due_at(now_ms + 1000 * backoff_s)

@@ -12,9 +12,11 @@ import contextlib
 from collections import defaultdict, deque
 from typing import Final
 
-from synod.base import NoNode, SynodError
+from synod.base import BadVersion, NoNode, SynodError
 from synod.client import Cell
 from synod.wire import Delete
+
+from ._store import Slot
 
 GRACE_S: Final = 20.0
 """How much longer than a response its znode may live."""
@@ -33,11 +35,11 @@ class ResponseReaper:
     def __init__(self, cell: Cell) -> None:
         self._cell = cell
         self._loop = asyncio.get_running_loop()
-        self._by_lifetime: defaultdict[float, deque[tuple[float, str]]] = defaultdict(deque)
+        self._by_lifetime: defaultdict[float, deque[tuple[float, Slot]]] = defaultdict(deque)
 
-    def add(self, path: str, lifetime_s: float) -> None:
-        """Note a response that has just been stored."""
-        self._by_lifetime[lifetime_s].append((self._loop.time() + lifetime_s, path))
+    def add(self, slot: Slot) -> None:
+        """Note a response that has just been stored. It is deleted unless another attempt has stored it again."""
+        self._by_lifetime[slot.kept_s].append((self._loop.time() + slot.kept_s, slot))
 
     async def reap(self) -> None:
         """Delete the responses that are due."""
@@ -45,9 +47,9 @@ class ResponseReaper:
             while waiting and waiting[0][0] <= (now := self._loop.time()):
                 batch: list[Delete] = []
                 while waiting and waiting[0][0] <= now and len(batch) < _BATCH_MAX:
-                    due, path = waiting.popleft()
+                    due, slot = waiting.popleft()
                     if now - due < GRACE_S / 2:  # later, the znode may be that of a newer request with the same key
-                        batch.append(Delete(path))
+                        batch.append(Delete(slot.path, slot.version))
                 if batch:
                     with contextlib.suppress(SynodError):  # the time to live takes care of them
                         await self._delete(batch)
@@ -55,5 +57,5 @@ class ResponseReaper:
     async def _delete(self, batch: list[Delete]) -> None:
         try:
             await self._cell.multi(batch, timeout=GRACE_S / 4)
-        except NoNode:  # one missing znode fails the whole transaction
-            await asyncio.gather(*(self._cell.delete(one.path) for one in batch), return_exceptions=True)
+        except (NoNode, BadVersion):  # one such znode fails the whole transaction
+            await asyncio.gather(*(self._cell.multi([deletion]) for deletion in batch), return_exceptions=True)
