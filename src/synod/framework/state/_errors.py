@@ -11,6 +11,8 @@ from synod.base import NotApplied
 
 _Error = TypeVar("_Error", bound=Exception)
 
+UNCHANGED: Final = "Nothing was changed."
+
 _CAUSE: Final = "_synod_cause"
 
 
@@ -19,7 +21,13 @@ class Conflict(NotApplied):
 
 
 def unsaved(
-    kind: type[_Error], cause: str, advice: str = "", *, retry: bool = False, source: Exception | None = None
+    kind: type[_Error],
+    cause: str,
+    advice: str = "",
+    *,
+    retry: bool = False,
+    source: Exception | None = None,
+    outcome: str = "Nothing was saved.",
 ) -> _Error:
     """Return an error that says that nothing was saved.
 
@@ -29,12 +37,19 @@ def unsaved(
         advice: what to do, in full sentences.
         retry: whether to advise a retry of the request.
         source: an error of the cell's client. Its text may state an outcome, so `cause_of` gives only its class.
+        outcome: `UNCHANGED` for an error that a read or a command can raise too.
     """
     ending = ("Retry the request." if retry else "", "" if source is None else f"({source})")
-    error = kind(" ".join(filter(None, (f"{cause}. Nothing was saved.", advice, *ending))))
+    error = kind(" ".join(filter(None, (f"{cause}. {outcome}", advice, *ending))))
     origin = "" if source is None else f" ({type(source).__name__})"
     setattr(error, _CAUSE, (f"{cause}{origin}.", advice))
     return error
+
+
+def conflict_of(key: str) -> Conflict:
+    """Return the error for a transaction that has lost one of its keys. `key` is that of its request."""
+    cause = f"a key in the transaction of {key} expired or was taken over while this request ran"
+    return unsaved(Conflict, cause, retry=True)
 
 
 def cause_of(error: BaseException, *, with_advice: bool = True) -> str:

@@ -10,6 +10,7 @@ from synod.client import Unavailable
 from synod.formats.state import StoredCall
 
 from ._calls import NEVER_MS
+from ._errors import unsaved
 from ._postgres_pool import Database
 
 CREATE_CALLS: Final = (
@@ -47,9 +48,10 @@ class PostgresCalls:
         except Unavailable:
             raise
         except NotApplied as error:
-            raise UserError(
-                f"stored calls need the table synod_state_calls, which could not be created ({error}). Nothing was "
-                f"saved. Have an administrator run `{CREATE_CALLS}`, and grant the same privileges as on synod_state."
+            raise unsaved(
+                UserError,
+                f"stored calls need the table synod_state_calls, which could not be created ({error})",
+                f"Have an administrator run `{CREATE_CALLS}`, and grant the same privileges as on synod_state.",
             ) from None
 
     async def names(

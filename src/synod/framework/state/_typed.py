@@ -20,6 +20,7 @@ from synod.base import UserError
 from synod.framework.conversion import Mismatch, Record, checked_dump, dump, is_model, load
 
 from ._encoding import encode_and_copy
+from ._errors import unsaved
 from ._unknown_fields import stored_names, with_unknown_fields
 
 T = TypeVar("T")
@@ -185,6 +186,6 @@ class ModelView:
         return form
 
     def _invalid(self, error: Mismatch) -> UserError:
-        return StateMismatch(
-            f"the state of {self._key} cannot be saved as {type(self.value).__name__}: {error}. Nothing was saved."
+        return unsaved(
+            StateMismatch, f"the state of {self._key} cannot be saved as {type(self.value).__name__}: {error}"
         )
