@@ -41,6 +41,9 @@ METRICS: Final = {
     "request.attempts": Metric(
         "histogram", "{attempt}", ("service", "outcome"), "instances that were tried for a request"
     ),
+    "transaction.restarts": Metric(
+        "counter", "{restart}", ("service", "reason"), "handlers that ran again, after `contention` or a `conflict`"
+    ),
     "job.duration": Metric("histogram", "s", ("synod.job", "outcome"), "how long a run of a job took"),
     "job.lateness": Metric("histogram", "s", ("synod.job",), "how long after its time a run began"),
     "job.skipped": Metric("counter", "{tick}", ("synod.job", "reason"), "scheduled runs that were skipped"),

@@ -14,6 +14,7 @@ from typing import Any, Final, Self
 
 from synod.base import BadArguments, UserError
 from synod.client import BlockingCell, Cell, SystemClock, advance_wall, close_process_cell
+from synod.framework.service.owned_keys.transactions import forced_restarts
 from synod.server.embedded import local
 
 _LOGIN: Final = ("CONFIG", "CELL", "CA", "CERT", "KEY", "USER", "TOKEN_FILE", "SECRET", "SECRET_FILE", "JOIN")
@@ -198,10 +199,19 @@ class CellFixture:
         """
         self.local.cut(None if client is None else _session_of(client), seconds=seconds)
 
+    def restart_transactions(self) -> None:
+        """Until the test ends, roll every transaction of this process back once before its commit, and run it again.
+
+        With `atomic=True`, a handler can run twice, but rarely does in a test. Use this method to find outside effects,
+        such as mail, that would happen twice. It also restarts stored calls, whose effects must be idempotent.
+        """
+        forced_restarts.add(self)
+
     def close(self) -> None:
         """Stop the cell, and restore the clock and the environment variables."""
         if self not in _open:
             return
+        forced_restarts.discard(self)
         self._restore_variables()
         self.clock.reset()
         self.local.end_cuts()
@@ -244,11 +254,13 @@ def forget_closed_cells() -> None:
 
 @contextlib.contextmanager
 def faults_undone() -> Iterator[None]:
-    """Undo the cuts and the moves of the clock that one test causes in the cells that outlive it."""
+    """Undo the cuts, the restarts and the moves of the clock that one test causes in the cells that outlive it."""
     with contextlib.ExitStack() as stack:
         for cell in _open:
             stack.enter_context(cell.clock.restored())
             stack.callback(cell.local.end_cuts)
+            if cell not in forced_restarts:
+                stack.callback(forced_restarts.discard, cell)
         yield
 
 

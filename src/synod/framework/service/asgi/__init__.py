@@ -26,7 +26,17 @@ from ._layers import (
 from ._lazy_timeout import DONE, awaited, finish_within, lazy_timeout
 from ._load import LOAD_HEADER, LoadMeter, LoadReports, format_report, parse_report
 from ._problems import APPLIED_HEADER, UNAPPLIED, Problem, without_applied_header
-from ._types import GENERATED_KEY_PREFIX, SAFE_METHODS, App, Message, Receive, Scope, Send, writes_by_method
+from ._types import (
+    GENERATED_KEY_PREFIX,
+    SAFE_METHODS,
+    App,
+    Message,
+    Receive,
+    Scope,
+    Send,
+    internal_scope,
+    writes_by_method,
+)
 from ._upload import LEFT, STALLED, TOO_LARGE, UPLOAD_S, BodyRejected, Upload
 
 __all__ = [
@@ -59,6 +69,7 @@ __all__ = [
     "checked_limit",
     "finish_within",
     "format_report",
+    "internal_scope",
     "is_django",
     "is_wsgi",
     "layer_with",

@@ -19,5 +19,22 @@ def writes_by_method(scope: Scope) -> bool:
     return scope["method"] not in SAFE_METHODS
 
 
+def internal_scope(path: str, headers: list[tuple[bytes, bytes]], chain: tuple[str, ...]) -> Scope:
+    """Return the scope of a write that starts in this process. Its callers hold the keys in `chain`."""
+    return {
+        "type": "http",
+        "http_version": "1.1",
+        "method": "POST",
+        "scheme": "http",
+        "path": path,
+        "query_string": b"",
+        "root_path": "",
+        "headers": headers,
+        "client": None,
+        "server": None,
+        "synod.chain": chain,
+    }
+
+
 GENERATED_KEY_PREFIX: Final = "synod-retry-"
 """Starts an `Idempotency-Key` that `Transport` has generated. Only its own retries use it, so it can expire soon."""

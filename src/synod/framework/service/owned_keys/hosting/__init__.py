@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from ._expected_errors import expected
 from ._finalizer import FINALIZER_IN_SCOPE, ResponseFinalizer, served_directly, with_true_end
-from ._generator_hook import FirstIterationHook, close_streams, install_generator_hook, is_unfinished
+from ._generator_hook import FirstIterationHook, close_streams, install_generator_hook
 from ._lifespan import Lifespan, StartupGate, has_lifespan
 from ._log_escaping import escape_request_logs
 from ._loops import on_loop
@@ -30,7 +30,6 @@ __all__ = [
     "expected",
     "has_lifespan",
     "install_generator_hook",
-    "is_unfinished",
     "on_loop",
     "probe",
     "report_sibling_workers",

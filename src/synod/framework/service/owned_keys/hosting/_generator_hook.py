@@ -53,7 +53,7 @@ class FirstIterationHook:
             frame = generator.ag_frame
             if frame is not None and frame.f_globals.get("__name__", "").startswith("starlette."):
                 # Starlette's wrapper, `iterate_in_threadpool`, does not close the plain generator that it was given.
-                run.streams += [one for one in frame.f_locals.values() if isinstance(one, GeneratorType)]
+                run.streams.extend([one for one in frame.f_locals.values() if isinstance(one, GeneratorType)])
 
 
 def install_generator_hook() -> None:

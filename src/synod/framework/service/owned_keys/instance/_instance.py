@@ -27,6 +27,7 @@ from synod.framework.service.asgi import App
 from synod.framework.service.owned_keys.hosting import probe, report_sibling_workers, server_of_worker, supervisor
 from synod.framework.service.owned_keys.saving import StatefulApp
 from synod.framework.service.owned_keys.stored_calls import Outbox
+from synod.framework.service.owned_keys.transactions import Borrower
 from synod.framework.service.peers import LINK_VERSION, Links, PeerClient, caller_hash
 from synod.framework.service.routes import KeyTable
 from synod.framework.shards import Instance, KeyRules, Ownership, Stalls
@@ -78,6 +79,7 @@ class LocalInstance:
         state: where the state of its keys is kept; None if they have none.
         key_table: its keys, which are checked against the stored state.
         deliver: runs a stored call through an instance.
+        serve: serves a request that starts in this process, `through` an instance.
         version: of the application, for operators.
         traffic: counts the requests without a key.
 
@@ -100,6 +102,7 @@ class LocalInstance:
         state: StateOptions | None = None,
         key_table: KeyTable,
         deliver: Callable[[LocalInstance, StoredCall], Awaitable[None]],
+        serve: Callable[..., Awaitable[None]],
         version: str = "",
         traffic: Traffic | None = None,
     ) -> None:
@@ -118,6 +121,7 @@ class LocalInstance:
         self._state_options = state
         self._key_table = key_table
         self._deliver = deliver
+        self._serve = serve
         self._version = version
         self._traffic = traffic or Traffic()
         self._reports: InstanceReports | None = None
@@ -144,6 +148,11 @@ class LocalInstance:
         """The keys of this instance."""
         assert self._ownership is not None, "the instance has not started"
         return self._ownership
+
+    @cached_property
+    def borrower(self) -> Borrower:
+        """Borrows keys for the transactions that run here."""
+        return Borrower(self.ownership, self._key_table, partial(self._serve, through=self))
 
     @property
     def cell(self) -> Cell:

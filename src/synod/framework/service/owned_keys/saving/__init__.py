@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
-from ._stateful import CALL_HEADER, REPEAT_ELSEWHERE, StatefulApp
+from ._decision import REPEAT_ELSEWHERE
+from ._stateful import CALL_HEADER, StatefulApp
 
 __all__ = ["CALL_HEADER", "REPEAT_ELSEWHERE", "StatefulApp"]

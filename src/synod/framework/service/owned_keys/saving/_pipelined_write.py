@@ -89,7 +89,7 @@ class PipelinedWrite(Gate):
         self._soon.cancel()
         run, respond, self._respond = self._stage.run, self._respond, None
         assert run.turn is not None
-        run.saver = None
+        run.attach_saver(None)
         run.turn.pass_on()
         if respond is not None:
             await self._deliver(respond)
@@ -103,4 +103,4 @@ class PipelinedWrite(Gate):
             self._delivery.cancel()
         self._stage.close()
         if self._stage.is_confirmed:  # otherwise `Run.confirm` must still fail in a task that outlives the request
-            self._stage.run.gate = None
+            self._stage.run.attach_gate(None)

@@ -37,6 +37,7 @@ from synod.framework.service.peers import (
     FUNCTIONS_PREFIX,
     GONE_S,
     LINK_VERSION,
+    SETTLED,
     Broken,
     InstanceMonitor,
     Misdirected,
@@ -157,7 +158,7 @@ class Forwarder:
                     await self._supervise(owner, partial(call.follow, self._upload, self._send_noted))
                 finally:
                     if not call.is_complete:
-                        call.abandon()
+                        call.abandon(is_settled=scope.get(SETTLED, False))
             else:
                 await self._supervise(owner, partial(self._by_http, owner, more_headers, is_function=is_function))
         except (Misdirected, NotSent) as failure:

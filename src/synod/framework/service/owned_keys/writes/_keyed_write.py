@@ -3,7 +3,7 @@
     1. The body is buffered, before any key is held.
     2. If another instance owns the key, the write is forwarded to it (`_forwarder`). Otherwise the write takes a turn at the
        key, and waits in memory if the key is busy. Ownership can change at any moment, so this step is a loop.
-    3. The application runs, and its response passes through `_response_guard`.
+    3. The application runs, and its response passes through `_response_guard`. A transaction may restart at step 2.
 
 Every write runs through `keyed_write`. A call costs about 1% of a small request, so everything that only some writes need is
 behind a condition. `python -m bench.calls` counts the calls, and a test keeps their number down.
@@ -16,19 +16,20 @@ separately.
 from __future__ import annotations
 
 import sys
-from asyncio import AbstractEventLoop
+from asyncio import AbstractEventLoop, CancelledError
 from functools import partial
 
+from synod.base import NotApplied
 from synod.framework.service.asgi import LEFT, UPLOAD_S, App, BodyRejected, Problem, Receive, Scope, Send, Upload
 from synod.framework.service.owned_keys.hosting import (
     FirstIterationHook,
     close_streams,
     escape_request_logs,
     install_generator_hook,
-    is_unfinished,
 )
 from synod.framework.service.owned_keys.instance import LocalInstance
 from synod.framework.service.owned_keys.retries import CallId, CallIds, ids_of
+from synod.framework.service.owned_keys.transactions import TRANSACTION_IN_SCOPE, Transaction
 from synod.framework.service.peers import FUNCTIONS_PREFIX, chain_of
 from synod.framework.service.routes import Keyed
 from synod.framework.shards import (
@@ -40,6 +41,8 @@ from synod.framework.shards import (
     Elsewhere,
     KeyBusy,
     KeyTurn,
+    Run,
+    RunIds,
     shard_of,
 )
 
@@ -61,6 +64,8 @@ async def keyed_write(
     keyed: Keyed,
     max_body_bytes: int | None,
     is_internal: bool,
+    *,
+    is_atomic: bool = False,
 ) -> None:
     """Run a write when its key is free, locally or at the owner of the key.
 
@@ -75,6 +80,7 @@ async def keyed_write(
         keyed: the route's options, such as how long to wait for the key.
         max_body_bytes: the service's limit for the body.
         is_internal: whether the request came through the internal port, from another instance or from a `Transport`.
+        is_atomic: whether the write is a transaction.
 
     Raises:
         Problem: the write did not run, or its outcome is unknown.
@@ -84,6 +90,8 @@ async def keyed_write(
     chain = chain_of(scope) if is_internal or "synod.chain" in scope else ()
     if chain and instance.service + key in chain and keyed.busy != "share":
         raise _waits_for_itself(key)
+    transaction = Transaction(instance.borrower, key, keyed, chain) if is_atomic else None
+    original = {**scope} if is_atomic else scope  # routers change the scope
     try:
         # 1. The body.
         try:
@@ -92,12 +100,12 @@ async def keyed_write(
             raise Problem(refused.status, f"{refused}. The request was not applied.") from refused.__cause__
         ids = ids_of(scope, upload, chain) if chain or b"idempotency-key" in upload.headers else NO_IDS
 
-        # 2. The key.
         shard = ownership.shards[shard_of(key, len(ownership.shards))]
         wait_s = keyed.wait_s
         until = loop.time() + wait_s
         latest = until + EXTENSION_S if type(wait_s) is DefaultWait else 0.0
         while True:
+            # 2. The key.
             elsewhere: Elsewhere | None = None
             owner = None if shard.is_wanted or keyed.busy == "share" else ownership.other_owner(shard)
             if owner is None:
@@ -108,53 +116,81 @@ async def keyed_write(
                     run = turn.run or await turn.wait(
                         wait_s, follows_run=forwarder is None or forwarder.follows_run, latest=latest
                     )
-                    break
                 except Elsewhere as moved:
                     owner, elsewhere = moved.instance, moved
                 except (KeyBusy, CallerLeft) as failure:
-                    refusal = _without_key(failure)
-                    if instance.stateful and ids.idempotency_key and refusal.status != LEFT and not refusal.applied:
-                        refusal.applied = await instance.stateful.has_record(key, ids.idempotency_key, scope)
-                        refusal.detail = refusal.detail.replace("The request was", "This attempt was")
-                    raise refusal from None
-            forwarder = forwarder or Forwarder(
-                instance, scope, upload, send, key, keyed, ids, until, latest, is_internal
-            )
-            if await forwarder.forward(owner, elsewhere):
-                return
-            wait_s = await forwarder.pause()
+                    raise await _without_key(failure, instance, key, ids, scope) from None
+            if owner is not None:
+                if transaction is not None:  # the new owner would wait for the keys that a restart has borrowed here
+                    transaction.release_keys()
+                forwarder = forwarder or Forwarder(
+                    instance, scope, upload, send, key, keyed, ids, until, latest, is_internal
+                )
+                if await forwarder.forward(owner, elsewhere):
+                    return
+                wait_s = await forwarder.pause()
+                continue
 
-        # 3. The run.
-        if type(sys.get_asyncgen_hooks().firstiter) is not FirstIterationHook:
-            install_generator_hook()
-        if ids.idempotency_key is not None:
-            call = CallId.of(scope) if scope["path"].startswith(FUNCTIONS_PREFIX) else None
-            run.is_call = call is not None
-            app = partial(CallIds(ids.idempotency_key, scope, run, call).serve, app)
-        response = ResponseGuard(scope, send, turn, run)
-        before = CURRENT_RUN.set(run)
-        error: BaseException | None = None
-        try:
+            # 3. The run.
+            if type(sys.get_asyncgen_hooks().firstiter) is not FirstIterationHook:
+                install_generator_hook()
+            handler = app if ids.idempotency_key is None else _with_call_ids(app, ids.idempotency_key, scope, run)
+            response = ResponseGuard(scope, send, turn, run)
+            if transaction is not None:
+                scope[TRANSACTION_IN_SCOPE] = transaction
+            before = CURRENT_RUN.set(run)
+            error: BaseException | None = None
             try:
-                await app(scope, upload.receive, response.send)
-            finally:
-                response.outer_state.update(response.state)
-                streams, run.streams = run.streams, None
-                if streams and any(map(is_unfinished, streams)):
-                    await close_streams(streams)
-        except BaseException as raised:  # noqa: BLE001 -- `conclude` raises it again
-            error = raised
-        error = turn.end(error)
-        CURRENT_RUN.reset(before)
+                try:
+                    await handler(scope, upload.receive, response.send)
+                finally:
+                    if transaction is None or transaction.restart_reason is None:
+                        response.outer_state.update(response.state)
+                    if run.streams:
+                        await close_streams(run.take_streams())
+            except BaseException as raised:  # noqa: BLE001 -- `conclude` raises it again
+                error = raised
+            error = turn.end(error)
+            CURRENT_RUN.reset(before)
+            if transaction is None or transaction.restart_reason is None or isinstance(error, CancelledError):
+                break
+            error = None  # its traceback keeps the handler's resources alive
+            scope.clear()
+            scope.update(original)
+            upload.rewind()
+            transaction = await _next_attempt(transaction, turn)
+            wait_s, until = keyed.wait_s, loop.time() + keyed.wait_s
+
         if error is not None or not response.is_over:
             await response.conclude(error, instance.service, is_fenced=ownership.settings.fenced)
-        elif ownership.settings.fenced and not run.blocks and not run.calls and not turn.why:
+        elif ownership.settings.fenced and not (run.has_used_state or run.blocks or run.calls or turn.why):
             warn_if_unfenced(instance, scope, key, keyed, response.status)
     except Problem as problem:
         raise problem if forwarder is None else forwarder.after_attempts(problem) from problem.__cause__
     finally:
+        if transaction is not None:
+            transaction.close()
         if upload.must_close:
             upload.close()
+
+
+def _with_call_ids(app: App, idempotency_key: str, scope: Scope, run: Run) -> App:
+    call = CallId.of(scope) if scope["path"].startswith(FUNCTIONS_PREFIX) else None
+    if call is not None:
+        run.note_is_call()
+    return partial(CallIds(idempotency_key, scope, run, call).serve, app)
+
+
+async def _next_attempt(transaction: Transaction, turn: KeyTurn) -> Transaction:
+    """Restart a transaction, unless it was canceled or has had an effect while its handler was being unwound."""
+    if transaction.has_effects or turn.why:
+        why = turn.why or "its handler wrote elsewhere after the rollback"
+        what = f"the transaction was rolled back, and was not restarted: {why}."
+        raise Problem(503, what, applied=transaction.has_effects, retry_after_s=1)
+    try:
+        return await transaction.next_attempt()
+    except NotApplied as busy:
+        raise Problem(503, str(busy), retry_after_s=1) from None
 
 
 def _waits_for_itself(key: str) -> Problem:
@@ -165,16 +201,23 @@ def _waits_for_itself(key: str) -> Problem:
     )
 
 
-def _without_key(failure: KeyBusy | CallerLeft) -> Problem:
+async def _without_key(
+    failure: KeyBusy | CallerLeft, instance: LocalInstance, key: str, ids: RunIds, scope: Scope
+) -> Problem:
     """Return the response for a write that did not get its key."""
     if isinstance(failure, CallerLeft):
         return Problem(LEFT, "the client disconnected")
-    holder = failure.holder
-    why = "another attempt with the same Idempotency-Key is in progress, and may be applied. This attempt failed: "
+    holder, detail, is_applied = failure.holder, str(failure), failure.is_repeat
+    if failure.is_repeat:
+        other = "another attempt with the same Idempotency-Key is in progress, and may be applied."
+        detail = f"{other} This attempt failed: {failure.cause}. Try again later."
+    elif instance.stateful and ids.idempotency_key:
+        is_applied = await instance.stateful.has_record(key, ids.idempotency_key, scope)
+        detail = f"{failure.cause}. This attempt was not applied; try again later."
     return Problem(
         409 if failure.refused else 423 if holder else 503,
-        f"{why if failure.is_repeat else ''}{failure}",
-        applied=failure.is_repeat,
+        detail,
+        applied=is_applied,
         retry_after_s=1,
         more={} if holder is None else {"since": holder.since, "request": holder.what},
     )

@@ -98,7 +98,7 @@ class ResponseGuard:
             if has_length or status in (204, 304):  # the caller does not wait for the last message
                 self._turn.is_answered = True
             if status < 400 and (has_length or status == 204):
-                self._run.has_responded = True
+                self._run.note_responded()
             if status == 500 and not self._is_begun:
                 self._held = self._held or []
         if self._held is not None:

@@ -59,7 +59,7 @@ class UnprotectedWrites:
 
     def __init__(self, service: str, *, is_strict: bool) -> None:
         self._service = service
-        self._is_strict = is_strict
+        self.is_strict = is_strict
         self._reported: set[str] = set()
         self._unknown_count = 0
 
@@ -74,7 +74,7 @@ class UnprotectedWrites:
         Raises:
             Problem: the service is strict.
         """
-        if self._is_strict:
+        if self.is_strict:
             what = f"{scope['method']} {scope['path']}"
             raise Problem(
                 500,

@@ -1,0 +1,94 @@
+"""Asks the owner of a key for a loan, through the usual path of a write. `_lending` is the owner's side."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from contextvars import Context
+from typing import Any
+
+from synod.base import NotApplied
+from synod.framework.service.asgi import App, Message, internal_scope
+from synod.framework.service.peers import SETTLED
+from synod.framework.service.routes import Keyed, KeyTable
+from synod.framework.shards import DefaultWait, Ownership
+from synod.framework.state import Loan
+
+from ._lending import LEND_PATH, LOAN_HEADER, LoanRequest
+
+
+class LenderLost(NotApplied):
+    """The owner of a key failed before it lent the key. Its successor can be asked."""
+
+
+class Borrower:
+    """An instance as a borrower of keys. `serve` serves a request of this process."""
+
+    def __init__(self, ownership: Ownership, table: KeyTable, serve: App) -> None:
+        self.table = table
+        self.loop = asyncio.get_running_loop()
+        self._ownership = ownership
+        self._serve = serve
+        self._tasks: set[asyncio.Task[None]] = set()  # the loop keeps only weak references
+
+    def borrow(self, key: str, keyed: Keyed, chain: tuple[str, ...], hold_s: float) -> Borrowing:
+        """Ask for a key, for a request whose callers hold the keys in `chain`."""
+        wait_s = None if type(keyed.wait_s) is DefaultWait else keyed.wait_s
+        borrowing = Borrowing(self.loop, LoanRequest(key, self._ownership.name, keyed.busy, wait_s, hold_s), chain)
+        task = self.loop.create_task(borrowing.request(self._serve, self._ownership), context=Context())
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+        return borrowing
+
+
+class Borrowing:
+    """One request for a key. Await `granted`, which may raise `NotApplied`, and always call `give_back`."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop, request: LoanRequest, chain: tuple[str, ...]) -> None:
+        self.granted: asyncio.Future[Loan] = loop.create_future()
+        self._ended: asyncio.Future[Message] = loop.create_future()
+        self._key = request.key
+        self._is_body_read = False
+        self._head: list[Any] | None = None
+        self._body = b""
+        self._scope = internal_scope(LEND_PATH, [(LOAN_HEADER, json.dumps(request).encode())], chain)
+
+    def give_back(self, *, is_settled: bool) -> None:
+        """End the loan. `is_settled` promises that no commit with it can be applied from now on."""
+        self._scope[SETTLED] = is_settled
+        if not self._ended.done():
+            self._ended.set_result({"type": "http.disconnect", SETTLED: is_settled})
+
+    async def request(self, serve: App, ownership: Ownership) -> None:
+        """Send the request, and keep it open until the loan ends."""
+        error: NotApplied | None = None
+        cause = ""
+        try:
+            await serve(self._scope, self._receive, self._send)
+            if self._head is None and (problem := json.loads(self._body)).get("applied") == "no":
+                error = self._refusal(problem["detail"], ownership)
+        except Exception as failure:  # noqa: BLE001 -- after the grant, the commit finds out whether the loan still holds
+            cause = f": {failure!r}"
+        finally:
+            if not self.granted.done():
+                self.granted.set_exception(error or LenderLost(f"the owner of {self._key} was lost{cause}."))
+
+    def _refusal(self, detail: str, ownership: Ownership) -> NotApplied:
+        owner = ownership.directory.owner_of(self._key)
+        if owner is not None and owner.synod[:4] in ("", "0.3.", "0.4."):
+            detail = "its owner runs a version of synod before 0.5.0. Upgrade all instances before you set atomic=True."
+        return NotApplied(f"{self._key} could not join the transaction: {detail}")
+
+    async def _receive(self) -> Message:
+        if self._is_body_read:
+            return await self._ended
+        self._is_body_read = True
+        return {"type": "http.request", "body": b"", "more_body": False}
+
+    async def _send(self, message: Message) -> None:
+        if message["type"] == "http.response.start":
+            self._head = json.loads(dict(message["headers"]).get(LOAN_HEADER, b"null"))
+            return
+        self._body += message.get("body", b"")
+        if self._head is not None and len(self._body) == self._head[0] and not self.granted.done():
+            self.granted.set_result(Loan(self._key, self._body, *self._head[1:3]))

@@ -1,0 +1,17 @@
+"""How an attempt of a transaction is stopped so that its handler can run again."""
+
+from __future__ import annotations
+
+from typing import Final, Literal
+
+Reason = Literal["contention", "conflict", "test"]
+
+forced_restarts: Final[set[object]] = set()
+"""The test fixtures that currently want every transaction of this process to restart once."""
+
+
+class Restart(BaseException):
+    """Unwinds a handler that will run again. It is no `Exception`, so that frameworks neither log it nor respond to it."""
+
+    def __str__(self) -> str:
+        return "this attempt of the transaction was rolled back, and its handler will run again"

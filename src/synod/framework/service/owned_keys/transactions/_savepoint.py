@@ -1,0 +1,148 @@
+"""Runs a keyed function inside its caller's transaction. Its changes stay in memory, and are discarded if it raises."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from contextvars import ContextVar
+from typing import TYPE_CHECKING, Any, Final
+
+from synod.base import NotApplied
+from synod.formats.state import StoredCall
+from synod.framework.service.routes import Keyed
+from synod.framework.shards import RUN_S, Run, run_if_any
+from synod.framework.state import KeyState, Loan
+
+if TYPE_CHECKING:
+    from ._transaction import Transaction
+
+CURRENT: Final[ContextVar[Transaction | Savepoint | None]] = ContextVar("synod_savepoint", default=None)
+
+_READING: Final = Keyed()
+
+
+class OwnKey(NotApplied):
+    """A function needs a key that one of its callers is changing."""
+
+
+def current_savepoint(service: str) -> Savepoint | None:
+    """Return what a call of a service's function joins, or None if the calling code is not in its transaction."""
+    current = CURRENT.get()
+    if current is None or current.run is not run_if_any() or current.run.service != service:
+        return None
+    return current if isinstance(current, Savepoint) else current.savepoint()
+
+
+class Savepoint:
+    """What the handler, or one running function, has changed through the functions that it has awaited.
+
+    Attributes:
+        run: of that handler or function.
+        states: of that code and of its callers, by key.
+        changes: the new states of other keys, including the changes made before this savepoint began.
+        calls: those that the functions have sent, likewise.
+        lock: makes the calls run one at a time, also under `gather`.
+    """
+
+    def __init__(
+        self,
+        transaction: Transaction,
+        run: Run,
+        states: dict[str, KeyState],
+        changes: dict[str, bytes],
+        calls: tuple[StoredCall, ...] = (),
+    ) -> None:
+        self.transaction = transaction
+        self.run = run
+        self.states = states
+        self.changes = changes
+        self.calls = calls
+        self.lock = asyncio.Lock()
+        self.is_over = False
+
+    async def read(self, key: str) -> bytes | None:
+        """Return a key's state with the transaction's changes, and hold the key. Return None after the transaction."""
+        async with self.lock:
+            if self.is_over or self.transaction.is_sealed:
+                return None
+            if key in self.states:
+                return self.states[key].encoded()
+            loan = await self.transaction.borrow(key, _READING)
+            return self.changes.get(key, loan.state)
+
+    async def call(self, name: str, key: str, keyed: Keyed, function: Callable[[], Awaitable[bytes]]) -> bytes | None:
+        """Run a function with a key's state, and return its result. Return None if the transaction has committed.
+
+        Raises:
+            NotApplied: the key is not available, or the caller was rolled back and must not apply its other half.
+        """
+        transaction = self.transaction
+        async with self.lock:
+            if self.is_over:
+                raise NotApplied(f"{name} was not called, because its caller has already returned. Await each call.")
+            if not transaction.is_sealed:
+                if key in self.states:
+                    why = f"{name} was not called, because it needs {key}, which its caller holds."
+                    transaction.refuse(OwnKey(f"{why} Change that state directly in the caller."))
+                return await self._run(name, await transaction.borrow(key, keyed), keyed.run_s, function)
+        await transaction.committed()
+        return None
+
+    async def _run(self, name: str, loan: Loan, run_s: float, function: Callable[[], Awaitable[bytes]]) -> bytes:
+        key, transaction = loan.key, self.transaction
+        entry = _MemoryEntry(transaction, self.changes.get(key, loan.state))
+        state = KeyState(key, entry, entry)
+        run = self.run.joined(key, loan.token, transaction.idempotency_key_for(name, key))
+        inner = Savepoint(transaction, run, {**self.states, key: state}, {**self.changes}, self.calls)
+        before = CURRENT.set(inner)
+        try:
+            with run.as_current(), state:
+                result = await (function() if run_s is RUN_S else self._within(run_s, name, function))
+            async with inner.lock:
+                await self._keep(state)
+        finally:
+            inner.is_over = True
+            run.lose()
+            CURRENT.reset(before)
+        transaction.check_open()
+        self.changes = inner.changes if entry.changed is None else {**inner.changes, key: entry.changed}
+        self.calls = (*inner.calls, *entry.calls)
+        return result
+
+    async def _keep(self, state: KeyState) -> None:
+        try:
+            await state.save()
+        except NotApplied as invalid:
+            self.transaction.refuse(invalid)
+
+    async def _within(self, run_s: float, name: str, function: Callable[[], Awaitable[bytes]]) -> bytes:
+        try:
+            async with asyncio.timeout(run_s) as limit:
+                return await function()
+        except TimeoutError:
+            if not limit.expired():
+                raise
+            self.transaction.refuse(NotApplied(f"{name} took more than {run_s:g} s, so its changes were discarded."))
+
+
+class _MemoryEntry:
+    """The `Entry` and `CallSender` of a function, which keep what it saves for the transaction's commit."""
+
+    def __init__(self, transaction: Transaction, state: bytes) -> None:
+        self.state = state
+        self.response: bytes | None = None
+        self.changed: bytes | None = None
+        self.calls: Sequence[StoredCall] = ()
+        self._transaction = transaction
+
+    async def save(self, state: bytes | None, response: bytes | None, calls: Sequence[StoredCall] = ()) -> None:
+        self.changed, self.response, self.calls = state, response, calls
+
+    def new_call(self, key: str, delay_s: float, to: str, arguments: dict[str, Any]) -> StoredCall:
+        return self._transaction.new_call(key, delay_s, to, arguments)
+
+    async def prepare(self) -> None:
+        """Leave that to the commit."""
+
+    def add(self, calls: Sequence[StoredCall]) -> None:
+        """Leave that to the commit."""

@@ -1,0 +1,345 @@
+"""One attempt of a write in a service with `atomic=True`: its commit, its rollback, or its restart.
+
+    phase         begins when                                 a function that is called now
+    ------------  ------------------------------------------  -------------------------------------------------
+    open          the write has loaded its own key            joins
+    sealed        the response begins                         waits for the outcome
+    committed     the save has succeeded                      is a transaction of its own
+    rolled back   the write fails, is rejected, or restarts   fails, so that a leftover task applies no half
+
+A transaction stands between the request's `KeyState` and the store, as its `Entry` and `CallSender`. Start with
+`Transaction.borrow`, then `Transaction.save`.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import threading
+from collections import Counter
+from collections.abc import Sequence
+from contextvars import Token
+from typing import Any, Final, NoReturn
+
+from synod.base import NotApplied, UserError, measure
+from synod.formats.state import StoredCall
+from synod.framework.service.routes import Keyed
+from synod.framework.shards import Run, is_creation_key
+from synod.framework.state import (
+    CALL_BYTES_MAX,
+    CALLS_MAX,
+    Borrowed,
+    CallSender,
+    Conflict,
+    KeyState,
+    Loan,
+    Stage,
+    StoredEntry,
+    unsaved,
+)
+
+from ._borrowing import Borrower
+from ._held_keys import HeldKeys, OutOfOrder
+from ._restart import Reason, Restart, forced_restarts
+from ._savepoint import CURRENT, Savepoint
+
+TRANSACTION_IN_SCOPE: Final = "synod.transaction"
+
+KEYS_MAX: Final = 32
+CHANGED_BYTES_MAX: Final = 512 << 10
+"""With the paths, the response and the calls, a commit stays below the cell's limit of 1 MB."""
+
+CONFLICTS_MAX: Final = 3
+"""How often a transaction restarts because it has lost a key."""
+
+_CONFLICT_PAUSE_S: Final = 0.05
+"""Gives a lost key's next owner time to appear."""
+
+_creating: Final = threading.Lock()  # a request's threads may call functions too
+
+
+class Transaction:
+    """One attempt. Its tasks cannot reach the next attempt, which is another object. Always call `close`.
+
+    Args:
+        borrower: the local instance.
+        key: the write's own key.
+        keyed: the write's options.
+        chain: the keys that the write's callers hold.
+    """
+
+    # Most writes use no other key, and change few of these defaults.
+    is_sealed = False
+    restart_reason: Reason | None = None
+    refusal: NotApplied | None = None
+    """The latest error that kept a function from being applied. Frameworks respond to it with a bare 500."""
+    is_joined = False
+    """Whether the handler has asked for another key."""
+    run: Run
+    state: bytes
+    response: bytes | None
+    _entry: StoredEntry | Stage
+    _key_state: KeyState | None = None
+    _root: Savepoint | None = None
+    _keys: HeldKeys | None = None
+    _restarts: tuple[Reason, ...] = ()
+    _is_committed: bool | None = None
+    _may_have_saved = False
+    _is_settled = True
+    _is_over_limit = False
+    _ended: asyncio.Event | None = None
+
+    def __init__(self, borrower: Borrower, key: str, keyed: Keyed, chain: tuple[str, ...]) -> None:
+        self.loop, self.table = borrower.loop, borrower.table
+        self._borrower = borrower
+        self._key = key
+        self._keyed = keyed
+        self._chain = chain
+
+    def begin(self, run: Run, entry: StoredEntry | Stage, outbox: CallSender, *, is_delivery: bool = False) -> None:
+        """Take the place of the entry that the write has loaded."""
+        self.run, self.state, self.response = run, entry.state, entry.response
+        self._entry, self._outbox, self._is_delivery = entry, outbox, is_delivery
+
+    def enter(self, state: KeyState) -> Token[Transaction | Savepoint | None]:
+        """Let the functions that this context awaits join, until the token is reset. `state` is the write's own."""
+        self._key_state = state
+        return CURRENT.set(self)
+
+    # -- other keys -----------------------------------------------------------------------------------
+
+    def savepoint(self) -> Savepoint:
+        """Return the savepoint of the handler."""
+        with _creating:
+            root, state = self._root, self._key_state
+            if state is None:
+                return Savepoint(self, self.run, {}, {})
+            if root is None:
+                self._borrowing, self._call_counts = asyncio.Lock(), Counter[tuple[str, str]]()
+                root = self._root = Savepoint(self, self.run, {self._key: state}, {})
+            return root
+
+    async def borrow(self, key: str, keyed: Keyed) -> Loan:
+        """Hold a key until the commit, or raise `NotApplied` or `Restart`."""
+        async with self._borrowing:  # a function that has raised may have left a task behind
+            self.check_open()
+            keys = self._keys = self._keys or self._new_keys({})
+            if key in keys.used:
+                return keys.used[key]
+            self.is_joined = True
+            if len(keys.used) + (not is_creation_key(self._key)) >= KEYS_MAX:
+                self._is_over_limit = True
+                self.refuse(_too_many_keys())
+            try:
+                if isinstance(self._entry, Stage):
+                    await self.run.confirm()
+                    self._entry = await self._entry.detached()
+                    self.check_open()
+                loan = await keys.use(key, keyed, may_restart=self._may_restart)
+            except OutOfOrder:
+                self.check_open()
+                self._restart("contention")
+            except NotApplied as error:
+                self.check_open()
+                self.refuse(error)
+            self.check_open()
+            return loan
+
+    def _new_keys(self, known: dict[str, Keyed]) -> HeldKeys:
+        return HeldKeys(self._borrower, self._key, self._chain, self._keyed.run_s, known)
+
+    def idempotency_key_for(self, function: str, key: str) -> str | None:
+        """Return `Run.idempotency_key` for the next call of a function. It is the same in every attempt."""
+        run = self.run
+        if run.idempotency_key is None:
+            return None
+        self._call_counts[function, key] += 1
+        parts = run.service, run.key, run.idempotency_key, function, key, self._call_counts[function, key]
+        return f"synod-call-{hashlib.blake2b(ascii(parts).encode(), digest_size=16).hexdigest()}"
+
+    def refuse(self, error: NotApplied) -> NoReturn:
+        """Raise an error that becomes the response, unless the handler catches it."""
+        self.refusal = error
+        raise error
+
+    def check_open(self) -> None:
+        """Raise an error if nothing can join any more."""
+        if self.restart_reason is not None:
+            raise Restart
+        if self.is_sealed:
+            raise NotApplied(
+                f"the request for {self._key} has failed or was rejected, so its tasks cannot change state any more. "
+                "To keep a change, await synod.current_run().save() before the response."
+            )
+
+    async def committed(self) -> None:
+        """Wait for the outcome of a sealed transaction, and raise an error unless it has committed."""
+        if self._is_committed is None:
+            self._ended = self._ended or asyncio.Event()
+            await self._ended.wait()
+        if not self._is_committed:
+            self.check_open()
+
+    # -- restarts -------------------------------------------------------------------------------------
+
+    @property
+    def has_effects(self) -> bool:
+        """Whether this attempt may have done something that a rollback does not undo."""
+        return self._may_have_saved or self.run.has_effects or self.run.has_sent_write
+
+    @property
+    def _may_restart(self) -> bool:
+        is_replacing = self._keyed.busy == "replace"  # a second attempt would cancel a newer request
+        return not self.has_effects and not is_replacing and len(self._restarts) < KEYS_MAX
+
+    def _restart(self, reason: Reason) -> NoReturn:
+        self.restart_reason = reason
+        self.close()
+        raise Restart
+
+    def _restart_for_test(self) -> None:
+        uses_state = self.is_joined or not is_creation_key(self._key)
+        if uses_state and "test" not in self._restarts and self._is_committed is None and self._may_restart:
+            self._restart("test")
+
+    async def next_attempt(self) -> Transaction:
+        """Return the attempt after a restart, with the keys that precede its own. Raise `NotApplied` if one stays busy."""
+        assert self.restart_reason is not None
+        measure("transaction.restarts", service=self.run.service, reason=self.restart_reason)
+        later = Transaction(self._borrower, self._key, self._keyed, self._chain)
+        later._restarts = (*self._restarts, self.restart_reason)
+        later._keys = self._new_keys({**self._keys.known} if self._keys else {})
+        if self.restart_reason == "conflict":
+            await asyncio.sleep(_CONFLICT_PAUSE_S * later._restarts.count("conflict"))
+        try:
+            await later._keys.take_lower_keys()
+        except BaseException:
+            later.close()
+            raise
+        return later
+
+    # -- the commit -----------------------------------------------------------------------------------
+
+    @property
+    def has_changes(self) -> bool:
+        """Whether a function has changed or sent something that is not saved."""
+        return self._root is not None and bool(self._root.changes or self._root.calls)
+
+    @property
+    def must_commit(self) -> bool:
+        """Whether there are loans to check, even if the write has nothing of its own to save."""
+        return self._keys is not None and bool(self._keys.used)
+
+    async def seal(self) -> None:
+        """Prepare the commit of a successful response: wait for the functions that have begun, and admit no others."""
+        if self._root is not None:
+            async with self._root.lock:
+                pass
+        self.check_open()
+        if forced_restarts:
+            self._restart_for_test()
+        self.is_sealed = True
+
+    async def reject(self) -> None:
+        """Roll back for an error response. The response depends on what the handler has read, so check the loans."""
+        self.check_open()
+        self.is_sealed = True
+        # The save of a stored call would delete the call. It is retried anyway.
+        if self._keys is not None and self._keys.used and self._is_settled and not self._is_delivery:
+            await self._commit(None, None, (), [(loan, None) for _, loan in sorted(self._keys.used.items())])
+        self.close()
+
+    async def save(self, state: bytes | None, response: bytes | None, calls: Sequence[StoredCall] = ()) -> None:
+        """Commit the write's own changes with those of its functions, and give the borrowed keys back."""
+        if forced_restarts:
+            self._restart_for_test()
+        if (root := self._root) is None:
+            is_rolled_back = self.is_joined and not self._is_committed
+            if self.restart_reason or (is_rolled_back and (state is not None or calls)):
+                self.check_open()
+            await self._commit(state, response, calls, ())
+            return
+        async with root.lock:
+            if self._is_committed is False:
+                self.check_open()
+            used = sorted(self._keys.used.items()) if self._keys else ()
+            calls = [*calls, *root.calls]
+            self._check_limits(sum(map(len, root.changes.values()), len(state or b"")), calls)
+            if root.calls:
+                await self._outbox.prepare()
+                if self._is_committed is False:  # the loans were given back meanwhile
+                    self.check_open()
+            await self._commit(state, response, calls, [(loan, root.changes.get(key)) for key, loan in used])
+            self.release_keys()
+            if root.calls:
+                self._outbox.add(root.calls)
+            root.changes, root.calls = {}, ()
+
+    def _check_limits(self, changed_bytes: int, calls: Sequence[StoredCall]) -> None:
+        if self._is_over_limit:  # the handler has caught that error
+            raise _too_many_keys()
+        if changed_bytes > CHANGED_BYTES_MAX:
+            cause = f"a transaction can change {CHANGED_BYTES_MAX:,} bytes of state, and this one has {changed_bytes:,}"
+            raise unsaved(UserError, cause, "Change fewer keys, and use send() for the rest.")
+        size = sum([len(call.value) for call in calls])
+        if len(calls) > CALLS_MAX or size > CALL_BYTES_MAX:
+            cause = (
+                f"a transaction can send {CALLS_MAX} calls with {CALL_BYTES_MAX:,} bytes in all, and this one has "
+                f"{len(calls)} with {size:,} bytes"
+            )
+            raise unsaved(UserError, cause, "Pass IDs instead of large values, or send one call that sends the rest.")
+
+    async def _commit(
+        self, state: bytes | None, response: bytes | None, calls: Sequence[StoredCall], borrowed: Borrowed
+    ) -> None:
+        entry, had_saved = self._entry, self._may_have_saved
+        self._may_have_saved, self._is_settled = True, False  # both remain after a cancellation or an unknown outcome
+        try:
+            if isinstance(entry, Stage):
+                await entry.save(state, response, calls)
+            else:
+                await entry.save(state, response, calls, borrowed=borrowed)
+        except NotApplied as error:
+            self._may_have_saved, self._is_settled = had_saved, True
+            is_curable = isinstance(error, Conflict) and self._restarts.count("conflict") < CONFLICTS_MAX
+            if is_curable and self._is_committed is None and self._may_restart:
+                self._restart("conflict")
+            raise
+        self._is_settled = True
+
+    def release_keys(self) -> None:
+        """Give the borrowed keys back, and forget them."""
+        if self._keys is not None:
+            self._keys.release(is_settled=self._is_settled)
+            self._keys = None
+
+    def close(self, *, is_committed: bool = False) -> None:
+        """End the attempt, unless it has ended."""
+        if self._is_committed is None:
+            self.is_sealed, self._is_committed = True, is_committed
+            with _creating:
+                self._key_state = self._root = None  # they refer to this object
+            if self._keys is not None:
+                self._keys.release(is_settled=self._is_settled)
+            if self._ended is not None:
+                self._ended.set()
+
+    # -- sending --------------------------------------------------------------------------------------
+
+    def new_call(self, key: str, delay_s: float, to: str, arguments: dict[str, Any]) -> StoredCall:  # noqa: ARG002 -- of `CallSender`
+        """File a call under the write's own key, because the owner of that key learns of the commit."""
+        return self._outbox.new_call(self._key, delay_s, to, arguments)
+
+    async def prepare(self) -> None:
+        """Make the store ready for calls."""
+        await self._outbox.prepare()
+
+    def add(self, calls: Sequence[StoredCall]) -> None:
+        """Schedule calls that have been saved. A pipeline does that itself, after its commit."""
+        if not isinstance(self._entry, Stage):
+            self._outbox.add(calls)
+
+
+def _too_many_keys() -> UserError:
+    advice = "Use send() for further changes. To read many keys, use a GET route or app.states()."
+    return unsaved(UserError, f"a transaction can use {KEYS_MAX} keys", advice)
