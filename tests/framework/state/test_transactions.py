@@ -10,6 +10,8 @@ from types import SimpleNamespace
 import httpx2
 import pytest
 from fastapi import HTTPException
+from starlette.background import BackgroundTask
+from starlette.responses import Response
 from state_databases import server, url  # noqa: F401 -- fixtures
 from state_world import problem, shop
 from transactions_world import Node, bump, running
@@ -127,9 +129,6 @@ async def test_a_rollback_discards_everything_and_stops_leftover_tasks(error, st
 
 
 async def test_a_save_after_the_rollback_fails():
-    from starlette.background import BackgroundTask
-    from starlette.responses import Response
-
     async def handler(node):
         bump(), await node.add("b")
         return Response(status_code=402, background=BackgroundTask(synod.current_run().save))

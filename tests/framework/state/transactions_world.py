@@ -117,7 +117,8 @@ class World:
 @contextlib.asynccontextmanager
 async def running(**options):
     world = World(**options)
-    async with world.nodes[0].app, world.nodes[1].app, world.http, asyncio.timeout(2 * PATIENCE_S):
+    async with contextlib.AsyncExitStack() as stack, world.http, asyncio.timeout(2 * PATIENCE_S):
+        await asyncio.gather(*(stack.enter_async_context(node.app) for node in world.nodes))  # so no keys must move
         while not world.is_balanced:  # noqa: ASYNC110 -- nothing signals it
             await asyncio.sleep(0.02)
         yield world
