@@ -48,7 +48,7 @@ async def test_a_retry_with_models_in_postgresql(url, key, refunds):
 
     async with serving(app, raise_app_exceptions=False) as client:
         statuses = [(await client.post("/orders/1", headers=once(key))).status_code for _ in range(2)]
-        assert statuses == [500, 502 if refunds else 200]
+        assert statuses == [500, 409 if refunds else 200]
         assert await app.state_of("/wallets/ann", Wallet) == Wallet(Decimal("10" if refunds else "8.5"))
 
 

@@ -10,7 +10,7 @@ from state_world import once, problem, serving, shop, shop_api
 import synod
 from client.client_systems import wait_until
 from synod.formats.state import Layout
-from synod.framework.service.owned_keys.saving import _stateful
+from synod.framework.service.owned_keys.retries import _lifetime
 from synod.framework.state import Quotas, StateAdmin, _batches, _cell_store
 from synod.framework.state._batches import Batches
 
@@ -157,9 +157,9 @@ async def test_stored_responses_have_their_own_limit_which_generated_keys_do_not
 async def test_an_instance_deletes_the_responses_that_it_stored(monkeypatch):
     monkeypatch.setattr(_cell_store, "RESPONSE_KEPT_S", 0.0)
     monkeypatch.setattr(_cell_store, "GRACE_S", 600.0)  # so that the cell does not do it
-    monkeypatch.setattr(_stateful, "RETRY_S", -19.99)
+    monkeypatch.setattr(_lifetime, "RETRY_S", -139.99)
     async with serving(service := shop()) as client:
-        for key in ("one", _stateful.GENERATED_KEY_PREFIX + "two"):
+        for key in ("one", _lifetime.GENERATED_KEY_PREFIX + "two"):
             await client.post("/items/a", headers=once(key))
 
         async def are_deleted():

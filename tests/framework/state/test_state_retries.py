@@ -98,7 +98,7 @@ async def test_a_retry_with_other_arguments_gets_the_first_result_even_if_it_is_
         assert problem(await till.post()) == (409, "yes")
         till.work = lambda: till.add("w", 1, "x" * 70_000)
         await till.post(503, key="too large")
-        assert (await till.post(key="too large")).status_code == 500
+        assert (await till.post(key="too large")).status_code == 409
         assert await till.total() == 2
 
 
@@ -113,7 +113,7 @@ async def test_calls_in_another_order_get_their_own_results_or_fail():
         calls = [("u", 1)]
         await till.post(503, key="half")
         calls = [("u", 10), ("u", 1)]
-        assert (await till.post(key="half")).status_code == 500
+        assert (await till.post(key="half")).status_code == 409
         assert await till.total("u") == 1
 
 
@@ -182,9 +182,9 @@ async def test_a_retry_after_a_refund_does_not_succeed(path, is_in_except, is_sa
         await till.post(503, path)
         retry = await till.post(200, path)
         if is_in_except:
-            assert (retry.status_code, shipped) == (500, [])
+            assert (retry.status_code, shipped) == (409, [])
         else:
-            assert problem(retry) == (502, "perhaps")
+            assert problem(retry) == (409, "perhaps")
             assert "perhaps to undo" in caplog.text
         assert (await till.total(), await till.total("a")) == (5, 0)
         assert (await till.post(200, path, "new")).is_success
@@ -214,7 +214,7 @@ async def test_a_refreshed_token_repeats_nothing_and_another_user_gets_no_result
         assert problem(await till.post(authorization="newer")) == (422, "perhaps")
         assert problem(await till.post(authorization="new", content=b"other")) == (422, "no")
         assert (await till.post(path="/unkeyed", authorization="ann")).json() == 2
-        assert (await till.post(path="/unkeyed", authorization="bob")).status_code == 500
+        assert (await till.post(path="/unkeyed", authorization="bob")).status_code == 422
         assert await till.total() == 2
 
 

@@ -2,8 +2,12 @@
 
 from __future__ import annotations
 
-from ._call_ids import CHANGED, CURRENT_CALLS, UNDONE, CallId, CallIds, current_calls
+from ._call_ids import CHANGED, CURRENT_CALLS, CallId, CallIds, current_calls
 from ._idempotency import idempotency_key_of, ids_of
+from ._lifetime import OPTIONS_IN_SCOPE, Lifetime, request_id
+from ._read_results import ReadsFirst
+from ._refusal import UNDONE
+from ._separate_commits import UNKEYED_CHANGES, SeparateCommits, changed_keys, note_changed_keys, reporting_keys
 from ._stored_response import (
     BODY_BYTES_MAX,
     RESULT_BYTES_MAX,
@@ -13,24 +17,34 @@ from ._stored_response import (
     record_of,
     without_response,
 )
-from ._stored_result import earlier_result, with_later_changes
+from ._stored_result import earlier_result, renew, with_later_changes
 
 __all__ = [
     "BODY_BYTES_MAX",
     "CHANGED",
     "CURRENT_CALLS",
+    "OPTIONS_IN_SCOPE",
     "RESULT_BYTES_MAX",
     "UNDONE",
+    "UNKEYED_CHANGES",
     "CallId",
     "CallIds",
     "Fingerprint",
+    "Lifetime",
+    "ReadsFirst",
     "Record",
+    "SeparateCommits",
+    "changed_keys",
     "current_calls",
     "earlier_result",
     "fingerprint_of",
     "idempotency_key_of",
     "ids_of",
+    "note_changed_keys",
     "record_of",
+    "renew",
+    "reporting_keys",
+    "request_id",
     "with_later_changes",
     "without_response",
 ]

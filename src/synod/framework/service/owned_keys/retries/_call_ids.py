@@ -3,6 +3,8 @@
     Idempotency-Key    synod-call-HASH-FUNCTION.POSITION   the request and the key; the function; the position among such calls
     Call-Fingerprint   ARGUMENTS.SENDER                    two hashes, with which the owner checks a stored result
     Call-Order         NUMBER or NUMBER!                   see `CallOrder`
+    Call-Kept          SECONDS or SECONDS!                 see `Lifetime`
+    Call-Reads         JSON                                see `_read_results`
 
 Arguments and credentials are not part of the idempotency key, because a timestamp or a refreshed token would then apply the
 call again. Start with `CallIds.take`. `_stored_result` is the owner's side.
@@ -11,17 +13,23 @@ call again. Start with `CallIds.take`. `_stored_result` is the owner's side.
 from __future__ import annotations
 
 import hashlib
+import json
 import logging
 import sys
 import threading
 from collections.abc import Mapping
 from contextvars import ContextVar
+from functools import cache
 from typing import Final, NamedTuple
 
 from synod.framework.service.asgi import GENERATED_KEY_PREFIX, App, Message, Problem, Receive, Scope, Send
 from synod.framework.service.peers import FUNCTIONS_PREFIX
 from synod.framework.shards import Run, run_if_any
 
+from ._lifetime import Lifetime
+from ._read_results import READ_BYTES_MAX, READS, ReadResult, UnstoredReads
+from ._refusal import UNDONE, refusal_in, serve_or_refuse
+from ._separate_commits import KEYS
 from ._stored_response import fingerprint_of
 
 _log = logging.getLogger("synod.state")
@@ -31,11 +39,6 @@ CHANGED: Final = (b"call-changed", b"true")
 
 LATER: Final = b"call-later"
 """Accompanies a stored result: the idempotency keys of the calls with which the request went on to change the same key."""
-
-UNDONE: Final = (
-    "an earlier attempt of this request changed a key and then changed it again, perhaps to undo the first change, so "
-    "this retry cannot succeed. Check what was applied, and send a new request with a new Idempotency-Key."
-)
 
 CURRENT_CALLS: Final[ContextVar[CallIds | None]] = ContextVar("synod_calls", default=None)
 
@@ -115,6 +118,7 @@ class CallIds:
     Attributes:
         own: the id of the request, if it is itself a call.
         own_order: its order in that case.
+        carried: the results that the call must store before its change.
         run: the request's hold on its key, if it has a key.
         has_changed: whether a call has reported a change.
         is_over: whether the request has ended. A task that outlives the request makes ordinary calls.
@@ -135,6 +139,12 @@ class CallIds:
         self._has_responded = False
         self._expected: set[str] = set()
         self._made: set[str] = set()
+        self._refusal: Problem | None = None
+        self._reads: dict[str, UnstoredReads] = {}  # by service
+        self.carried: tuple[ReadResult, ...] = ()
+        if own and run and (header := dict(scope["headers"]).get(READS)):
+            reads = self._reads[run.service] = UnstoredReads(header)  # a nested call may make the first change
+            self.carried = tuple(sorted(reads.results))
 
     def take(self, function: object, path: str, body: bytes) -> CallId:
         """Return the id of the next call, whose path names the function and its key."""
@@ -159,11 +169,33 @@ class CallIds:
         with _mutex:
             self._failed.setdefault((function, path, _hash(body)), []).append(call)
 
-    def order(self) -> CallOrder:
+    def _order(self) -> CallOrder:
         """Return the order of a call that the current task makes now."""
         return CallOrder(0 if self._has_responded else self._order_max + 1, sys.exception() is not None)
 
-    def note_change(self, call: CallId, headers: Mapping[bytes, bytes]) -> None:
+    def headers_for(self, service: str, call: CallId) -> list[tuple[bytes, bytes]]:
+        """Return the headers of a call that the current task makes now."""
+        reads = self._reads[service].headers() if service in self._reads else []
+        return [*call.headers(), self._order().header(), Lifetime.of(self._scope).header(), *reads]
+
+    def note_response(
+        self, service: str, call: CallId, scope: Scope, status: int, headers: Mapping[bytes, bytes], body: bytes
+    ) -> None:
+        """Record the response to a call. `scope` is that of the call."""
+        if is_change := CHANGED in headers.items():
+            self._note_change(call, headers)
+        with _mutex:
+            reads = self._reads.setdefault(service, UnstoredReads())
+            if is_change:
+                if reads.note_stored(dict(scope["headers"]).get(READS, b"[]")):
+                    _warn_of_large_reads(service)
+            elif status == 200 and KEYS in headers and len(body) == int(headers[b"content-length"]):
+                key = json.loads(headers[KEYS])[0]
+                reads.add(ReadResult(key, call.key_at(call.position), call.fingerprint, body.decode()))
+            else:
+                self._refusal = self._refusal or refusal_in(status, headers)
+
+    def _note_change(self, call: CallId, headers: Mapping[bytes, bytes]) -> None:
         """Record the response to a call that has changed something."""
         with _mutex:
             self.has_changed = True
@@ -176,6 +208,7 @@ class CallIds:
         if self._expected <= self._made:
             return True
         _log.error("%s %s: %s", self._scope["method"], self._scope["path"], UNDONE)
+        self._refusal = Problem(409, UNDONE, applied=True)
         return False
 
     def _count(self, *what: object) -> int:
@@ -183,28 +216,24 @@ class CallIds:
         return self._counts[what]
 
     async def serve(self, app: App, scope: Scope, receive: Receive, send: Send) -> None:
-        """Run the application, whose calls then get their ids from this object."""
+        """Run the application, whose calls then get their ids from this object.
+
+        Raises:
+            Problem: the request is a retry that cannot succeed.
+        """
         before = CURRENT_CALLS.set(self)
         try:
-            await app(scope, receive if self.run else self._hashing(receive), self._checking(send))
+            await serve_or_refuse(app, scope, receive if self.run else self._hashing(receive), send, self._refusal_for)
         finally:
             self.is_over = True
             CURRENT_CALLS.reset(before)
 
-    def _checking(self, send: Send) -> Send:
-        """Replace a response that must not report success. A request with state is checked earlier, before it saves."""
-        is_replaced = False
-
-        async def check_and_send(message: Message) -> None:
-            nonlocal is_replaced
-            if message["type"] == "http.response.start" and message.get("status", 0) < 400:
-                self._has_responded = True
-                if is_replaced := bool(self._expected) and not self.may_succeed():
-                    await Problem(502, UNDONE, applied=True).respond(send)
-            if not is_replaced:
-                await send(message)
-
-        return check_and_send
+    def _refusal_for(self, status: int) -> Problem | None:
+        """Return what replaces a response. The success of a request with state is also checked earlier, before it saves."""
+        if status >= 400:
+            return self._refusal if status == 500 else None
+        self._has_responded = True
+        return self._refusal if self._expected and not self.may_succeed() else None
 
     def _hashing(self, receive: Receive) -> Receive:
         """Hash the body of a request without a key as the application reads it, since that body is not buffered."""
@@ -227,6 +256,16 @@ def current_calls() -> CallIds | None:
     """Return the ids for the calls of the current request, if that request has an idempotency key."""
     calls = CURRENT_CALLS.get()
     return None if calls is None or calls.is_over or calls.run is not run_if_any() else calls
+
+
+@cache
+def _warn_of_large_reads(service: str) -> None:
+    _log.warning(
+        "%s: a request read more than %d KiB of results from keyed functions before a change. Its retry would read some "
+        "of them again, and could see that change. Return less, or pass atomic=True to synod.Service.",
+        service,
+        READ_BYTES_MAX // 1024,
+    )
 
 
 def _hash(*parts: str | bytes | int | None) -> str:

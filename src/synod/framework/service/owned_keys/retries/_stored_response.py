@@ -9,9 +9,8 @@ interrupted. A retry that does not get its key has `"perhaps"` if the owner find
 attempt is still in progress (409 and 423). `"no"` speaks only for the current attempt if the owner or the store is
 unreachable, or if the earlier attempt changed only other keys or a database.
 
-The responses for keys that `Transport` generates are kept only while it can retry: for 30 s plus the instance's session
-timeout, and 60 s longer for the request's calls of keyed functions. So other clients must not use their prefix,
-`synod-retry-`.
+The responses for keys that `Transport` generates are kept only while it can retry (see `_lifetime`). So other clients
+must not use their prefix, `synod-retry-`.
 """
 
 from __future__ import annotations

@@ -28,7 +28,8 @@ from synod.framework.service.routes import KeyTable, stored_shape
 from synod.framework.shards import Run
 from synod.framework.state import RequestId, Store, pattern_of
 
-from ._call_ids import LATER, UNDONE, CallId, CallOrder
+from ._call_ids import LATER, CallId, CallOrder
+from ._refusal import UNDONE
 from ._stored_response import Fingerprint, Record
 
 _log = logging.getLogger("synod.state")
@@ -73,7 +74,8 @@ async def earlier_result(
             )
         _log.warning(
             "%s: a retry called a function for %s with other arguments, and got the result of the first attempt. That "
-            "is correct for a timestamp or a random id. Otherwise, make the same calls in every attempt.",
+            "is correct for a timestamp or a random id. If the arguments depend on state, pass atomic=True to "
+            "synod.Service.",
             run.service,
             run.key,
         )
@@ -106,6 +108,19 @@ async def with_later_changes(
                 raise Problem(409, UNDONE, applied=True)
             later.append(key)
     return record._replace(headers=[*record.headers, [LATER.decode(), " ".join(later)]]) if later else record
+
+
+async def renew(store: Store, run: Run, request: RequestId, record: Record) -> None:
+    """Start the lifetime of a call's result again. Its later changes follow, because a refund must outlast its debit.
+
+    Raises:
+        SynodError: the store did not respond.
+    """
+    later = [key for name, keys in record.headers if name == LATER.decode() for key in keys.split()]
+    for key in (request.idempotency_key, *later):
+        entry = await store.load(run.key, run, request._replace(idempotency_key=key))
+        if entry.response is not None:
+            await entry.save(None, entry.response)
 
 
 def _order(record: Record) -> CallOrder:

@@ -13,21 +13,28 @@ from typing import Final
 
 from synod.base import QuotaExceeded, SynodError, UserError
 from synod.formats.state import StoredCall
-from synod.framework.service.asgi import GENERATED_KEY_PREFIX, App, Problem, Receive, Scope, Send
+from synod.framework.service.asgi import App, Problem, Receive, Scope, Send
 from synod.framework.service.owned_keys.hosting import close_streams
 from synod.framework.service.owned_keys.retries import (
     CURRENT_CALLS,
     Fingerprint,
+    Lifetime,
+    ReadsFirst,
     Record,
+    SeparateCommits,
+    changed_keys,
     earlier_result,
     fingerprint_of,
+    renew,
+    reporting_keys,
+    request_id,
     with_later_changes,
 )
 from synod.framework.service.owned_keys.stored_calls import Outbox
 from synod.framework.service.owned_keys.transactions import TRANSACTION_IN_SCOPE
 from synod.framework.service.peers import FUNCTIONS_PREFIX
 from synod.framework.service.routes import KeyTable
-from synod.framework.shards import RUN_S, Gate, KeyTurn, QueueEntry, Run, current_run
+from synod.framework.shards import Gate, KeyTurn, QueueEntry, Run, current_run
 from synod.framework.state import (
     Delivery,
     Entry,
@@ -47,10 +54,6 @@ from ._pipelining_hint import PipeliningHint, TimedEntry
 from ._response import BODY, START, SavingResponse
 
 _log = logging.getLogger("synod.state")
-
-
-RETRY_S: Final = 30.0
-"""How long after a failed instance's session has expired `Transport` may still retry a write."""
 
 _WARNED_ROUTES_MAX: Final = 1000
 """Bounds the memory for frameworks that do not name a request's handler, where each path counts as a route."""
@@ -88,7 +91,8 @@ class StatefulApp:
         self._table = table
         self.store = store
         self._service = service
-        self._retry_window_s = session_timeout_s + RETRY_S
+        self.separate_commits = SeparateCommits(service)
+        self._request_id = partial(request_id, session_timeout_s=session_timeout_s)
         self._warned_routes: deque[object] = deque(maxlen=_WARNED_ROUTES_MAX)
         self._loop = asyncio.get_running_loop()
         self._pipelines = Pipelines(store, outbox, self._identify) if is_pipelined else None
@@ -120,6 +124,8 @@ class StatefulApp:
                 entry = await self.store.load(run.key, run, request)
             if request and fingerprint and (record := await self._earlier_attempt(run, entry, request, fingerprint)):
                 run.note_state_used()
+                if run.is_call and Lifetime.of(scope).is_renewed:
+                    await renew(self.store, run, request, record)
                 await record.replay(send)
                 return
         except SynodError as error:  # an earlier attempt is not this attempt's concern: see `Forwarder.after_attempts`
@@ -128,7 +134,12 @@ class StatefulApp:
         if transaction is not None:
             transaction.begin(run, entry, self.outbox)
         timed = None if since is None else TimedEntry(transaction or entry, self._hint.now, since)
-        state = KeyState(run.key, timed or transaction or entry, transaction or stage or self.outbox)
+        saver: Entry = timed or transaction or entry
+        if calls and calls.carried and request:
+            saver = ReadsFirst(saver, self.store, run, request, calls.carried)
+        state = KeyState(run.key, saver, transaction or stage or self.outbox)
+        if scope["path"].startswith(FUNCTIONS_PREFIX):
+            send = reporting_keys(send, run, state, is_atomic=transaction is not None)
         pipelined = None if stage is None else PipelinedWrite(self._loop, stage, state)
         response = SavingResponse(app, state, send, run, fingerprint, calls, pipelined, transaction)
         run.attach_saver(partial(response.save_now, self._loop))
@@ -237,14 +248,6 @@ class StatefulApp:
         call = _delivery_of(turn.request) if is_call else None
         return call or self._request_id(turn.idempotency_key, turn.request, is_call=is_call)
 
-    def _request_id(self, idempotency_key: str, scope: Scope, *, is_call: bool = False) -> RequestId:
-        # Routers redirect to add or remove a trailing slash. A retry must get that redirect again, and not 422.
-        suffix = "\n/" if scope["path"].endswith("/") and not is_call else ""
-        window_s = self._retry_window_s + (RUN_S if is_call else 0.0)  # the calling request may fail much later
-        return RequestId(
-            idempotency_key + suffix, window_s if idempotency_key.startswith(GENERATED_KEY_PREFIX) else None, is_call
-        )
-
     async def has_record(self, key: str, idempotency_key: str, scope: Scope) -> bool:
         """Return whether an earlier attempt is known to have saved, for a request that did not get its key."""
         no_hold = Run(key, 0, lambda: 0.0)
@@ -301,6 +304,8 @@ class StatefulApp:
                         await close_streams(streams)
                     if entered is not None:
                         entered.var.reset(entered)
+                    elif run is not None and run.changed_keys:
+                        self.separate_commits.check(scope, {self._service: changed_keys(run, state)})
         except Exception as error:
             if transaction is not None:
                 response.note_unhandled(error)

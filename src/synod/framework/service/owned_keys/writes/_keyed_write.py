@@ -28,7 +28,7 @@ from synod.framework.service.owned_keys.hosting import (
     install_generator_hook,
 )
 from synod.framework.service.owned_keys.instance import LocalInstance
-from synod.framework.service.owned_keys.retries import CallId, CallIds, ids_of
+from synod.framework.service.owned_keys.retries import OPTIONS_IN_SCOPE, CallId, CallIds, ids_of
 from synod.framework.service.owned_keys.transactions import TRANSACTION_IN_SCOPE, Transaction
 from synod.framework.service.peers import FUNCTIONS_PREFIX, chain_of
 from synod.framework.service.routes import Keyed
@@ -90,6 +90,7 @@ async def keyed_write(
     chain = chain_of(scope) if is_internal or "synod.chain" in scope else ()
     if chain and instance.service + key in chain and keyed.busy != "share":
         raise _waits_for_itself(key)
+    scope[OPTIONS_IN_SCOPE] = keyed
     transaction = Transaction(instance.borrower, key, keyed, chain) if is_atomic else None
     original = {**scope} if is_atomic else scope  # routers change the scope
     try:
