@@ -9,7 +9,7 @@ from typing import Any
 
 from synod.base import NotApplied
 from synod.framework.service.asgi import App, Message, internal_scope
-from synod.framework.service.peers import SETTLED
+from synod.framework.service.peers import ADOPTER, SETTLED, Call
 from synod.framework.service.routes import Keyed, KeyTable
 from synod.framework.shards import DefaultWait, Ownership
 from synod.framework.state import Loan
@@ -51,18 +51,22 @@ class Borrowing:
         self._is_body_read = False
         self._head: list[Any] | None = None
         self._body = b""
+        self._call: Call | None = None
         self._scope = internal_scope(LEND_PATH, [(LOAN_HEADER, json.dumps(request).encode())], chain)
 
     def give_back(self, *, is_settled: bool) -> None:
         """End the loan. `is_settled` promises that no commit with it can be applied from now on."""
         self._scope[SETTLED] = is_settled
-        if not self._ended.done():
+        if self._call is not None:
+            self._call.abandon(is_settled=is_settled)
+        elif not self._ended.done():
             self._ended.set_result({"type": "http.disconnect", SETTLED: is_settled})
 
     async def request(self, serve: App, ownership: Ownership) -> None:
-        """Send the request, and keep it open until the loan ends."""
+        """Send the request, and keep it open until the loan ends or `_adopt` takes it over."""
         error: NotApplied | None = None
         cause = ""
+        self._scope[ADOPTER] = self._adopt
         try:
             await serve(self._scope, self._receive, self._send)
             if self._head is None and (problem := json.loads(self._body)).get("applied") == "no":
@@ -70,8 +74,19 @@ class Borrowing:
         except Exception as failure:  # noqa: BLE001 -- after the grant, the commit finds out whether the loan still holds
             cause = f": {failure!r}"
         finally:
+            del self._scope[ADOPTER]  # a reference cycle
             if not self.granted.done():
                 self.granted.set_exception(error or LenderLost(f"the owner of {self._key} was lost{cause}."))
+
+    def _adopt(self, call: Call) -> bool:
+        """Take over a call whose loan has arrived whole. A refusal, or a slow or large loan, goes through `_send`."""
+        headers, state = call.peek()
+        head = json.loads(dict(headers).get(LOAN_HEADER, b"null"))
+        if head is None or len(state) != head[0] or self._ended.done() or self.granted.done():
+            return False
+        self._call, self._head = call, head
+        self.granted.set_result(Loan(self._key, state, *head[1:3]))
+        return True
 
     def _refusal(self, detail: str, ownership: Ownership) -> NotApplied:
         owner = ownership.directory.owner_of(self._key)

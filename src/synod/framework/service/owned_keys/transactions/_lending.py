@@ -66,11 +66,12 @@ async def lend(
     store: Store,
     load: Callable[[Run], Awaitable[Loan]],
     borrower: str,
-    _scope: Scope,
     receive: Receive,
+    _scope: Scope,
+    _buffered_receive: Receive,
     send: Send,
 ) -> None:
-    """Lend the key that the current run holds."""
+    """Lend the key that the current run holds. `receive` is the server's own, because the buffered one costs a task."""
     run = current_run()
     try:
         loan = await load(run)
@@ -84,7 +85,6 @@ async def lend(
         head = json.dumps([len(loan.state), loan.token, loan.terms]).encode()
         await send({"type": "http.response.start", "status": 200, "headers": [(LOAN_HEADER, head)]})
         await send({"type": "http.response.body", "body": loan.state, "more_body": True})
-        await receive()  # the empty body
         is_settled = (await receive()).get(SETTLED, False)
     finally:
         monitor.stop()

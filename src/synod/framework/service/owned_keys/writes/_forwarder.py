@@ -32,6 +32,7 @@ from synod.framework.service.asgi import UNAPPLIED, Message, Problem, Scope, Sen
 from synod.framework.service.owned_keys.hosting import FINALIZER_IN_SCOPE, ResponseFinalizer, expected, unreachable
 from synod.framework.service.owned_keys.instance import LocalInstance
 from synod.framework.service.peers import (
+    ADOPTER,
     BODY_BYTES_MAX,
     FORWARD_HEADER,
     FUNCTIONS_PREFIX,
@@ -148,16 +149,18 @@ class Forwarder:
             has_link = owner.link == LINK_VERSION and instance.loop is asyncio.get_running_loop()
             if has_link and body is not None and (head := encode_request(scope, body, more_headers)) is not None:
                 link = instance.links.writable.get(owner.name) or await instance.links.open(owner)
-                call = link.call(head, body)
+                call, adopt, is_adopted = link.call(head, body), scope.get(ADOPTER), False
                 try:
-                    if not is_function:
+                    if not is_function or adopt:
                         await call.pending
+                    if adopt and (is_adopted := adopt(call)):
+                        return True
                     if call.is_complete and not self._maybe_applied and FINALIZER_IN_SCOPE not in scope:
                         await call.pass_back(self._send)
                         return True
                     await self._supervise(owner, partial(call.follow, self._upload, self._send_noted))
                 finally:
-                    if not call.is_complete:
+                    if not call.is_complete and not is_adopted:
                         call.abandon(is_settled=scope.get(SETTLED, False))
             else:
                 await self._supervise(owner, partial(self._by_http, owner, more_headers, is_function=is_function))
