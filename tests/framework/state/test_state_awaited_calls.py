@@ -21,6 +21,7 @@ import synod
 from framework.state.state_world import once, problem, serving, shop
 from framework.state.test_state_frameworks import urls
 from synod.formats.state import BACKOFF_S_MAX, Layout
+from synod.framework.service.peers import BODY_BYTES_MAX
 from synod.framework.state import Quotas, _reaper
 
 pytestmark = pytest.mark.usefixtures("synod_cell")
@@ -61,7 +62,7 @@ class Bank:
             await run()
 
         @writes
-        async def add(sku, amount):
+        async def add(sku, amount, note=""):
             if (total := synod.state().get("total", 0) + amount) >= 0:
                 synod.state()["total"] = total
             return total >= 0
@@ -238,6 +239,24 @@ async def test_a_large_read_warns_and_leaves_space_for_the_others(caplog):
         bank.work = work
         await check_payment(bank, KEYED)
     assert caplog.text.count("more than 32 KiB") == 1
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("note_bytes", [0, BODY_BYTES_MAX], ids=["link", "http"])
+async def test_the_largest_reads_reach_another_instance(note_bytes):
+    async with open_bank() as bank, open_bank() as other, asyncio.timeout(60):
+        bank.inner, other.inner = lambda: asyncio.sleep(0, "here"), lambda: asyncio.sleep(0, "there")
+        sku = 0
+        while await bank.indirect(sku) == "here":
+            sku += 1
+
+        async def work():
+            await bank.balance("v", 32_000)
+            return [await bank.balance(sku), await bank.add(sku, 1, "x" * note_bytes)]
+
+        bank.work = work
+        assert (await bank.post(UNKEYED, fails=True)).status_code == 503
+        assert (await bank.post(UNKEYED)).json() == [0, True]
 
 
 @pytest.mark.slow

@@ -227,4 +227,4 @@ async def test_a_retry_sees_the_unsaved_refund_of_an_earlier_attempt(world):
     async with world.running():
         await world.client.post("/pay", headers=once())
         await world.hold(world.client.post("/pay", headers=once()))
-        assert outcomes((await world.release())[1:]) == [(502, "perhaps")]
+        assert outcomes((await world.release())[1:]) == [409]

@@ -28,7 +28,7 @@ from synod.framework.shards import Run, run_if_any
 
 from ._lifetime import Lifetime
 from ._read_results import READ_BYTES_MAX, READS, ReadResult, UnstoredReads
-from ._refusal import UNDONE, refusal_in, serve_or_refuse
+from ._refusal import UNDONE, refusal_in
 from ._separate_commits import KEYS
 from ._stored_response import fingerprint_of
 
@@ -221,12 +221,32 @@ class CallIds:
         Raises:
             Problem: the request is a retry that cannot succeed.
         """
+        refusal: Problem | None = None
+        is_begun = False
+
+        async def send_unless_refused(message: Message) -> None:
+            nonlocal refusal, is_begun
+            if message["type"] == "http.response.start" and not is_begun:
+                is_begun, refusal = True, self._refusal_for(message.get("status", 0))
+            if refusal is None:
+                await send(message)
+            elif message.get("more_body"):  # the stream may have no end
+                raise refusal
+
         before = CURRENT_CALLS.set(self)
         try:
-            await serve_or_refuse(app, scope, receive if self.run else self._hashing(receive), send, self._refusal_for)
+            await app(scope, receive if self.run else self._hashing(receive), send_unless_refused)
+        except Exception as error:
+            refusal = refusal if is_begun else self._refusal_for(500)
+            if refusal is None:
+                raise
+            if not isinstance(error, Problem):
+                _log.warning("%s %s: a retry gets %d", scope["method"], scope["path"], refusal.status, exc_info=True)
         finally:
             self.is_over = True
             CURRENT_CALLS.reset(before)
+        if refusal is not None:
+            raise refusal
 
     def _refusal_for(self, status: int) -> Problem | None:
         """Return what replaces a response. The success of a request with state is also checked earlier, before it saves."""
@@ -254,8 +274,10 @@ class CallIds:
 
 def current_calls() -> CallIds | None:
     """Return the ids for the calls of the current request, if that request has an idempotency key."""
-    calls = CURRENT_CALLS.get()
-    return None if calls is None or calls.is_over or calls.run is not run_if_any() else calls
+    calls, run = CURRENT_CALLS.get(), run_if_any()
+    if run is not None:
+        run = run.root or run  # a function that has joined a transaction calls as a part of its request
+    return None if calls is None or calls.is_over or calls.run is not run else calls
 
 
 @cache
