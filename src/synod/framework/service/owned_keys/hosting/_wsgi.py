@@ -41,6 +41,7 @@ from synod.framework.service.asgi import (
     is_wsgi,
     layer_with,
 )
+from synod.framework.service.owned_keys.transactions import Restart
 from synod.framework.shards import run_if_any
 from synod.system.libraries import unsupported
 
@@ -130,7 +131,7 @@ class WsgiAdapter:
         timer = task.get_loop().call_later(THREAD_WAIT_S, lambda: response.started.cancel() and task.cancel())
         try:
             await _relay(messages, response, upload, send)
-        except Exception:
+        except (Exception, Restart):
             response.stop()
             await asyncio.wait([task])  # a generator's cleanup may still use the request's state
             raise

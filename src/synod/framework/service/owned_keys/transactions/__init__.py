@@ -19,6 +19,7 @@ In PostgreSQL, the commit compares and locks every row that the transaction has 
 from __future__ import annotations
 
 from ._borrowing import Borrower
+from ._frameworks import adapt_frameworks
 from ._lending import LEND_PATH, LoanRequest, lend
 from ._restart import Restart, forced_restarts
 from ._savepoint import OwnKey, Savepoint, current_savepoint
@@ -33,6 +34,7 @@ __all__ = [
     "Restart",
     "Savepoint",
     "Transaction",
+    "adapt_frameworks",
     "current_savepoint",
     "forced_restarts",
     "lend",
